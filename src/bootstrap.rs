@@ -5,12 +5,12 @@
 //! known, the node with the smallest id applies them as the first layout. Only one version can become the first. A node
 //! that joins later, or with an empty disk, receives the layout from the others, which discards its staged role.
 
-use crate::config::Config;
 use crate::provision::{Defaults, ProvisionError, provision_defaults, role_of_disk};
 use std::time::Duration;
-use troupe_actors::control::{Command, Control};
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::StagedRole;
+use troupe_base::ids::NodeId;
+use troupe_config::Config;
+use troupe_control::layout::StagedRole;
+use troupe_control::{Command, Control};
 
 /// The interval between checks of the staged roles, and the delay before a failed step is retried.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -13,7 +13,6 @@ mod limiter;
 mod limits;
 mod writer;
 
-use crate::config::variable;
 use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use limiter::{Limiter, Site, Suppressed};
 use log::kv::{Error, Key, Value, VisitSource};
@@ -24,15 +23,14 @@ use std::io::{IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use troupe_actors::clock::wall_now;
+use troupe_admin::AUDIT_MODULES;
+use troupe_base::clock::wall_now;
+use troupe_config::variable;
 use writer::LogWriter;
 
 /// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not logged, because any
 /// client could fill the log with it.
 const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
-
-/// The modules that log changes made by operators. They are exempt from the rate limit, or a flood could hide a change.
-const AUDIT_MODULES: &str = "troupe::admin::handlers";
 
 /// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
 pub(crate) fn start() {

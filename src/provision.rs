@@ -3,13 +3,13 @@
 //! Provisioning is idempotent and may run on every node: a layout is created only if there is none, and the rest
 //! happens once in the lifetime of a cluster.
 
-use crate::config::BootstrapConfig;
 use std::path::Path;
-use troupe_actors::control::{
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_config::BootstrapConfig;
+use troupe_control::layout::{NodeRole, StagedRole};
+use troupe_control::{
     AccessKey, Alias, Command, Control, ControlError, FreeText, KeyId, Permissions, SecretKey,
 };
-use troupe_actors::ids::{BucketId, NodeId};
-use troupe_actors::layout::{NodeRole, StagedRole};
 
 /// An access key with its secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,7 +123,7 @@ fn warn_of_missing(control: &Control, defaults: &Defaults) {
     let Some(id) = defaults.key.as_ref().map(|key| key.id) else { return };
     match snapshot.key_by_id(id) {
         None => log::warn!("the default key {id} was deleted and is not made again: give another id"),
-        Some(key) if key.is_expired(troupe_actors::clock::wall_now().0) => {
+        Some(key) if key.is_expired(troupe_base::clock::wall_now().0) => {
             log::warn!("the default key {id} has expired: `troupe key set {id} --never-expires`");
         }
         Some(_) => {}
@@ -146,7 +146,7 @@ pub(crate) async fn development(
     key: &FreeText,
 ) -> Result<Credentials, ProvisionError> {
     let snapshot = control.snapshot();
-    let usable = |key: &&AccessKey| !key.is_expired(troupe_actors::clock::wall_now().0);
+    let usable = |key: &&AccessKey| !key.is_expired(troupe_base::clock::wall_now().0);
     let known = snapshot.keys().into_iter().filter(usable).find(|known| known.name == *key);
     let known = known.map(|known| Credentials { id: known.id, secret: known.secret.clone() });
     let is_new = known.is_none() || snapshot.resolve_global(bucket.as_str()).is_none();
@@ -186,13 +186,13 @@ mod tests {
     use super::*;
     use actix::Arbiter;
     use std::sync::Arc;
-    use troupe_actors::control::ControlOptions;
-    use troupe_actors::layout::{Incarnation, LayoutParameters, LayoutVersion};
-    use troupe_actors::store::Epoch;
-    use troupe_actors::store::lane::LaneHandle;
-    use troupe_actors::store::lane::actor::LaneActor;
-    use troupe_actors::store::memory::MemoryStore;
-    use troupe_actors::transport::NoPeers;
+    use troupe_control::ControlOptions;
+    use troupe_control::layout::{Incarnation, LayoutParameters, LayoutVersion};
+    use troupe_store::Epoch;
+    use troupe_store::lane::LaneHandle;
+    use troupe_store::lane::actor::LaneActor;
+    use troupe_test_kit::store::memory_store;
+    use troupe_transport::NoPeers;
 
     const NODE: NodeId = NodeId([1; 32]);
 
@@ -209,7 +209,7 @@ mod tests {
             has_peers: false,
             node_key: [1; 32],
         };
-        let store = Arc::new(MemoryStore::new(Epoch(1)));
+        let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
         Control::start(rows, LaneHandle::new(lane.recipient()), NoPeers::peers(), Box::new(drop), options)
             .await

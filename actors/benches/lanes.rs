@@ -24,13 +24,13 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, SortKey};
-use troupe_actors::limits::JOURNAL_BYTES_MAX;
-use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Epoch, Position, ScannedItem, Snapshot, Store, Write};
+use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_base::limits::JOURNAL_BYTES_MAX;
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_store::journalled::{Durability, LanesOptions};
+use troupe_store::range::KeyRange;
+use troupe_store::set::StoreSet;
+use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, Write};
 
 const VALUE_BYTES: usize = 256;
 const BUCKET: BucketId = BucketId([7; 32]);

@@ -13,20 +13,20 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::clock::wall_now;
-use troupe_actors::cluster_time::ClusterClock;
-use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
-use troupe_actors::shard::{
+use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Item, Value};
+use troupe_shard::{
     Effect, Event, ItemWrite, RequestId, ShardCore, ShardLimits, ShardParts, Shards, WritePlan,
 };
-use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_actors::store::lane::actor::LaneActor;
-use troupe_actors::store::lane::{Fence, LaneHandle};
-use troupe_actors::store::lmdb::LmdbOptions;
-use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
-use troupe_actors::transport::NoPeers;
+use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::lane::{Fence, LaneHandle};
+use troupe_store::lmdb::LmdbOptions;
+use troupe_store::segments::SegmentDigests;
+use troupe_store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
+use troupe_transport::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
 

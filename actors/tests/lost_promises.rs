@@ -2,11 +2,11 @@
 //! majority of the other nodes has reported their state to it.
 
 use std::collections::{BTreeMap, VecDeque};
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
-use troupe_actors::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
+use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
+use troupe_control::{Command, ControlCore, ControlError, Effect, Envelope, Event, RequestId};
 
 const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 const TICKS_TO_CONFIRM: u64 = CONTROL_CONFIRM_S * 1_000 / CONTROL_TICK_MS + 1;

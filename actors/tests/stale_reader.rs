@@ -7,12 +7,12 @@
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use troupe_actors::causality::{Dot, Item, Value};
-use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
-use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbTree};
-use troupe_actors::store::tree::Tree;
-use troupe_actors::store::{CommitError, Epoch, LaneId, Position, Store, Write};
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Dot, Item, Value};
+use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
+use troupe_store::lmdb::{LmdbOptions, LmdbTree};
+use troupe_store::tree::Tree;
+use troupe_store::{CommitError, Epoch, LaneId, Position, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
 const READING: &str = "reading";

@@ -2,12 +2,12 @@
 
 use super::endpoint::{Audience, Endpoint};
 use super::error::AdminError;
-use crate::config::Secret;
 use actix_web::http::header::{AUTHORIZATION, HeaderMap};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{AdminToken, AdminTokenId, ControlSnapshot};
+use troupe_base::clock::WallMs;
+use troupe_config::Secret;
+use troupe_control::{AdminToken, AdminTokenId, ControlSnapshot};
 
 /// The call that describes the caller's token. Consoles log in with it, so every token may make it.
 pub(super) const OWN_TOKEN: &str = "GetCurrentAdminTokenInfo";

@@ -3,9 +3,9 @@
 use super::Admin;
 use super::dates::rfc3339;
 use super::model::{RecentRequest, RecentRequestsResp, TrafficMinute, TrafficResp};
-use crate::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
-use troupe_actors::clock::wall_now;
-use troupe_actors::control::Bucket;
+use troupe_base::clock::wall_now;
+use troupe_control::Bucket;
+use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
 
 pub(super) fn traffic(admin: &Admin) -> TrafficResp {
     let minute = |MinuteCounts { minute, latencies, polls, refused }| TrafficMinute {

@@ -9,8 +9,8 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{Command, ControlError};
+use troupe_base::clock::WallMs;
+use troupe_control::{Command, ControlError};
 
 /// An authorised call.
 pub(super) struct AdminCall {

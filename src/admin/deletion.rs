@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use troupe_actors::control::{Command, Control, ControlError, Stamp};
-use troupe_actors::ids::BucketId;
+use troupe_base::ids::BucketId;
+use troupe_control::{Command, Control, ControlError, Stamp};
 
 /// How often a node checks for closed buckets.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) async fn finish_deletion(
 }
 
 /// Finishes the deletions that other nodes abandoned. Runs forever.
-pub(crate) async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView>) {
+pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView>) {
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();

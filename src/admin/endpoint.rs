@@ -19,14 +19,16 @@ pub(crate) const WRITE_ITEMS: &str = "WriteItems";
 pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(handlers::endpoints);
 
 /// A call of the admin API.
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// As used in token scopes.
-    pub(crate) name: &'static str,
-    pub(crate) method: Method,
+    pub name: &'static str,
+    /// The HTTP method.
+    pub method: Method,
     pub(super) path: String,
     pub(super) audience: Audience,
     pub(super) summary: &'static str,
-    pub(crate) parameters: Vec<Parameter>,
+    /// The parameters of its query string.
+    pub parameters: Vec<Parameter>,
     pub(super) request_body: Option<RequestBody>,
     pub(super) response: SuccessResponse,
     pub(super) handler: Box<dyn Handler>,
@@ -47,8 +49,9 @@ pub(super) enum Audience {
 
 /// A parameter of the query string.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Parameter {
-    pub(crate) name: &'static str,
+pub struct Parameter {
+    /// As written in the query string.
+    pub name: &'static str,
     pub(super) meaning: &'static str,
     pub(super) is_required: bool,
 }
@@ -192,19 +195,19 @@ pub(super) fn by_path(path: &str) -> Option<&'static Endpoint> {
 }
 
 /// The path of a call. A name that is none gets a path that the node refuses.
-pub(crate) fn path_of(name: &str) -> &'static str {
+pub fn path_of(name: &str) -> &'static str {
     by_name(name).map_or("/v2/", |endpoint| &endpoint.path)
 }
 
 /// The calls that return JSON.
-pub(crate) fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
+pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
     ENDPOINTS
         .iter()
         .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Tar))
 }
 
 /// Whether this name in a scope allows anything.
-pub(crate) fn is_scope(name: &str) -> bool {
+pub fn is_scope(name: &str) -> bool {
     ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || by_name(name).is_some()
 }
 

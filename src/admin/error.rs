@@ -2,11 +2,11 @@ use super::UsageError;
 use super::model::ErrorBody;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use troupe_actors::blocking::BlockingError;
-use troupe_actors::control::{ControlError, NameError};
-use troupe_actors::ids::BucketId;
-use troupe_actors::replication::ReadError;
-use troupe_actors::store::StoreError;
+use troupe_base::blocking::BlockingError;
+use troupe_base::ids::BucketId;
+use troupe_control::{ControlError, NameError};
+use troupe_replication::ReadError;
+use troupe_store::StoreError;
 
 /// An error of the admin API.
 #[derive(Debug, thiserror::Error)]

@@ -2,9 +2,9 @@
 
 use super::Admin;
 use super::limits::EXPIRING_KEYS_MAX;
-use crate::metrics::{Exposition, Kind};
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{ControlSnapshot, FreeText};
+use troupe_base::clock::WallMs;
+use troupe_control::{ControlSnapshot, FreeText};
+use troupe_gateway::metrics::{Exposition, Kind};
 
 /// An access key or an admin token with an expiration.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -9,17 +9,17 @@ use super::health::{config_mismatches, version};
 use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE};
 use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerLiveness};
-use crate::config::Bytes;
-use crate::duration::duration;
-use crate::metrics::{Exposition, Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_actors::clock::{WallMs, wall_now};
-use troupe_actors::control::{ControlSnapshot, Readiness};
-use troupe_actors::ids::NodeId;
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::transport::{DiskState, Duplicate, Goodbye};
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
+use troupe_control::{ControlSnapshot, Readiness};
+use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_transport::{DiskState, Duplicate, Goodbye};
 
 /// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead win over later writes
 /// of other nodes.
@@ -352,7 +352,7 @@ impl From<&Finding> for FindingResp {
 
 /// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
 /// start, are not logged. Runs forever.
-pub(crate) async fn keep_logging(admin: Admin) {
+pub async fn keep_logging(admin: Admin) {
     let (mut before, mut logged) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let others = u32::try_from(admin.view.peers().len()).unwrap_or(u32::MAX);

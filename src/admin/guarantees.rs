@@ -1,9 +1,9 @@
 //! Describes in words what a replication factor and a consistency mode guarantee.
 
-use troupe_actors::layout::{Consistency, LayoutParameters};
+use troupe_control::layout::{Consistency, LayoutParameters};
 
 /// The number of copies of each item, and which operations continue while nodes are down.
-pub(crate) fn in_words(parameters: LayoutParameters) -> String {
+pub fn in_words(parameters: LayoutParameters) -> String {
     let LayoutParameters { replication_factor, consistency, .. } = parameters;
     let copies = usize::from(replication_factor);
     let reads = copies.saturating_sub(consistency.read_quorum(copies));
@@ -25,12 +25,12 @@ pub(crate) fn in_words(parameters: LayoutParameters) -> String {
 }
 
 /// Whether `after` gives less durability or weaker consistency than `before`.
-pub(crate) fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> bool {
+pub fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> bool {
     after.replication_factor < before.replication_factor || after.consistency > before.consistency
 }
 
 /// What an operator has to consider when `node` loses its role.
-pub(crate) fn rotation_advice(node: &str) -> String {
+pub fn rotation_advice(node: &str) -> String {
     format!(
         "Node {node} still knows `rpc_secret` and the present access keys. Unless you erase its disk and its configuration, rotate \
          them once it has handed over its shards: see docs/how-to/rotate-secrets.md."

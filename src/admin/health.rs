@@ -3,10 +3,10 @@
 use super::model::GetClusterHealthResponse;
 use super::{Admin, ShardAvailability};
 use std::collections::BTreeSet;
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::layout::{LayoutParameters, LayoutVersion};
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::transport::DiskState;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_control::layout::{LayoutParameters, LayoutVersion};
+use troupe_transport::DiskState;
 
 /// The name and version of this program.
 pub(super) fn version() -> String {
@@ -14,7 +14,7 @@ pub(super) fn version() -> String {
 }
 
 /// A warning for each value in the configuration file that differs from the current layout.
-pub(crate) fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
+pub fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
     if layout.number == 0 {
         return Vec::new();
     }

@@ -5,14 +5,14 @@ use super::access::{Caller, Login};
 use super::call::AdminCall;
 use super::error::AdminError;
 use super::{Admin, endpoint, execute};
-use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use actix_web::HttpRequest;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
 use actix_web::web::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use troupe_actors::clock::wall_now;
+use troupe_base::clock::wall_now;
+use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
 
 /// Makes calls on behalf of a login. Each call looks up the login's token again.
 #[derive(Clone)]

@@ -15,20 +15,20 @@ pub(super) const KEY_NOTICE: Duration = Duration::from_hours(7 * 24);
 pub(super) const EXPIRING_KEYS_MAX: usize = 20;
 
 /// Buckets whose totals one message between nodes requests. A longer list takes several messages.
-pub(crate) const BUCKETS_PER_REQUEST_MAX: usize = 1000;
+pub const BUCKETS_PER_REQUEST_MAX: usize = 1000;
 
 /// Bytes of a downloaded snapshot that are read at a time. The caller's token is checked again for each piece.
 pub(super) const SNAPSHOT_PIECE_BYTES: u64 = 256 << 10;
 
 /// Concurrent snapshot downloads from a node. Each needs disk space for a copy of the store. At the limit: 503.
-pub(crate) const SNAPSHOT_DOWNLOADS_MAX: usize = 1;
+pub const SNAPSHOT_DOWNLOADS_MAX: usize = 1;
 
 /// Requested snapshots that a node keeps: a week of daily ones, plus one. Each needs disk space for a copy of the
 /// store. Further requests are refused until an operator removes one.
-pub(crate) const SNAPSHOTS_REQUESTED_MAX: usize = 8;
+pub const SNAPSHOTS_REQUESTED_MAX: usize = 8;
 
 /// How long a link to the console is valid. After that the console asks for a new one.
-pub(crate) const LINK_LIFETIME: Duration = Duration::from_mins(15);
+pub const LINK_LIFETIME: Duration = Duration::from_mins(15);
 
 /// Sessions of the console that one admin token has at a node, and unused links. At the limit, its oldest one ends.
 pub(super) const TICKETS_PER_LOGIN_MAX: usize = 32;
@@ -40,4 +40,4 @@ pub(super) const TICKETS_MAX: usize = 512;
 pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
 
 /// Partitions that `ListLargestPartitions` returns.
-pub(crate) const LARGEST_PARTITIONS_MAX: usize = 20;
+pub const LARGEST_PARTITIONS_MAX: usize = 20;

@@ -7,15 +7,15 @@ use super::model::{
     LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use super::{Admin, Gauge, NodeView, VariableError, activity, findings, top};
-use crate::config::Bytes;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
-use troupe_actors::blocking;
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::ShardSet;
+use troupe_base::blocking;
+use troupe_base::ids::NodeId;
+use troupe_config::Bytes;
+use troupe_control::layout::ShardSet;
 
 /// A call to one node. Variants are serialised by name, so that nodes of different versions understand each other.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub enum LocalAnswer {
 }
 
 /// Handles a call for this node without blocking the calling thread.
-pub(crate) async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
+pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let answered = match call {
         LocalCall::GetTop { seconds } => {
             top::sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
@@ -151,7 +151,7 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
 }
 
 /// The free space on the disk that holds a folder.
-pub(crate) fn free_space(folder: &Path) -> Option<FreeSpaceResp> {
+pub fn free_space(folder: &Path) -> Option<FreeSpaceResp> {
     let disk = rustix::fs::statvfs(folder).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
     Some(FreeSpaceResp { available: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })

@@ -2,20 +2,20 @@ use super::local::{LocalAnswer, LocalCall, LocalServing};
 use super::model::{
     FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
 };
-use crate::metrics::{Activity, Exposition, Top};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read;
-use troupe_actors::blocking::BlockingError;
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{BucketId, NodeId};
-use troupe_actors::layout::LayoutParameters;
-use troupe_actors::replication::ReadError;
-use troupe_actors::store::StoreError;
-use troupe_actors::store::totals::BucketTotal;
-use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
+use troupe_base::blocking::BlockingError;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_control::layout::LayoutParameters;
+use troupe_gateway::metrics::{Activity, Exposition, Top};
+use troupe_replication::ReadError;
+use troupe_store::StoreError;
+use troupe_store::totals::BucketTotal;
+use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 /// The admin API's view of the running node. The node's composition root implements it.
 ///

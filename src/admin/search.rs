@@ -1,8 +1,8 @@
 //! Resolves search strings: full names first, then id prefixes. An ambiguous search is refused.
 
 use super::error::AdminError;
-use troupe_actors::control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
-use troupe_actors::ids::NodeId;
+use troupe_base::ids::NodeId;
+use troupe_control::{AccessKey, AdminToken, Bucket, ControlSnapshot, KeyId};
 
 /// The id of an access key that should exist. A malformed id names no key.
 pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {

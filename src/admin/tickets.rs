@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// The valid tickets of one kind, each with a value.
 #[derive(Debug)]
-pub(crate) struct Tickets<T> {
+pub struct Tickets<T> {
     lifetime: Duration,
     /// The oldest first.
     issued: Mutex<Vec<Ticket<T>>>,
@@ -32,7 +32,8 @@ pub(crate) fn random_secret() -> String {
 }
 
 impl<T> Tickets<T> {
-    pub(crate) fn new(lifetime: Duration) -> Tickets<T> {
+    /// No tickets yet. Each is valid for `lifetime`.
+    pub fn new(lifetime: Duration) -> Tickets<T> {
         Tickets { lifetime, issued: Mutex::default() }
     }
 
@@ -82,7 +83,7 @@ fn hash(secret: &str) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_actors::control::AdminTokenId;
+    use troupe_control::AdminTokenId;
 
     const LIFETIME: Duration = Duration::from_secs(60);
 

@@ -4,10 +4,10 @@ use super::Admin;
 use super::call::AdminCall;
 use super::error::AdminError;
 use super::model::{TopResp, TopRow};
-use crate::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
-use crate::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
 use std::time::Duration;
-use troupe_actors::control::Bucket;
+use troupe_control::Bucket;
+use troupe_gateway::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
+use troupe_gateway::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
 
 /// The requested length of the sample.
 pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {

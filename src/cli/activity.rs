@@ -5,8 +5,8 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
 use super::table::table;
-use crate::admin::model::{MultiResponse, RecentRequest, RecentRequestsResp, TrafficMinute, TrafficResp};
 use serde_json::json;
+use troupe_admin::model::{MultiResponse, RecentRequest, RecentRequestsResp, TrafficMinute, TrafficResp};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let traffic: MultiResponse<TrafficResp> = client.get("GetTraffic", &[nodes(true)]).await?;

@@ -5,10 +5,10 @@ use super::expiration::{Expiration, NewExpiration, expiration_text};
 use super::expired::delete_all;
 use super::report::Report;
 use super::table::{fields, table};
-use crate::admin::endpoint::is_scope;
-use crate::admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
 use clap::{Args, Subcommand};
 use serde_json::json;
+use troupe_admin::endpoint::is_scope;
+use troupe_admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum AdminTokenCommand {

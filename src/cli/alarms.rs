@@ -4,8 +4,8 @@ use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::{FindingResp, MultiResponse};
 use std::collections::BTreeMap;
+use troupe_admin::model::{FindingResp, MultiResponse};
 
 pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let answers: MultiResponse<Vec<FindingResp>> = client.get("ListFindings", &[nodes(true)]).await?;

@@ -5,17 +5,17 @@ use super::permission::permission_text;
 use super::report::Report;
 use super::search::{find_bucket, find_key};
 use super::table::{fields, table};
-use crate::admin::model::{
-    ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
-    CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
-    ListBucketsResponseItem, ListLargestPartitionsResponse, SetBucketCorsRequest, UpdateBucketRequestBody,
-};
-use crate::config::Bytes;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use troupe_admin::model::{
+    ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
+    CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
+    ListBucketsResponseItem, ListLargestPartitionsResponse, SetBucketCorsRequest, UpdateBucketRequestBody,
+};
+use troupe_config::Bytes;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {

@@ -1,8 +1,6 @@
 //! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the admin port.
 
 use super::remote::{AdminStream, Remote};
-use crate::admin::endpoint::path_of;
-use crate::admin::model::ErrorBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::http::uri::InvalidUri;
@@ -14,6 +12,8 @@ use serde_json::Value;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::net::UnixStream;
+use troupe_admin::endpoint::path_of;
+use troupe_admin::model::ErrorBody;
 
 /// Calls one node.
 pub(super) enum Client {

@@ -3,8 +3,8 @@
 use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::CreateConsoleLinkResponse;
 use clap::Args;
+use troupe_admin::model::CreateConsoleLinkResponse;
 
 #[derive(Debug, Default, Args)]
 pub(super) struct ConsoleArgs {

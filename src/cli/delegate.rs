@@ -5,13 +5,13 @@ use super::error::CliError;
 use super::expiration::time_from_now;
 use super::report::Report;
 use super::search::find_bucket;
-use crate::admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse};
-use crate::http::delegation::Policy;
-use crate::http::sigv4::session_secret;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
+use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse};
+use troupe_gateway::http::delegation::Policy;
+use troupe_gateway::http::sigv4::session_secret;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true))]

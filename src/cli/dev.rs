@@ -2,16 +2,16 @@ use super::client::Client;
 use super::console::{self, ConsoleArgs};
 use super::error::CliError;
 use super::table::print;
-use crate::config::{self, Config};
 use crate::logging;
-use crate::node::{Node, reachable};
 use crate::provision::{self, Credentials};
 use clap::Args;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use troupe_actors::whole_file;
+use troupe_base::whole_file;
+use troupe_config::{self as config, Config};
+use troupe_node::{Node, reachable};
 
 #[derive(Debug, Args)]
 pub(super) struct DevArgs {

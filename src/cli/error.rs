@@ -1,12 +1,12 @@
 use super::client::ClientError;
 use super::remote::RemoteError;
-use crate::config::{ConfigError, SecretFileError};
-use crate::node::NodeError;
-use crate::node::identity::IdentityError;
 use crate::provision::ProvisionError;
 use std::path::PathBuf;
-use troupe_actors::control::NameError;
-use troupe_actors::transport::PeerAddr;
+use troupe_config::{ConfigError, SecretFileError};
+use troupe_control::NameError;
+use troupe_node::NodeError;
+use troupe_node::identity::IdentityError;
+use troupe_transport::PeerAddr;
 
 /// Why a command fails. Exit codes: 1 the node refused or failed, 2 the command or the configuration is wrong, 3 the node
 /// cannot be reached.

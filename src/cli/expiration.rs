@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use troupe_actors::clock::wall_now;
+use troupe_base::clock::wall_now;
 
 /// The expiration options of a new key or token.
 #[derive(Debug, Args)]

@@ -3,12 +3,12 @@
 use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::{GetClusterHealthResponse, GetClusterLayoutHistoryResponse};
 use clap::Args;
 use jiff::SignedDuration;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_actors::clock::monotonic_now;
+use troupe_admin::model::{GetClusterHealthResponse, GetClusterLayoutHistoryResponse};
+use troupe_base::clock::monotonic_now;
 
 /// The interval between checks.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -3,11 +3,11 @@
 use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::endpoint::json_calls;
 use actix_web::http::Method;
 use clap::Args;
 use serde_json::{Map, Value};
 use std::io::{self, Read};
+use troupe_admin::endpoint::json_calls;
 
 #[derive(Debug, Args)]
 pub(super) struct JsonApiArgs {

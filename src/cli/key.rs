@@ -8,13 +8,13 @@ use super::permission::permission_text;
 use super::report::Report;
 use super::search::find_key;
 use super::table::{fields, table};
-use crate::admin::model::{
-    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
-};
-use crate::config::cleaned;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io;
+use troupe_admin::model::{
+    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
+};
+use troupe_config::cleaned;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {

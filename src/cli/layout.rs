@@ -8,16 +8,16 @@ use super::replace::{self, ReplaceArgs};
 use super::report::Report;
 use super::status::capacity;
 use super::table::table;
-use crate::admin::model::{
+use clap::{Args, Subcommand};
+use serde_json::json;
+use troupe_admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
     GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
-use crate::config::Bytes;
-use crate::duration::duration;
-use clap::{Args, Subcommand};
-use serde_json::json;
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LayoutCommand {

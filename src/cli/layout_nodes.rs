@@ -1,9 +1,9 @@
 //! Finds and describes the nodes that layout commands name.
 
 use super::error::CliError;
-use crate::admin::model::{DownNode, GetClusterLayoutResponse, GetClusterStatusResponse};
-use crate::duration::duration;
 use std::collections::BTreeSet;
+use troupe_admin::model::{DownNode, GetClusterLayoutResponse, GetClusterStatusResponse};
+use troupe_config::duration::duration;
 
 /// The ids of all nodes that are connected, have a role, or are to get one.
 pub(super) fn known_nodes(

@@ -4,9 +4,6 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Format, Report};
 use super::table::table;
-use crate::admin::model::MultiResponse;
-use crate::config::{Bytes, Config};
-use crate::node::NewClusterPlan;
 use clap::{Args, Subcommand, ValueEnum};
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -14,8 +11,11 @@ use serde_json::json;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use troupe_actors::control::NewCluster;
-use troupe_actors::limits::SHARD_COUNT;
+use troupe_admin::model::MultiResponse;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::{Bytes, Config};
+use troupe_control::NewCluster;
+use troupe_node::NewClusterPlan;
 
 /// The limit of a download, for an operator who takes it for a backup of the cluster.
 const ONE_NODE: &str =

@@ -41,9 +41,6 @@ mod table;
 mod top;
 mod worker;
 
-use crate::config::{Config, cleaned};
-use crate::edge::check_descriptors;
-use crate::node::NodeError;
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
 use client::Client;
 use error::CliError;
@@ -52,6 +49,9 @@ use report::Format;
 use rustix::fs::Mode;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use troupe_config::{Config, cleaned};
+use troupe_gateway::edge::check_descriptors;
+use troupe_node::NodeError;
 
 /// A K2V store: a cluster of actors behind Garage's K2V API.
 #[derive(Debug, Parser)]
@@ -160,7 +160,7 @@ pub fn main() -> ExitCode {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if is_node {
         // Before the first thread starts and before any file is opened.
-        crate::node::vital::end_with_vital_threads();
+        troupe_node::vital::end_with_vital_threads();
     }
     let ready = if is_node { check_descriptors().map_err(NodeError::Descriptors) } else { Ok(()) };
     let result = match ready {

@@ -2,14 +2,14 @@ use super::client::Client;
 use super::each_node::{failure, nodes};
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::{
-    ConnectNodeResponse, GetClusterStatusResponse, LocalGetNodeInfoResponse, MultiResponse,
-};
-use crate::config::Config;
-use crate::node::identity;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use troupe_actors::transport::PeerAddr;
+use troupe_admin::model::{
+    ConnectNodeResponse, GetClusterStatusResponse, LocalGetNodeInfoResponse, MultiResponse,
+};
+use troupe_config::Config;
+use troupe_node::identity;
+use troupe_transport::PeerAddr;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum NodeCommand {

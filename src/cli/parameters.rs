@@ -4,12 +4,12 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::guarantees::{are_weaker, in_words};
-use crate::admin::model::{
+use clap::{ArgGroup, Args};
+use troupe_admin::guarantees::{are_weaker, in_words};
+use troupe_admin::model::{
     ApiLayoutParameters, ApiZoneRedundancy, ConsistencyMode, GetClusterLayoutResponse,
     LayoutParameterChanges, UpdateClusterLayoutRequest,
 };
-use clap::{ArgGroup, Args};
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
@@ -37,7 +37,7 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
     let before = layout.parameters.into();
     let staged =
-        troupe_actors::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
+        troupe_control::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
     let after = staged.changed(changes.into());
     // Before the first version there is nothing to lose.
     if layout.version > 0 && are_weaker(before, after) {

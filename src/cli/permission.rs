@@ -1,4 +1,4 @@
-use crate::admin::model::ApiBucketKeyPerm;
+use troupe_admin::model::ApiBucketKeyPerm;
 
 /// `RWO`, with a dash for what is not allowed, followed by the prefixes to which reading and writing are restricted.
 pub(super) fn permission_text(

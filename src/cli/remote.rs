@@ -1,7 +1,6 @@
 //! The admin port of a node on another machine: `--endpoint`, the token, and TLS.
 
 use super::limits::{CONNECT_TIMEOUT, KEEPALIVE_INTERVAL};
-use crate::config::cleaned;
 use clap::Args;
 use hyper::Uri;
 use hyper::header::HeaderValue;
@@ -15,6 +14,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use troupe_config::cleaned;
 
 /// The same variable that gives a node its `admin_token`.
 const TOKEN_VARIABLE: &str = "TROUPE_ADMIN__ADMIN_TOKEN";

@@ -3,10 +3,10 @@ use super::confirm::confirm;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
-use crate::admin::model::{
+use clap::{Args, Subcommand};
+use troupe_admin::model::{
     AcceptDataLossResponse, LocalLaunchRepairOperationRequest, MultiResponse, RepairType, ScrubCommand,
 };
-use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
 pub(super) struct RepairArgs {

@@ -14,21 +14,21 @@ use super::error::{CliError, ReplaceError};
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
 use super::report::Report;
 use super::status::capacity;
-use crate::admin::guarantees::rotation_advice;
-use crate::admin::model::{
+use clap::Args;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_admin::guarantees::rotation_advice;
+use troupe_admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
     GetClusterStatusResponse, GetShardMapResponse, LocalListWorkersRequest, MultiResponse, NodeAssignedRole,
     NodeResp, NodeRoleAction, NodeRoleChange, PreviewClusterLayoutChangesResponse,
     UpdateClusterLayoutRequest, WorkerInfoResp,
 };
-use crate::config::Bytes;
-use crate::duration::duration;
-use clap::Args;
-use serde_json::json;
-use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::sleep;
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
 
 /// The interval between progress checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

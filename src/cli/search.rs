@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use super::error::CliError;
-use crate::admin::model::{GetBucketInfoResponse, GetKeyInfoResponse};
+use troupe_admin::model::{GetBucketInfoResponse, GetKeyInfoResponse};
 
 /// Finds a bucket by name, id or id prefix.
 pub(super) async fn find_bucket(client: &Client, search: &str) -> Result<GetBucketInfoResponse, CliError> {

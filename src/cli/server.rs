@@ -1,15 +1,15 @@
 use super::error::CliError;
 use crate::bootstrap;
-use crate::config::{Config, Secret, cleaned, variable};
 use crate::logging;
-use crate::node::{Node, NodeError};
 use crate::provision::{self, Credentials, Defaults};
-use crate::watchdog;
 use clap::Args;
 use std::path::PathBuf;
 use std::str::FromStr;
 use tokio::signal::unix::{SignalKind, signal};
-use troupe_actors::control::Alias;
+use troupe_config::{Config, Secret, cleaned, variable};
+use troupe_control::Alias;
+use troupe_gateway::watchdog;
+use troupe_node::{Node, NodeError};
 
 #[derive(Debug, Args)]
 pub(super) struct ServerArgs {

@@ -3,15 +3,15 @@ use super::each_node::{failure, short};
 use super::error::CliError;
 use super::report::Report;
 use super::table::table;
-use crate::admin::model::{
-    FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
-    LocalGetNodeStatisticsResponse, LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
-};
-use crate::config::Bytes;
-use crate::duration::duration;
 use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
+use troupe_admin::model::{
+    FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
+    LocalGetNodeStatisticsResponse, LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
+};
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
 
 /// The columns of the node table.
 const HEAD: [&str; 10] =

@@ -5,11 +5,11 @@ use super::each_node::{failure, nodes};
 use super::error::CliError;
 use super::report::Report;
 use super::table::table;
-use crate::admin::model::{MultiResponse, TopResp, TopRow};
-use crate::metrics::limits::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 use clap::{Args, value_parser};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use troupe_admin::model::{MultiResponse, TopResp, TopRow};
+use troupe_gateway::metrics::limits::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 #[derive(Debug, Args)]
 pub(super) struct TopArgs {

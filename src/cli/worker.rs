@@ -3,14 +3,14 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
 use super::table::{fields, table};
-use crate::admin::model::{
+use clap::{Args, Subcommand};
+use std::collections::BTreeMap;
+use troupe_admin::model::{
     LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest, LocalListWorkersRequest, MultiResponse,
     WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
-use crate::config::Bytes;
-use crate::duration::duration;
-use clap::{Args, Subcommand};
-use std::collections::BTreeMap;
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkerCommand {

@@ -11,8 +11,8 @@ use super::{
 };
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use troupe_actors::causality::Item;
-use troupe_actors::limits::ROW_BYTES_MAX;
+use troupe_base::limits::ROW_BYTES_MAX;
+use troupe_causality::Item;
 
 /// `mode`: the permission bits of the file, if it was read from one.
 pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigError> {

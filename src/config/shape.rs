@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny};
 use std::num::NonZeroUsize;
 use std::time::Duration;
-use troupe_actors::limits::{REPLICATION_FACTOR_MAX, SHARD_COUNT};
-use troupe_actors::transport::PeerAddr;
+use troupe_base::limits::{REPLICATION_FACTOR_MAX, SHARD_COUNT};
+use troupe_transport::PeerAddr;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Shape {

@@ -1,17 +1,6 @@
 //! The servers of the admin API: one on the Unix socket for the commands, and one on a port if configured.
 
 use super::{NodeError, first_layout, servers};
-use crate::admin::limits::LINK_LIFETIME;
-use crate::admin::tickets::Tickets;
-use crate::admin::{
-    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket,
-};
-use crate::budget::Budget;
-use crate::config::{Config, ListenAddr};
-use crate::console::Console;
-use crate::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
-use crate::http::operator::OperatorItems;
-use crate::watchdog::Beats;
 use actix_http::Request;
 use actix_web::App;
 use actix_web::dev::ServerHandle;
@@ -21,9 +10,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use troupe_actors::control::Control;
-use troupe_actors::ids::NodeId;
-use troupe_actors::replication::Replicas;
+use troupe_admin::console::Console;
+use troupe_admin::limits::LINK_LIFETIME;
+use troupe_admin::tickets::Tickets;
+use troupe_admin::{
+    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket,
+};
+use troupe_base::ids::NodeId;
+use troupe_config::{Config, ListenAddr};
+use troupe_control::Control;
+use troupe_gateway::budget::Budget;
+use troupe_gateway::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
+use troupe_gateway::http::operator::OperatorItems;
+use troupe_gateway::watchdog::Beats;
+use troupe_replication::Replicas;
 
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
@@ -152,7 +152,7 @@ fn entrance(bound: &BoundSocket, is_tls: bool) -> ConsoleEntrance {
 }
 
 /// The address at which this machine reaches a listener.
-pub(crate) fn reachable(addr: SocketAddr) -> SocketAddr {
+pub fn reachable(addr: SocketAddr) -> SocketAddr {
     match addr {
         SocketAddr::V4(v4) if v4.ip().is_unspecified() => ([127, 0, 0, 1], v4.port()).into(),
         SocketAddr::V6(v6) if v6.ip().is_unspecified() => (std::net::Ipv6Addr::LOCALHOST, v6.port()).into(),

@@ -3,29 +3,29 @@
 use super::removed::removed_by;
 use super::view::StoreView;
 use super::{entropy, metrics, operator, peers, workers};
-use crate::admin::limits::BUCKETS_PER_REQUEST_MAX;
-use crate::admin::model::{
-    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
-};
-use crate::admin::{
-    BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
-    SnapshotArchive, UsageError, VariableError, local,
-};
-use crate::metrics::{Activity, Exposition, Top};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::interval;
-use troupe_actors::antientropy::CompareNow;
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{BucketId, NodeId};
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::replication::ReadError;
-use troupe_actors::store::journalled::JournalStats;
-use troupe_actors::store::lmdb::StoreStats;
-use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
+use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
+use troupe_admin::model::{
+    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+};
+use troupe_admin::{
+    BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
+    SnapshotArchive, UsageError, VariableError, local,
+};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_gateway::metrics::{Activity, Exposition, Top};
+use troupe_replication::ReadError;
+use troupe_replication::anti_entropy::CompareNow;
+use troupe_store::journalled::JournalStats;
+use troupe_store::lmdb::StoreStats;
+use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
 /// The delay between attempts to count a bucket's usage.
 const USAGE_RETRY: Duration = Duration::from_millis(200);

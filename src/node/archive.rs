@@ -2,13 +2,13 @@
 //!
 //! All files are opened at once, so the folder can be removed while the archive is read.
 
-use crate::admin::SnapshotArchive;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 use tar::Header;
 use tokio::sync::OwnedSemaphorePermit;
+use troupe_admin::SnapshotArchive;
 
 /// The length of a header. Files are padded to a multiple of it, and two empty blocks end the archive.
 const BLOCK_BYTES: u64 = 512;

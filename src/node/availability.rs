@@ -3,20 +3,20 @@
 
 use super::disk::Disk;
 use super::operator;
-use crate::admin::{LocalAnswer, LocalCall, LocalServing, ShardAvailability};
-use crate::metrics::CountedPeers;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::control::Control;
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::layout::{Layout, ReplicaSet};
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::shard::Shards;
-use troupe_actors::transport::DiskState;
+use troupe_admin::{LocalAnswer, LocalCall, LocalServing, ShardAvailability};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_control::Control;
+use troupe_control::layout::{Layout, ReplicaSet};
+use troupe_gateway::metrics::CountedPeers;
+use troupe_shard::Shards;
+use troupe_transport::DiskState;
 
 /// How long a replica may take to respond. A slower one also delays clients.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

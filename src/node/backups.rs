@@ -9,9 +9,6 @@
 //! Each is a `metadata_dir` that a node can start with: the stores, and the node's key.
 
 use super::{archive, identity};
-use crate::admin::SnapshotArchive;
-use crate::admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
-use crate::config::{Bytes, SnapshotConfig};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -26,11 +23,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
-use troupe_actors::blocking;
-use troupe_actors::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
-use troupe_actors::store::StoreError;
-use troupe_actors::store::lmdb::CopyError;
-use troupe_actors::store::set::StoreSet;
+use troupe_admin::SnapshotArchive;
+use troupe_admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
+use troupe_base::blocking;
+use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
+use troupe_config::{Bytes, SnapshotConfig};
+use troupe_store::StoreError;
+use troupe_store::lmdb::CopyError;
+use troupe_store::set::StoreSet;
 
 /// The default folder below the node's directory. `metadata_snapshots_dir` overrides it.
 const FOLDER: &str = "snapshots";

@@ -1,15 +1,15 @@
 //! The certificates of the node's ports, reloaded on SIGHUP.
 
 use super::NodeError;
-use crate::config::{Config, TlsFiles};
-use crate::edge::Certificate;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
-use troupe_actors::blocking;
+use troupe_base::blocking;
+use troupe_config::{Config, TlsFiles};
+use troupe_gateway::edge::Certificate;
 
 /// The certificates of the ports that use TLS.
 #[derive(Clone)]
-pub(crate) struct Certificates {
+pub struct Certificates {
     pub(super) k2v: Option<Arc<Certificate>>,
     pub(super) admin: Option<Arc<Certificate>>,
 }
@@ -27,7 +27,7 @@ impl Certificates {
     }
 
     /// Reloads the certificates on each signal. Open connections are not affected.
-    pub(crate) async fn follow(self, mut signal: Signal) {
+    pub async fn follow(self, mut signal: Signal) {
         while signal.recv().await.is_some() {
             let certificates = self.clone();
             if let Err(error) = blocking::run(move || certificates.reload()).await {

@@ -4,11 +4,11 @@ use super::repair::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use troupe_actors::blocking;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::ids::PartitionHash;
-use troupe_actors::limits::DAMAGED_ITEMS_MAX;
-use troupe_actors::store::set::StoreSet;
+use troupe_base::blocking;
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::PartitionHash;
+use troupe_base::limits::DAMAGED_ITEMS_MAX;
+use troupe_store::set::StoreSet;
 
 /// How often the reported damage is collected.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_actors::blocking;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::store::CommitError;
-use troupe_actors::store::lane::actor::{CheckFreeSpace, LaneActor};
-use troupe_actors::transport::DiskState;
+use troupe_base::blocking;
+use troupe_base::clock::monotonic_now;
+use troupe_store::CommitError;
+use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
+use troupe_transport::DiskState;
 
 /// How often the lanes are checked for free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! The metrics of anti-entropy, tombstone collection and expiry.
 
-use crate::admin::Gauge;
-use troupe_actors::antientropy::expiries::Expirer;
-use troupe_actors::antientropy::{Entropy, TombstoneCollector};
-use troupe_actors::cluster_time::ClusterClock;
+use troupe_admin::Gauge;
+use troupe_base::cluster_time::ClusterClock;
+use troupe_replication::anti_entropy::expiries::Expirer;
+use troupe_replication::anti_entropy::{Entropy, TombstoneCollector};
 
 /// Adds the gauges of both actors. `recovering_shards` comes from the shards, so that it agrees with the node's health.
 pub(super) fn add_gauges(

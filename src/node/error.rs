@@ -1,18 +1,18 @@
 //! Errors in starting, running and stopping a node.
 
 use super::identity::IdentityError;
-use crate::admin::socket::SocketError;
-use crate::edge::{CertificateError, TooFewDescriptors};
 use std::io;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use troupe_actors::control::{NewClusterError, StartError};
-use troupe_actors::engine::EngineError;
-use troupe_actors::incarnation::actor::IncarnationError;
-use troupe_actors::store::lmdb::OpenError;
-use troupe_actors::store::{CommitError, StoreError};
-use troupe_actors::transport::Duplicate;
-use troupe_actors::transport::tcp::TcpError;
+use troupe_actors::EngineError;
+use troupe_admin::socket::SocketError;
+use troupe_control::incarnation::actor::IncarnationError;
+use troupe_control::{NewClusterError, StartError};
+use troupe_gateway::edge::{CertificateError, TooFewDescriptors};
+use troupe_store::lmdb::OpenError;
+use troupe_store::{CommitError, StoreError};
+use troupe_transport::Duplicate;
+use troupe_transport::tcp::TcpError;
 
 /// A node fails to start, or stops abnormally.
 #[derive(Debug, thiserror::Error)]

@@ -2,8 +2,8 @@
 //! itself holds them.
 
 use super::NodeError;
-use crate::config::{Config, ConsistencySetting};
-use troupe_actors::layout::{Consistency, LayoutParameters};
+use troupe_config::{Config, ConsistencySetting};
+use troupe_control::layout::{Consistency, LayoutParameters};
 
 /// The parameters of a first layout version that this node creates.
 pub(super) fn parameters(config: &Config) -> Result<LayoutParameters, NodeError> {

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use troupe_actors::ids::NodeId;
+use troupe_base::ids::NodeId;
 
 /// The file's name in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";

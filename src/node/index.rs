@@ -1,16 +1,16 @@
 //! Reads a bucket's partitions from a quorum of the replicas of each shard.
 
-use crate::admin::UsageError;
-use crate::admin::limits::LARGEST_PARTITIONS_MAX;
-use crate::admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
 use std::time::Duration;
 use tokio::time::interval;
-use troupe_actors::control::Control;
-use troupe_actors::ids::BucketId;
-use troupe_actors::limits::INDEX_PAGE_ROWS_MAX;
-use troupe_actors::replication::index::shell::IndexEntry;
-use troupe_actors::replication::{ReadError, Replicas};
-use troupe_actors::store::range::KeyRange;
+use troupe_admin::UsageError;
+use troupe_admin::limits::LARGEST_PARTITIONS_MAX;
+use troupe_admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
+use troupe_base::ids::BucketId;
+use troupe_base::limits::INDEX_PAGE_ROWS_MAX;
+use troupe_control::Control;
+use troupe_replication::index::shell::IndexEntry;
+use troupe_replication::{ReadError, Replicas};
+use troupe_store::range::KeyRange;
 
 /// The delay between attempts.
 const RETRY: Duration = Duration::from_millis(200);

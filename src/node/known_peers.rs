@@ -11,9 +11,9 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
-use troupe_actors::ids::NodeId;
-use troupe_actors::transport::tcp::KnownPeers;
-use troupe_actors::whole_file;
+use troupe_base::ids::NodeId;
+use troupe_base::whole_file;
+use troupe_transport::tcp::KnownPeers;
 
 /// The file's name.
 pub(super) const FILE: &str = "peers";

@@ -1,21 +1,21 @@
 //! The node's stores and the lanes that write to them.
 
 use super::{NodeError, vital};
-use crate::config::{self, Bytes, StoreConfig};
-use crate::watchdog::Beats;
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use troupe_actors::blocking;
-use troupe_actors::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
-use troupe_actors::store::journalled::{Durability, LanesOptions, NodeStore};
-use troupe_actors::store::lane::LaneHandle;
-use troupe_actors::store::lane::actor::{Drain, LaneActor, OnBroken};
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{CommitError, Epoch};
+use troupe_base::blocking;
+use troupe_base::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
+use troupe_config::{self as config, Bytes, StoreConfig};
+use troupe_gateway::watchdog::Beats;
+use troupe_store::journalled::{Durability, LanesOptions, NodeStore};
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::{Drain, LaneActor, OnBroken};
+use troupe_store::set::StoreSet;
+use troupe_store::{CommitError, Epoch};
 
 /// The number of environments over which a new node spreads its shards. One commit at a time keeps groups large, and a
 /// disk syncs only one at a time anyway.

@@ -12,13 +12,14 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_actors::antientropy::expiries::ExpiryPass;
-use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::{ClusterClock, SavedTime};
-use troupe_actors::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_S_MAX};
-use troupe_actors::store::Store;
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::{blocking, whole_file};
+use troupe_base::blocking;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::{ClusterClock, SavedTime};
+use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_S_MAX};
+use troupe_base::whole_file;
+use troupe_replication::anti_entropy::expiries::ExpiryPass;
+use troupe_store::Store;
+use troupe_store::set::StoreSet;
 
 const FILE: &str = "last-time";
 

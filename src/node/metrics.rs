@@ -1,15 +1,15 @@
 //! The node's metrics other than its gauges: commits, queues, replication and stored data.
 
 use super::view::StoreView;
-use crate::metrics::{Exposition, Kind};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use troupe_actors::control::Bucket;
-use troupe_actors::ids::BucketId;
-use troupe_actors::replication::ReplicaCounts;
-use troupe_actors::store::Store;
-use troupe_actors::store::journalled::Commits;
-use troupe_actors::store::totals::BucketTotal;
+use troupe_base::ids::BucketId;
+use troupe_control::Bucket;
+use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_replication::ReplicaCounts;
+use troupe_store::Store;
+use troupe_store::journalled::Commits;
+use troupe_store::totals::BucketTotal;
 
 type OfBucket = fn(&BucketTotal) -> u64;
 

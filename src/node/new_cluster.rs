@@ -11,15 +11,15 @@ use super::NodeError;
 use super::identity::{self, KEY_FILE};
 use super::known_peers;
 use super::lanes::Lanes;
-use crate::config::Config;
-use crate::watchdog::Beats;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use troupe_actors::clock::wall_now;
-use troupe_actors::control::NewCluster;
-use troupe_actors::ids::NodeId;
-use troupe_actors::store::Snapshot;
+use troupe_base::clock::wall_now;
+use troupe_base::ids::NodeId;
+use troupe_config::Config;
+use troupe_control::NewCluster;
+use troupe_gateway::watchdog::Beats;
+use troupe_store::Snapshot;
 
 /// Holds the new key until the control plane names it.
 const NEW_KEY_FILE: &str = "node_key.new-cluster";

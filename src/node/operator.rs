@@ -1,14 +1,14 @@
 //! Forwards admin calls between nodes.
 
-use crate::admin::local;
-use crate::admin::{Admin, LocalAnswer, LocalCall};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::time::Duration;
-use troupe_actors::ids::NodeId;
-use troupe_actors::limits::REQUEST_DEADLINE_MS_MAX;
-use troupe_actors::transport::{Link, PeerService, Refusal, Subsystem, Transport};
+use troupe_admin::local;
+use troupe_admin::{Admin, LocalAnswer, LocalCall};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::REQUEST_DEADLINE_MS_MAX;
+use troupe_transport::{Link, PeerService, Refusal, Subsystem, Transport};
 
 /// How long another node may take to respond. An operator is waiting.
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -1,10 +1,10 @@
 //! The state of other nodes, combined from the links and from membership.
 
-use crate::admin::{PeerInfo, PeerLiveness};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::ids::NodeId;
-use troupe_actors::membership::{Member, MemberState, Membership};
-use troupe_actors::transport::LinkState;
+use troupe_admin::{PeerInfo, PeerLiveness};
+use troupe_base::ids::NodeId;
+use troupe_control::membership::{Member, MemberState, Membership};
+use troupe_transport::LinkState;
 
 pub(super) fn seen(
     links: &BTreeMap<NodeId, LinkState>,

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::control::{Control, ControlSnapshot};
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{LayoutVersion, StagedRole};
-use troupe_actors::transport::tcp::Tcp;
+use troupe_base::ids::NodeId;
+use troupe_control::layout::{LayoutVersion, StagedRole};
+use troupe_control::{Control, ControlSnapshot};
+use troupe_transport::tcp::Tcp;
 
 /// How often the layout is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ fn removed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_actors::layout::NodeRole;
+    use troupe_control::layout::NodeRole;
 
     const A: NodeId = NodeId([1; 32]);
     const B: NodeId = NodeId([2; 32]);

@@ -12,7 +12,6 @@ mod progress;
 
 pub(super) use progress::{RepairKind, RepairProgress, RepairState};
 
-use crate::admin::model::{RepairType, ScrubCommand};
 use pace::Pace;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -20,19 +19,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use troupe_actors::control::Control;
-use troupe_actors::ids::{Partition, PartitionHash, ShardIndex, SortKey};
-use troupe_actors::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
-use troupe_actors::replication::Replicas;
-use troupe_actors::shard::Shards;
-use troupe_actors::store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
-use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::lane::{LaneHandle, Owner, PersistError};
-use troupe_actors::store::lmdb::CompactionStep;
-use troupe_actors::store::segments::Segment;
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Snapshot, StoreError, Write};
-use troupe_actors::whole_file;
+use troupe_admin::model::{RepairType, ScrubCommand};
+use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
+use troupe_base::whole_file;
+use troupe_control::Control;
+use troupe_replication::Replicas;
+use troupe_shard::Shards;
+use troupe_store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
+use troupe_store::journalled::NodeStore;
+use troupe_store::lane::{LaneHandle, Owner, PersistError};
+use troupe_store::lmdb::CompactionStep;
+use troupe_store::segments::Segment;
+use troupe_store::set::StoreSet;
+use troupe_store::{Snapshot, StoreError, Write};
 
 const FILE: &str = "repair";
 

@@ -8,8 +8,8 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
-use troupe_actors::clock::wall_now;
-use troupe_actors::whole_file;
+use troupe_base::clock::wall_now;
+use troupe_base::whole_file;
 
 const FILE: &str = "last-restore";
 

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
-use troupe_actors::blocking;
-use troupe_actors::clock::monotonic_now;
+use troupe_base::blocking;
+use troupe_base::clock::monotonic_now;
 
 /// How long a report waits for a reading. After that it shows the previous one.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -2,7 +2,6 @@
 
 use super::NodeError;
 use super::availability::Prober;
-use crate::edge::AcceptGate;
 use actix_web::dev::Server;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,8 +11,9 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout};
-use troupe_actors::control::Readiness;
-use troupe_actors::limits::SHARD_COUNT;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_control::Readiness;
+use troupe_gateway::edge::AcceptGate;
 
 /// How long the port stays closed while requests cannot be served. After that it opens, and clients get an error with
 /// the reason.

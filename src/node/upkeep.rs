@@ -4,12 +4,12 @@ use super::backups::Backups;
 use super::damaged_rows;
 use super::lanes::Lanes;
 use super::repair::{RepairParts, Repairs};
-use crate::config::Config;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
-use troupe_actors::engine::Engine;
-use troupe_actors::store::lane::LaneHandle;
+use troupe_actors::Engine;
+use troupe_config::Config;
+use troupe_store::lane::LaneHandle;
 
 /// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {

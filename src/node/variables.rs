@@ -5,13 +5,13 @@
 //! ```
 
 use super::repair::Repairs;
-use crate::admin::VariableError;
-use crate::config::Bytes;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use troupe_actors::antientropy::{Entropy, Rate};
-use troupe_actors::whole_file;
+use troupe_admin::VariableError;
+use troupe_base::whole_file;
+use troupe_config::Bytes;
+use troupe_replication::anti_entropy::{Entropy, Rate};
 
 const FILE: &str = "variables";
 

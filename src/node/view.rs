@@ -7,20 +7,20 @@ use super::rpc::Peering;
 use super::sample::Sample;
 use super::upkeep::Upkeep;
 use super::variables::Variables;
-use crate::admin::model::FreeSpaceResp;
-use crate::metrics::{CallMetrics, CountedPeers, Top};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use troupe_actors::antientropy::expiries::Expirer;
-use troupe_actors::antientropy::{Entropy, TombstoneCollector};
-use troupe_actors::control::Control;
-use troupe_actors::engine::DataLossStatus;
-use troupe_actors::membership::Membership;
-use troupe_actors::replication::Replicas;
-use troupe_actors::shard::Shards;
-use troupe_actors::store::lmdb::StoreStats;
-use troupe_actors::store::set::StoreSet;
+use troupe_actors::DataLossStatus;
+use troupe_admin::model::FreeSpaceResp;
+use troupe_control::Control;
+use troupe_control::membership::Membership;
+use troupe_gateway::metrics::{CallMetrics, CountedPeers, Top};
+use troupe_replication::Replicas;
+use troupe_replication::anti_entropy::expiries::Expirer;
+use troupe_replication::anti_entropy::{Entropy, TombstoneCollector};
+use troupe_shard::Shards;
+use troupe_store::lmdb::StoreStats;
+use troupe_store::set::StoreSet;
 
 /// A node's stores and shards.
 pub(super) struct StoreView {

@@ -5,19 +5,19 @@
 //! crash. A panic on any other thread does not end the process.
 
 use super::NodeError;
-use crate::watchdog::Beats;
 use actix::Arbiter;
 use std::cell::Cell;
 use std::io;
 use std::sync::Once;
 use std::thread::{self, JoinHandle};
+use troupe_gateway::watchdog::Beats;
 
 thread_local! {
     static IS_VITAL: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Installs a hook that ends the process after reporting a panic on a vital thread.
-pub(crate) fn end_with_vital_threads() {
+pub fn end_with_vital_threads() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let report = std::panic::take_hook();

@@ -3,15 +3,15 @@
 use super::backups::SnapshotProgress;
 use super::repair::{RepairKind, RepairProgress, RepairState};
 use super::view::StoreView;
-use crate::admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
-use crate::config::Bytes;
-use troupe_actors::antientropy::expiries::ExpiryProgress;
-use troupe_actors::antientropy::{CollectionProgress, EntropyProgress};
-use troupe_actors::control;
-use troupe_actors::ids::NodeId;
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::membership::{MemberState, Membership};
-use troupe_actors::store::journalled::JournalStats;
+use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
+use troupe_control as control;
+use troupe_control::membership::{MemberState, Membership};
+use troupe_replication::anti_entropy::expiries::ExpiryProgress;
+use troupe_replication::anti_entropy::{CollectionProgress, EntropyProgress};
+use troupe_store::journalled::JournalStats;
 
 /// Lists all workers. The comparisons with other nodes come last, so the ids of all other workers are stable while the
 /// node runs.

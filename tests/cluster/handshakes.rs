@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Instant;
-use troupe_actors::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
+use troupe_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_SECOND_MAX};
 use troupe_harness::stranger::{Stranger, connect, is_let_go};
 use troupe_harness::{Cluster, RPC_SECRET, bystander};
 

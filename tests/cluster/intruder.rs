@@ -4,20 +4,22 @@
 
 use std::net::SocketAddr;
 use std::time::Duration;
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::control::{ControlMessage, ControlState, Envelope, Lifetime};
-use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
-use troupe_actors::incarnation::{self, CommitReport, IncarnationId};
-use troupe_actors::shard::message::MergeRequest;
-use troupe_actors::shard::{ItemState, States};
-use troupe_actors::transport::{Refusal, Subsystem};
-use troupe_actors::{antientropy, membership, replication};
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_control::incarnation::{self, CommitReport, IncarnationId};
+use troupe_control::membership;
+use troupe_control::{ControlMessage, ControlState, Envelope, Lifetime};
 use troupe_harness::stranger::{Stranger, is_let_go};
+use troupe_replication as replication;
+use troupe_replication::anti_entropy;
+use troupe_shard::message::MergeRequest;
+use troupe_shard::{ItemState, States};
+use troupe_transport::{Refusal, Subsystem};
 
 /// The partition key and the sort key of the item that is forged.
 pub(crate) const FORGED: &str = "forged";
 
-/// Kinds of frames, see `actors/src/transport/frame.rs`.
+/// Kinds of frames, see `actors/transport/frame.rs`.
 const REQUEST: u8 = 2;
 const ANSWER: u8 = 3;
 const REFUSED: u8 = 4;
@@ -112,7 +114,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     let read = replication::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
     [
         (Subsystem::Merge, MergeRequest::encode(shard, &states)),
-        (Subsystem::AntiEntropy, antientropy::EntropyRequest::Push(shard, states).encode()),
+        (Subsystem::AntiEntropy, anti_entropy::EntropyRequest::Push(shard, states).encode()),
         (Subsystem::Replication, read.encode()),
         (Subsystem::Operator, br#""CreateMetadataSnapshot""#.to_vec()),
     ]

@@ -2,11 +2,11 @@ use crate::now;
 use crate::world::node_id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::incarnation::{CommitReport, IncarnationId, Message};
-use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::transport::Environment;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_control::incarnation::{CommitReport, IncarnationId, Message};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_transport::Environment;
 
 const REPLICATION_FACTOR: u8 = 3;
 
@@ -36,7 +36,7 @@ fn measure_one(count: usize) {
         boot: 1_700_000_000_000,
         stores: vec![Environment { id: u64::MAX, sequence: 1 << 40 }],
     };
-    let pulse = troupe_actors::membership::Message::Incarnation(Message::Heartbeat(memory)).encode().len();
+    let pulse = troupe_control::membership::Message::Incarnation(Message::Heartbeat(memory)).encode().len();
     println!(
         "| {count} | {first_took:.2} s | {second_took:.2} s | {moved} of {} | {}, {} | {} KB | {sharing:.0} | {:.0} |",
         SHARD_COUNT * usize::from(REPLICATION_FACTOR),

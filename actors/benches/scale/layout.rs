@@ -9,14 +9,14 @@ use crate::world::node_id;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Instant;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::CONTROL_TICK_MS;
+use troupe_control::layout::{Incarnation, Layout, LayoutParameters, ShardSet};
+use troupe_control::{
     ClusterSecret, Command, ControlCore, ControlState, Effect, Event, PublishedLayouts, RequestId, Row,
     Secrets, Stamp,
 };
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{Incarnation, Layout, LayoutParameters, ShardSet};
-use troupe_actors::limits::CONTROL_TICK_MS;
 
 const REPLICATION_FACTOR: u8 = 3;
 const MESSAGE_US: u64 = 2_000;

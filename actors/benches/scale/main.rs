@@ -18,13 +18,13 @@ mod membership;
 mod replicas;
 mod requests;
 #[expect(dead_code, reason = "the tests of the module use the rest of it")]
-#[path = "../../src/membership/tests/world.rs"]
+#[path = "../../control/membership/tests/world.rs"]
 mod world;
 
 use std::time::Instant;
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::NodeId;
-use troupe_actors::membership::{
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_control::membership::{
     About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now,
 };
 

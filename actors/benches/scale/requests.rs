@@ -2,7 +2,7 @@
 //! item.
 
 use crate::replicas::{Cluster, with_nodes};
-use troupe_actors::causality::{Context, Value};
+use troupe_causality::{Context, Value};
 
 const NODES: [u8; 5] = [1, 3, 5, 10, 30];
 const REQUESTS: usize = 600;

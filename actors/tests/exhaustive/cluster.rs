@@ -10,16 +10,16 @@ use fingerprint::SharedReplica;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::LazyLock;
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{ActorId, BucketId, NodeId, Partition, PartitionKey, SortKey};
-use troupe_actors::layout::Consistency;
-use troupe_actors::shard::{
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ActorId, BucketId, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_control::layout::Consistency;
+use troupe_shard::{
     Effect, Event, ItemWrite, Moment, PeerSide, RequestId, RoundEnd, ShardCore, ShardLimits, States,
     Transition, WritePlan,
 };
-use troupe_actors::store::lane::{BatchId, Fence};
-use troupe_actors::store::{Epoch, Position, ShardMeta, StoredItem, Write};
+use troupe_store::lane::{BatchId, Fence};
+use troupe_store::{Epoch, Position, ShardMeta, StoredItem, Write};
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
 static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {

@@ -9,7 +9,7 @@ mod cluster;
 use crate::effort::tried;
 use cluster::{Bounds, Cluster, Racer, Step};
 use std::collections::HashSet;
-use troupe_actors::mutation::{Mutation, turn_on};
+use troupe_base::mutation::{Mutation, turn_on};
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {

@@ -18,7 +18,7 @@ mod step;
 use effort::tried;
 use search::search;
 use step::{Bounds, Step};
-use troupe_actors::mutation::Mutation;
+use troupe_base::mutation::Mutation;
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {

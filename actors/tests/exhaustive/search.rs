@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::step::{Bounds, Step, possible_steps};
 use std::collections::hash_map::{Entry, HashMap};
-use troupe_actors::mutation::{Mutation, turn_on};
+use troupe_base::mutation::{Mutation, turn_on};
 
 /// One state in this many is also run to rest, to check convergence.
 const RESTS_EACH: u64 = 64;

@@ -11,14 +11,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::ids::SortKey;
-use troupe_actors::limits::DELETED_RUN_ROWS_MIN;
-use troupe_actors::mutation::Mutation;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::shard::ItemWrite;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::SortKey;
+use troupe_base::limits::DELETED_RUN_ROWS_MIN;
+use troupe_base::mutation::Mutation;
+use troupe_causality::{Context, Item, Value};
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_shard::ItemWrite;
+use troupe_store::range::KeyRange;
 
 const SEEDS: u64 = 4;
 

@@ -4,17 +4,17 @@ use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::ids::{ActorId, ShardIndex, SortKey};
-use troupe_actors::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
-use troupe_actors::replication::conditional::core::leaders;
-use troupe_actors::replication::message::Message;
-use troupe_actors::shard::{
+use troupe_base::ids::{ActorId, ShardIndex, SortKey};
+use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_replication::conditional::core::leaders;
+use troupe_replication::message::Message;
+use troupe_shard::{
     Condition, ItemState, ItemWrite, Lineage, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
     RegisterRequest, WriteError,
 };
-use troupe_actors::store::CommitError;
-use troupe_actors::transport::{Link, Refusal, Subsystem, Transport};
+use troupe_store::CommitError;
+use troupe_transport::{Link, Refusal, Subsystem, Transport};
 
 fn shard() -> ShardIndex {
     partition("pk").shard()

@@ -1,13 +1,13 @@
 use crate::world::{Cluster, partition, texts, with_cluster};
 use std::ops::Range;
 use std::sync::Arc;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::ids::SortKey;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::shard::{ItemWrite, WritePlan};
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::transport::memory::MemoryTraffic;
+use troupe_base::ids::SortKey;
+use troupe_causality::{Context, Item, Value};
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_shard::{ItemWrite, WritePlan};
+use troupe_store::range::KeyRange;
+use troupe_test_kit::network::MemoryTraffic;
 
 fn name(number: usize) -> String {
     format!("job{number:06}")

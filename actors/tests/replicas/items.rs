@@ -1,10 +1,10 @@
 use crate::world::{partition, with_cluster};
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::ReadError;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::{ItemKey, SortKey};
+use troupe_causality::{Context, Item, Value};
+use troupe_replication::ReadError;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_store::range::KeyRange;
 
 #[test]
 fn a_read_repairs_a_replica_that_was_behind_before_it_answers() {

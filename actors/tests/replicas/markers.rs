@@ -5,16 +5,16 @@ use crate::watches::follower::list_feed;
 use crate::world::{Cluster, partition};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use troupe_actors::causality::{Context, SeenMarker, Value};
-use troupe_actors::clock::wall_now;
-use troupe_actors::mutation::Mutation;
-use troupe_actors::replication::ReadError;
-use troupe_actors::replication::feed::{Feed, FeedEvent, PartitionMarkers};
-use troupe_actors::replication::range_poll::shell::RangeChange;
-use troupe_actors::replication::range_poll::{PollVerdict, renewal_of};
-use troupe_actors::shard::{PollError, ShardLimits};
-use troupe_actors::store::Position;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::clock::wall_now;
+use troupe_base::mutation::Mutation;
+use troupe_causality::{Context, SeenMarker, Value};
+use troupe_replication::ReadError;
+use troupe_replication::feed::{Feed, FeedEvent, PartitionMarkers};
+use troupe_replication::range_poll::shell::RangeChange;
+use troupe_replication::range_poll::{PollVerdict, renewal_of};
+use troupe_shard::{PollError, ShardLimits};
+use troupe_store::Position;
+use troupe_store::range::KeyRange;
 
 /// How long tombstones are kept. Markers are renewed after a quarter of it.
 const DELAY: Duration = Duration::from_secs(80);

@@ -2,13 +2,13 @@ use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use troupe_actors::causality::{Context, SeenMarker};
-use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
-use troupe_actors::replication::poll::shell::{QuorumSubscription, WakeReason};
-use troupe_actors::replication::range_poll::shell::{RangeChange, RangeChanges};
-use troupe_actors::shard::Watched;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::{ItemKey, NodeId, SortKey};
+use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_causality::{Context, SeenMarker};
+use troupe_replication::poll::shell::{QuorumSubscription, WakeReason};
+use troupe_replication::range_poll::shell::{RangeChange, RangeChanges};
+use troupe_shard::Watched;
+use troupe_store::range::KeyRange;
 
 fn item(sort_key: &str) -> Watched {
     Watched::Item(ItemKey {

@@ -11,13 +11,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_actors::causality::Context;
-use troupe_actors::clock::{WallMs, simulate_clocks};
-use troupe_actors::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
-use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::replication::take::{TakeQuery, Taken};
-use troupe_actors::shard::{Condition, ShardLimits, WriteError};
-use troupe_actors::store::range::KeyRange;
+use troupe_base::clock::{WallMs, simulate_clocks};
+use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_causality::Context;
+use troupe_replication::take::{TakeQuery, Taken};
+use troupe_shard::{Condition, ShardLimits, WriteError};
+use troupe_store::range::KeyRange;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::layout::{Layout, LayoutParameters, NodeRole, StagedRole};
-use troupe_actors::limits::{PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
-use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::replication::Replicas;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::range_read::delete::deletion;
-use troupe_actors::shard::{ItemWrite, WritePlan};
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::transport::{Services, Subsystem};
+use troupe_base::ids::{ItemKey, NodeId, SortKey};
+use troupe_base::limits::{PAGE_ITEMS_MAX, PAGE_SIBLINGS_MAX};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_causality::{Context, Item, Value};
+use troupe_control::layout::{Layout, LayoutParameters, NodeRole, StagedRole};
+use troupe_replication::Replicas;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_replication::range_read::delete::deletion;
+use troupe_shard::{ItemWrite, WritePlan};
+use troupe_store::range::KeyRange;
+use troupe_transport::{Services, Subsystem};
 
 /// Writes `count` concurrent tombstones at one replica only.
 async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &Context, count: usize) {

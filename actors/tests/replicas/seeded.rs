@@ -13,13 +13,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_actors::causality::Context;
-use troupe_actors::clock::{WallMs, simulate_clocks};
-use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::shard::Watched;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::transport::memory::MemoryNetwork;
-use troupe_actors::transport::{Link, LinkState, NotSent, OnOutcome, Subsystem, Transport};
+use troupe_base::clock::{WallMs, simulate_clocks};
+use troupe_base::ids::{ItemKey, NodeId, SortKey};
+use troupe_causality::Context;
+use troupe_shard::Watched;
+use troupe_store::range::KeyRange;
+use troupe_test_kit::network::MemoryNetwork;
+use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Subsystem, Transport};
 
 /// The seeds that a test run tries, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 4;

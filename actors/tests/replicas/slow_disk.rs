@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use troupe_actors::limits::LANE_BATCHES_MAX;
-use troupe_actors::store::lane::PersistAll;
+use troupe_base::limits::LANE_BATCHES_MAX;
+use troupe_store::lane::PersistAll;
 
 /// The switch of one disk.
 #[derive(Clone, Default)]

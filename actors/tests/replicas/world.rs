@@ -9,27 +9,27 @@ use slow_disk::SlowDisk;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::cluster_time::ClusterClock;
-use troupe_actors::control::{Command, Control};
-use troupe_actors::engine::{Engine, EngineSettings, EngineStores, EngineTransport};
-use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
-use troupe_actors::incarnation::actor::OpenedIncarnation;
-use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_actors::membership::{About, MemberId};
-use troupe_actors::replication::index::shell::IndexEntry;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::{ReadError, Replicas};
-use troupe_actors::shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
-use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::lane::LaneHandle;
-use troupe_actors::store::lane::actor::LaneActor;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::{Epoch, Snapshot};
-use troupe_actors::transport::memory::MemoryNetwork;
-use troupe_actors::transport::{Environment, Peers};
+use troupe_actors::{Engine, EngineSettings, EngineStores, EngineTransport};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Item, Value};
+use troupe_control::incarnation::actor::OpenedIncarnation;
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_control::membership::{About, MemberId};
+use troupe_control::{Command, Control};
+use troupe_replication::index::shell::IndexEntry;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_replication::{ReadError, Replicas};
+use troupe_shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
+use troupe_store::counters::PartitionCounters;
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::range::KeyRange;
+use troupe_store::{Epoch, Snapshot};
+use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_transport::{Environment, Peers};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 
@@ -304,7 +304,7 @@ impl Node {
         background_thread: ArbiterHandle,
     ) -> (Node, Engine) {
         let number = u64::from(id.0[0]);
-        let store = Arc::new(MemoryStore::new(Epoch(number)));
+        let store = Arc::new(memory_store(Epoch(number)));
         let on_broken = Box::new(|failure: &_| panic!("{failure}"));
         let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
         let (disk, lane) = SlowDisk::before(lane.recipient());

@@ -1,13 +1,13 @@
 use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
-use troupe_actors::causality::{CLOSED, Context, Item, Value};
-use troupe_actors::ids::{ActorId, SortKey};
-use troupe_actors::shard::clock::{Moment, PeerSide};
-use troupe_actors::shard::message::{MergeAnswer, MergeRequest};
-use troupe_actors::shard::{
+use troupe_base::ids::{ActorId, SortKey};
+use troupe_causality::{CLOSED, Context, Item, Value};
+use troupe_shard::clock::{Moment, PeerSide};
+use troupe_shard::message::{MergeAnswer, MergeRequest};
+use troupe_shard::{
     BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States, UnknownCause, WriteError,
 };
-use troupe_actors::transport::PeerService;
+use troupe_transport::PeerService;
 
 #[test]
 fn what_one_node_acknowledged_is_read_by_every_other_at_once() {

@@ -1,10 +1,10 @@
-//! Adds up the rare situations (`actors/src/coverage.rs`) that a series of runs reached.
+//! Adds up the rare situations (`actors/base/coverage.rs`) that a series of runs reached.
 
 use crate::shape::{Part, Shape};
 use crate::simulation::{CLUSTER, Simulation};
 use std::collections::BTreeMap;
 use std::fmt;
-use troupe_actors::coverage::Situation;
+use troupe_base::coverage::Situation;
 
 /// How often a series of runs reached each situation that it must reach. It is displayed as a table.
 pub(crate) struct Coverage {

@@ -6,7 +6,7 @@ use crate::invariants::pages;
 use crate::shape::Shape;
 use crate::simulation::{CLUSTER, NODE};
 use crate::{MUTATION_SEEDS_MAX, catch, check};
-use troupe_actors::mutation::Mutation;
+use troupe_base::mutation::Mutation;
 
 fn shape() -> Shape {
     Shape { has_deleted_runs: true, ..Shape::whole() }

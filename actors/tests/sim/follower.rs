@@ -3,8 +3,8 @@
 use crate::keyspace::{ITEM_COUNT, ItemIndex, PARTITION_COUNT};
 use crate::oracle::Writes;
 use crate::random::Random;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::store::range::KeyRange;
+use troupe_causality::SeenMarker;
+use troupe_store::range::KeyRange;
 
 /// A client that keeps a copy of a range up to date.
 pub(crate) struct Follower {

@@ -5,7 +5,7 @@ use crate::random::Random;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
-use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
+use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
 
 type Sector = [u8; SECTOR_BYTES];
 

@@ -1,8 +1,8 @@
 //! The few items that all clients contend for.
 
 use std::sync::LazyLock;
-use troupe_actors::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_store::range::KeyRange;
 
 pub(crate) const PARTITION_COUNT: usize = 3;
 const SORT_KEYS: [&str; 5] = ["a1", "a2", "a3", "b1", "b2"];

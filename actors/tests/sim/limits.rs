@@ -1,8 +1,8 @@
 //! The limits of a simulated node. They are so low that every run reaches them.
 
 use crate::random::Random;
-use troupe_actors::replication::range_read::cursor::PageLimits;
-use troupe_actors::shard::ShardLimits;
+use troupe_replication::range_read::cursor::PageLimits;
+use troupe_shard::ShardLimits;
 
 pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
     concurrent_values_max: 3,

@@ -3,10 +3,10 @@
 use crate::disk::DiskStore;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
-use troupe_actors::antientropy::StoredShards;
-use troupe_actors::ids::{ActorId, ShardIndex};
-use troupe_actors::shard::{Moment, Register, ReplicaStatus, ShardCore, View};
-use troupe_actors::store::{Store, StoreError, StoreSnapshot};
+use troupe_base::ids::{ActorId, ShardIndex};
+use troupe_replication::anti_entropy::StoredShards;
+use troupe_shard::{Moment, Register, ReplicaStatus, ShardCore, View};
+use troupe_store::{Store, StoreError, StoreSnapshot};
 
 /// The store and the shard cores of one node.
 pub(crate) struct LocalShards<'n> {

@@ -1,8 +1,8 @@
 //! A model of the lane's thread: a mailbox, and the commit that blocks the thread.
 
 use std::collections::VecDeque;
-use troupe_actors::store::lane::Batch;
-use troupe_actors::store::lane::core::{Effect, Event, LaneCore};
+use troupe_store::lane::Batch;
+use troupe_store::lane::core::{Effect, Event, LaneCore};
 
 /// A lane whose batches are of kind `P`.
 pub(crate) struct Lane<P> {

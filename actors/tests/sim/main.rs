@@ -46,8 +46,8 @@ use shape::Shape;
 use simulation::{CLUSTER, CONDITIONAL, NODE, Outcome, Simulation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use troupe_actors::clock::{monotonic_now, wall_now};
-use troupe_actors::mutation::Mutation;
+use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::mutation::Mutation;
 
 /// The number of fixed seeds in a whole and in a short test run. A run of a cluster takes longer than a run of one node.
 const FIXED_SEEDS: [u64; 2] = [1_000, 50];

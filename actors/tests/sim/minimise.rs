@@ -3,7 +3,7 @@
 use crate::effort::tried;
 use crate::shape::Shape;
 use crate::simulation::Simulation;
-use troupe_actors::mutation::Mutation;
+use troupe_base::mutation::Mutation;
 
 /// The number of seeds to try for each smaller shape, in a whole and in a short test run. Without a part, the same seed
 /// gives another run.

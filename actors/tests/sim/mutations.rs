@@ -5,7 +5,7 @@ use crate::invariants::{
     control, counters, digests, dots, pages, polls, ranges, recovered, refused, rest, snapshots, tokens,
 };
 use crate::shape::{Part, Shape};
-use troupe_actors::mutation::Mutation;
+use troupe_base::mutation::Mutation;
 
 /// The invariants that break when an actor mints a dot a second time.
 const MINTED: &[&str] = &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, rest::SOUND];

@@ -5,8 +5,8 @@
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use std::collections::BTreeMap;
-use troupe_actors::causality::{CLOSED, Context, Dot};
-use troupe_actors::ids::ActorId;
+use troupe_base::ids::ActorId;
+use troupe_causality::{CLOSED, Context, Dot};
 
 /// The most writes that one run tries.
 pub(crate) const WRITES_MAX: usize = 512;

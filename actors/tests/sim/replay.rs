@@ -7,7 +7,7 @@
 //! * `--seed N` selects the run, and `--cluster` simulates a cluster instead of one node.
 //! * `--deleted-runs` makes listings skip and omit tombstones.
 //! * `--conditional` simulates a cluster with conditional writes.
-//! * `--mutation NAME` switches on a mutation (`actors/src/mutation.rs`).
+//! * `--mutation NAME` switches on a mutation (`actors/base/mutation.rs`).
 //! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.
 //! * `--requests N` and `--without PART` shrink a run by hand.
@@ -17,7 +17,7 @@
 use crate::minimise::{Failing, minimise};
 use crate::shape::{Part, Shape};
 use crate::simulation::{self, Simulation};
-use troupe_actors::mutation::Mutation;
+use troupe_base::mutation::Mutation;
 
 /// The variable with the options. If it is not set, seed 0 runs and its trace is not printed.
 const OPTIONS: &str = "TROUPE_SIM_REPLAY";

@@ -1,6 +1,6 @@
 //! The faults and clients that a run includes. It includes all of them unless it is being shrunk.
 
-use troupe_actors::limits::DELETED_RUN_ROWS_MIN;
+use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
 /// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that the rest of the run
 /// changes little.

@@ -5,8 +5,8 @@ use crate::invariants::Violation;
 use crate::shape::{Part, Shape};
 use crate::trace::Trace;
 use std::collections::BTreeMap;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::mutation::{Mutation, turn_on};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::mutation::{Mutation, turn_on};
 
 /// One kind of run.
 #[derive(Clone, Copy)]

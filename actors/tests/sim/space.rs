@@ -1,6 +1,6 @@
 //! Free space on the disk. Growing writes must leave a reserve, so that deletions always fit.
 
-use troupe_actors::store::CommitError;
+use troupe_store::CommitError;
 
 /// Bytes that only writes that do not grow may use. One deletion writes less.
 pub(crate) const RESERVE_BYTES: u64 = 256;

@@ -3,7 +3,7 @@
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Oracle, WriteId, Writes};
 use std::sync::LazyLock;
-use troupe_actors::causality::{Context, Item, TokenKey};
+use troupe_causality::{Context, Item, TokenKey};
 
 static TOKEN_KEY: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new(&[7; 32]));
 

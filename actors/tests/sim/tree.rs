@@ -3,10 +3,10 @@
 use crate::fuse::{Done, Fuse, failed};
 use crate::space::Space;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use troupe_actors::store::memory::{Image, MemorySnapshot, MemoryTree};
-use troupe_actors::store::rows::{Keyspace, RowChange};
-use troupe_actors::store::tree::{SpaceNeed, Tree};
-use troupe_actors::store::{CommitError, Epoch, FailureCause, StoreError};
+use troupe_store::rows::{Keyspace, RowChange};
+use troupe_store::tree::{SpaceNeed, Tree};
+use troupe_store::{CommitError, Epoch, FailureCause, StoreError};
+use troupe_test_kit::store::{Image, MemorySnapshot, MemoryTree};
 
 type Hook = Box<dyn FnOnce() + Send>;
 

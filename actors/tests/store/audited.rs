@@ -1,9 +1,9 @@
 //! Partition audits that read a few rows in each step.
 
 use crate::model::{Model, commit, partition};
-use troupe_actors::store::Epoch;
-use troupe_actors::store::integrity::audit::{AuditStep, PartitionAudit};
-use troupe_actors::store::memory::MemoryStore;
+use troupe_store::Epoch;
+use troupe_store::integrity::audit::{AuditStep, PartitionAudit};
+use troupe_test_kit::store::{MemoryStore, memory_store};
 
 fn step(store: &MemoryStore, audit: &mut PartitionAudit, bytes_max: usize) -> AuditStep {
     audit.step(&store.snapshot().unwrap(), bytes_max).unwrap()
@@ -11,7 +11,7 @@ fn step(store: &MemoryStore, audit: &mut PartitionAudit, bytes_max: usize) -> Au
 
 #[test]
 fn an_audit_in_small_steps_matches_the_stored_state() {
-    let (store, mut model) = (MemoryStore::new(Epoch(1)), Model::default());
+    let (store, mut model) = (memory_store(Epoch(1)), Model::default());
     let names = ["a", "b", "c", "d", "e"];
     commit(&store, &names.map(|name| model.put("p", name, Some(&[1; 100]))));
     let mut audit = PartitionAudit::new(partition("p").hash);
@@ -28,7 +28,7 @@ fn an_audit_in_small_steps_matches_the_stored_state() {
 
 #[test]
 fn a_write_between_two_steps_is_noticed() {
-    let (store, mut model) = (MemoryStore::new(Epoch(1)), Model::default());
+    let (store, mut model) = (memory_store(Epoch(1)), Model::default());
     commit(&store, &["a", "b"].map(|name| model.put("p", name, Some(b"1"))));
     let mut audit = PartitionAudit::new(partition("p").hash);
     step(&store, &mut audit, 1);

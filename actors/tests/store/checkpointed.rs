@@ -1,8 +1,8 @@
 //! A store that runs part of a checkpoint after every commit.
 
-use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
+use troupe_store::journalled::NodeStore;
+use troupe_store::segments::SegmentDigests;
+use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
 
 pub(crate) struct Checkpointed {
     pub(crate) store: NodeStore,

@@ -2,7 +2,7 @@
 
 use crate::model::{Model, commit, open_journalled};
 use std::fs;
-use troupe_actors::store::{Epoch, Store};
+use troupe_store::{Epoch, Store};
 
 #[test]
 fn a_compacted_store_holds_what_it_held_in_a_shorter_file() {

@@ -5,15 +5,13 @@ use crate::counting::counters_equal_a_full_count_whatever_is_written;
 use crate::model::{BUCKET, Model, commit, index, items, key, open_journalled, partition};
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use troupe_actors::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex};
-use troupe_actors::limits::{DELETED_RUN_ROWS_MIN, SORT_KEY_BYTES_MAX};
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::partition::StoredPartition;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{
-    CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, StoreSnapshot, Write,
-};
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex};
+use troupe_base::limits::{DELETED_RUN_ROWS_MIN, SORT_KEY_BYTES_MAX};
+use troupe_store::partition::StoredPartition;
+use troupe_store::range::KeyRange;
+use troupe_store::segments::Segment;
+use troupe_store::{CommitError, Epoch, ScannedItem, ShardMeta, Snapshot, Store, StoreSnapshot, Write};
+use troupe_test_kit::store::memory_store;
 
 macro_rules! contract {
     ($store:ident, $open:expr, [$($law:ident),* $(,)?]) => {
@@ -30,7 +28,7 @@ macro_rules! contract {
 
 macro_rules! contracts {
     ($laws:tt) => {
-        contract!(memory, |_: &Path| MemoryStore::new(Epoch(1)), $laws);
+        contract!(memory, |_: &Path| memory_store(Epoch(1)), $laws);
         contract!(in_the_memtable, |dir: &Path| open_journalled(dir, 1), $laws);
         contract!(in_the_tree, |dir: &Path| checkpointed(dir, usize::MAX), $laws);
         contract!(in_every_layer, |dir: &Path| checkpointed(dir, 1), $laws);

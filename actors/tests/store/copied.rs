@@ -3,10 +3,10 @@
 use crate::model::{Model, commit};
 use std::ops::ControlFlow;
 use std::path::Path;
-use troupe_actors::store::journalled::{Durability, LanesOptions, NodeStore};
-use troupe_actors::store::lmdb::{CopyError, OpenError};
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Epoch, Store};
+use troupe_store::journalled::{Durability, LanesOptions, NodeStore};
+use troupe_store::lmdb::{CopyError, OpenError};
+use troupe_store::set::StoreSet;
+use troupe_store::{Epoch, Store};
 
 fn open(home: &Path, lanes_if_new: u16, epoch: u64) -> Result<StoreSet, OpenError> {
     let options = LanesOptions {

@@ -4,7 +4,7 @@ use crate::model::{Model, commit, partition};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::path::Path;
-use troupe_actors::store::{Snapshot, Store};
+use troupe_store::{Snapshot, Store};
 
 /// One write: partition, item, value and kind.
 type Step = (usize, usize, Option<Vec<u8>>, How);

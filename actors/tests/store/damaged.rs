@@ -2,16 +2,16 @@
 
 use crate::model::{Model, commit, key, partition};
 use std::ops::ControlFlow;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
-use troupe_actors::store::segments::Segment;
-use troupe_actors::store::tree::Tree;
-use troupe_actors::store::{Epoch, Snapshot, StoreError};
+use troupe_store::range::KeyRange;
+use troupe_store::rows::{Keyspace, RowChange, RowView};
+use troupe_store::segments::Segment;
+use troupe_store::tree::Tree;
+use troupe_store::{Epoch, Snapshot, StoreError};
+use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// A store with three items. The second has a flipped bit.
 fn damaged() -> MemoryStore {
-    let store = MemoryStore::new(Epoch(1));
+    let store = memory_store(Epoch(1));
     let mut model = Model::default();
     commit(&store, &["a", "b", "c"].map(|name| model.put("p", name, Some(b"value"))));
     let mut raw = partition("p").hash.0.to_vec();

@@ -3,7 +3,7 @@
 use crate::model::{Model, commit, open_journalled as open};
 use std::fs;
 use std::path::Path;
-use troupe_actors::store::{Epoch, Store};
+use troupe_store::{Epoch, Store};
 
 /// Opens the store, writes to it, closes it cleanly, and returns its epoch.
 fn session(dir: &Path, fresh_epoch: u64) -> Epoch {

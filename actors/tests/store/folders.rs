@@ -3,11 +3,11 @@
 use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs;
 use std::sync::Arc;
-use troupe_actors::ids::ShardIndex;
-use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{FileLoss, LmdbOptions, LmdbTree, OpenError};
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Epoch, LaneId, Store};
+use troupe_base::ids::ShardIndex;
+use troupe_store::journalled::{Durability, LanesOptions};
+use troupe_store::lmdb::{FileLoss, LmdbOptions, LmdbTree, OpenError};
+use troupe_store::set::StoreSet;
+use troupe_store::{Epoch, LaneId, Store};
 
 fn lanes(lanes_if_new: u16) -> LanesOptions {
     LanesOptions {

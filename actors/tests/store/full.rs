@@ -3,10 +3,11 @@
 use crate::model::{JOURNAL, Model, commit, options};
 use std::path::Path;
 use std::process::Command;
-use troupe_actors::causality::Item;
-use troupe_actors::store::journalled::{JournalOptions, JournalledStore, NodeStore};
-use troupe_actors::store::lmdb::{LmdbOptions, LmdbTree};
-use troupe_actors::store::{CommitError, Store, Write};
+use troupe_causality::Item;
+use troupe_store::journalled::{JournalOptions, NodeStore};
+use troupe_store::lmdb::{LmdbOptions, LmdbTree};
+use troupe_store::{CommitError, Store, Write};
+use troupe_test_kit::store::store_over;
 
 const VALUE: [u8; 600] = [0x5a; 600];
 const GROUP: usize = 50;
@@ -197,7 +198,7 @@ fn a_store_opens_on_a_disk_that_others_filled() {
     // Nothing is left but the reserve.
     let filler = disk.0.path().join("stranger");
     assert!(std::fs::write(&filler, vec![1; 8 << 20]).is_err());
-    let store = JournalledStore::over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
+    let store = store_over(LmdbTree::open(&dir, &options(2)).unwrap()).unwrap();
     assert!(!dir.join("reserve").exists(), "opening did not use the reserve");
     assert_eq!(fill(&store, &mut Model::default(), 0), CommitError::DiskFull);
     std::fs::remove_file(&filler).unwrap();

@@ -2,9 +2,9 @@
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::segments::SegmentDigests;
-use troupe_actors::store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
+use troupe_store::segments::SegmentDigests;
+use troupe_store::{CommitError, Epoch, Store, StoreError, StoreSnapshot, Write};
+use troupe_test_kit::store::{MemoryStore, memory_store};
 
 pub(crate) struct GatedStore {
     inner: MemoryStore,
@@ -17,7 +17,7 @@ impl GatedStore {
     /// commit.
     pub(crate) fn new() -> (GatedStore, Receiver<usize>, Sender<()>) {
         let ((began, begun), (go_on, may_go_on)) = (channel(), channel());
-        let inner = MemoryStore::new(Epoch(1));
+        let inner = memory_store(Epoch(1));
         (GatedStore { inner, began, may_go_on: Mutex::new(may_go_on) }, begun, go_on)
     }
 }

@@ -2,13 +2,13 @@
 //! checksums do.
 
 use crate::model::{Model, commit, key, open_journalled, partition};
-use troupe_actors::causality::Context;
-use troupe_actors::ids::{ActorId, Partition, ShardIndex};
-use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::rows::{Keyspace, RowChange, RowView};
-use troupe_actors::store::tree::Tree;
-use troupe_actors::store::{Epoch, ShardMeta, Snapshot, Store, StoreError, Write};
+use troupe_base::ids::{ActorId, Partition, ShardIndex};
+use troupe_causality::Context;
+use troupe_store::journalled::NodeStore;
+use troupe_store::rows::{Keyspace, RowChange, RowView};
+use troupe_store::tree::Tree;
+use troupe_store::{Epoch, ShardMeta, Snapshot, Store, StoreError, Write};
+use troupe_test_kit::store::{MemoryStore, memory_store};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -43,7 +43,7 @@ fn of_one_shard() -> (MemoryStore, Vec<Partition>) {
     let shard = partition("0").shard();
     let names = (0..).map(|n| n.to_string()).filter(|name| partition(name).shard() == shard);
     let names: Vec<String> = names.take(4).collect();
-    let (store, mut model) = (MemoryStore::new(Epoch(1)), Model::default());
+    let (store, mut model) = (memory_store(Epoch(1)), Model::default());
     for name in &names {
         commit(&store, &NAMES.map(|sort_key| model.put(name, sort_key, Some(b"value"))));
     }

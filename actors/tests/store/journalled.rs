@@ -6,13 +6,13 @@ use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_actors::causality::Item;
-use troupe_actors::store::journal::{JournalError, JournalHeader};
-use troupe_actors::store::journalled::{CheckpointStep, Durability, JournalledStore, NodeStore};
-use troupe_actors::store::lmdb::OpenError;
-use troupe_actors::store::memory::MemoryTree;
-use troupe_actors::store::tree::{SpaceNeed, Tree};
-use troupe_actors::store::{Epoch, Snapshot, Store};
+use troupe_causality::Item;
+use troupe_store::journal::{JournalError, JournalHeader};
+use troupe_store::journalled::{CheckpointStep, Durability, JournalledStore, NodeStore};
+use troupe_store::lmdb::OpenError;
+use troupe_store::tree::{SpaceNeed, Tree};
+use troupe_store::{Epoch, Snapshot, Store};
+use troupe_test_kit::store::MemoryTree;
 
 /// Commits so many groups of three items.
 fn write_groups(store: &NodeStore, model: &mut Model, groups: std::ops::Range<usize>) {

@@ -6,19 +6,15 @@ use actix::{Arbiter, System};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::ids::{ActorId, ItemKey, Partition, ShardIndex, SortKey};
-use troupe_actors::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
-use troupe_actors::store::journalled::NodeStore;
-use troupe_actors::store::lane::actor::{Drain, LaneActor};
-use troupe_actors::store::lane::{
-    Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted,
-};
-use troupe_actors::store::lmdb::LmdbOptions;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::{
-    CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write,
-};
+use troupe_base::ids::{ActorId, ItemKey, Partition, ShardIndex, SortKey};
+use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_store::journalled::NodeStore;
+use troupe_store::lane::actor::{Drain, LaneActor};
+use troupe_store::lane::{Batch, BatchId, Completion, Fence, LaneHandle, Owner, PersistError, Persisted};
+use troupe_store::lmdb::LmdbOptions;
+use troupe_store::{CommitError, Epoch, Failure, FailureCause, Position, ShardMeta, Snapshot, Store, Write};
+use troupe_test_kit::store::memory_store;
 
 const FENCE: Fence = Fence::first(1);
 
@@ -123,7 +119,7 @@ fn every_answered_batch_is_there_after_a_drain_and_a_clean_close() {
 
 #[test]
 fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
-    let store = Arc::new(MemoryStore::new(Epoch(1)));
+    let store = Arc::new(memory_store(Epoch(1)));
     with_lane(
         &store,
         |_| (),
@@ -170,7 +166,7 @@ fn a_store_that_refused_a_batch_begins_a_new_epoch_even_if_it_was_closed_cleanly
 
 #[test]
 fn a_broken_store_is_reported_and_takes_nothing_more() {
-    let store = Arc::new(MemoryStore::new(Epoch(1)));
+    let store = Arc::new(memory_store(Epoch(1)));
     let eio = Failure::from(FailureCause::Io(std::io::Error::other("EIO")));
     let (report, reported) = std::sync::mpsc::channel();
     let on_broken = move |failure: &CommitError| report.send(failure.clone()).unwrap();
@@ -253,7 +249,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
 
 #[test]
 fn permits_count_bytes_and_batches_and_are_freed_on_drop() {
-    let store = Arc::new(MemoryStore::new(Epoch(1)));
+    let store = Arc::new(memory_store(Epoch(1)));
     with_lane(
         &store,
         |_| (),

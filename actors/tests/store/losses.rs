@@ -3,10 +3,10 @@
 use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs::{self, File};
 use std::path::Path;
-use troupe_actors::store::journalled::{Durability, LanesOptions};
-use troupe_actors::store::lmdb::{FileLoss, LmdbTree, OpenError};
-use troupe_actors::store::set::StoreSet;
-use troupe_actors::store::{Epoch, Store};
+use troupe_store::journalled::{Durability, LanesOptions};
+use troupe_store::lmdb::{FileLoss, LmdbTree, OpenError};
+use troupe_store::set::StoreSet;
+use troupe_store::{Epoch, Store};
 
 fn lanes(lanes_if_new: u16) -> LanesOptions {
     LanesOptions {

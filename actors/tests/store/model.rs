@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
-use troupe_actors::causality::{Context, Dot, Item, Value};
-use troupe_actors::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_actors::store::lmdb::LmdbOptions;
-use troupe_actors::store::partition::{PartitionState, StoredPartition};
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{
-    Epoch, LaneId, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write,
-};
+use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_store::counters::PartitionCounters;
+use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
+use troupe_store::lmdb::LmdbOptions;
+use troupe_store::partition::{PartitionState, StoredPartition};
+use troupe_store::range::KeyRange;
+use troupe_store::segments::Segment;
+use troupe_store::{Epoch, LaneId, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
-use troupe_actors::store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
+use troupe_store::journal::{HEADER_BYTES, JournalFile, JournalHeader, SECTOR_BYTES};
 
 /// A file in memory. Clones are the same file.
 #[derive(Clone, Debug)]

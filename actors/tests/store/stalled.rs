@@ -4,12 +4,12 @@
 use crate::model::{Model, commit, key};
 use crate::recorded::RecordedFile;
 use std::sync::atomic::{AtomicBool, Ordering};
-use troupe_actors::store::journal::JournalHeader;
-use troupe_actors::store::journalled::{Durability, JournalledStore};
-use troupe_actors::store::memory::{MemorySnapshot, MemoryTree};
-use troupe_actors::store::rows::RowChange;
-use troupe_actors::store::tree::{SpaceNeed, Tree};
-use troupe_actors::store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
+use troupe_store::journal::JournalHeader;
+use troupe_store::journalled::{Durability, JournalledStore};
+use troupe_store::rows::RowChange;
+use troupe_store::tree::{SpaceNeed, Tree};
+use troupe_store::{CommitError, Epoch, FailureCause, Snapshot, Store, StoreError, Write};
+use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
 
 const HEADER: JournalHeader = JournalHeader { environment: 7, capacity: 32 << 10 };
 

@@ -4,10 +4,10 @@ use crate::echo::Call;
 use crate::world::{InMemory, OverTcp, TIMEOUT, World, stores_of};
 use bytes::Bytes;
 use std::time::Duration;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::ids::NodeId;
-use troupe_actors::limits::MESSAGE_BYTES_MAX;
-use troupe_actors::transport::{Link, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::MESSAGE_BYTES_MAX;
+use troupe_transport::{Link, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 
 macro_rules! contract {
     ($($(#[$doc:meta])* $name:ident;)*) => {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::transport::{Link, NotSent, PeerAddr, RequestError, Subsystem, Transport, UnknownOutcome};
+use troupe_base::clock::monotonic_now;
+use troupe_transport::{Link, NotSent, PeerAddr, RequestError, Subsystem, Transport, UnknownOutcome};
 
 /// The directions in which traffic is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,8 +5,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc};
-use troupe_actors::ids::NodeId;
-use troupe_actors::transport::{PeerService, Refusal};
+use troupe_base::ids::NodeId;
+use troupe_transport::{PeerService, Refusal};
 
 /// One call to a node's subsystem.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,9 +3,9 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
-use troupe_actors::ids::NodeId;
-use troupe_actors::transport::memory::{MemoryNetwork, MemoryNode};
-use troupe_actors::transport::{Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome};
+use troupe_base::ids::NodeId;
+use troupe_test_kit::network::{MemoryNetwork, MemoryNode};
+use troupe_transport::{Link, NotSent, RequestError, Services, Subsystem, Transport, UnknownOutcome};
 
 const A: NodeId = NodeId([1; 32]);
 const B: NodeId = NodeId([2; 32]);

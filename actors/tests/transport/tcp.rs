@@ -5,9 +5,9 @@ use crate::world::{NodeConfig, TIMEOUT, TcpNode, id_of};
 use bytes::Bytes;
 use std::net::TcpListener;
 use std::time::Duration;
-use troupe_actors::clock::monotonic_now;
-use troupe_actors::ids::ClusterId;
-use troupe_actors::transport::{Link, NotSent, PeerAddr, Subsystem, Transport};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::ClusterId;
+use troupe_transport::{Link, NotSent, PeerAddr, Subsystem, Transport};
 
 fn any_node_at(addr: &str) -> PeerAddr {
     PeerAddr { node: None, addr: addr.to_owned() }

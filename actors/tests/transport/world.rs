@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
-use troupe_actors::ids::{ClusterId, NodeId};
-use troupe_actors::transport::memory::MemoryNetwork;
-use troupe_actors::transport::tcp::{Tcp, TcpOptions};
-use troupe_actors::transport::{
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_test_kit::network::MemoryNetwork;
+use troupe_transport::tcp::{Tcp, TcpOptions};
+use troupe_transport::{
     DiskState, Environment, Link, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem, Transport,
 };
 

@@ -1,11 +1,11 @@
 use super::bucket::{existing, info};
-use crate::admin::call::AdminCall;
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{BucketAliasRequest, GetBucketInfoResponse};
-use crate::admin::{Admin, search};
-use troupe_actors::control::{Alias, Command, KeyId};
-use troupe_actors::ids::BucketId;
+use crate::call::AdminCall;
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{BucketAliasRequest, GetBucketInfoResponse};
+use crate::{Admin, search};
+use troupe_base::ids::BucketId;
+use troupe_control::{Alias, Command, KeyId};
 
 enum Name {
     Global(Alias),

@@ -1,16 +1,16 @@
-use crate::admin::call::{AdminCall, json};
-use crate::admin::dates::rfc3339;
-use crate::admin::deletion::finish_deletion;
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{
+use crate::call::{AdminCall, json};
+use crate::dates::rfc3339;
+use crate::deletion::finish_deletion;
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{
     BucketLocalAlias, CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, ListBucketsResponseItem,
     SetBucketCorsRequest, UpdateBucketRequestBody,
 };
-use crate::admin::{Admin, BucketUsage, search};
+use crate::{Admin, BucketUsage, search};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::control::{Alias, Bucket, Command, ControlSnapshot};
-use troupe_actors::ids::BucketId;
+use troupe_base::ids::BucketId;
+use troupe_control::{Alias, Bucket, Command, ControlSnapshot};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

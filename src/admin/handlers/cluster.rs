@@ -1,21 +1,21 @@
 use super::layout::shard_bytes;
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::findings;
-use crate::admin::model::{
+use crate::call::{AdminCall, json};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::findings;
+use crate::model::{
     ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatusResponse,
     LocalGetNodeStatisticsResponse, NodeAssignedRole, NodeResp,
 };
-use crate::admin::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health};
-use crate::config::Bytes;
+use crate::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::NodeRole;
-use troupe_actors::limits::SHARD_COUNT;
-use troupe_actors::transport::PeerAddr;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
+use troupe_control::layout::NodeRole;
+use troupe_transport::PeerAddr;
 
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;

@@ -1,13 +1,13 @@
 //! `CreateConsoleLink`.
 
-use crate::admin::Admin;
-use crate::admin::access::{Caller, Login};
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::limits::LINK_LIFETIME;
-use crate::admin::model::CreateConsoleLinkResponse;
-use troupe_actors::clock::monotonic_now;
+use crate::Admin;
+use crate::access::{Caller, Login};
+use crate::call::{AdminCall, json};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::limits::LINK_LIFETIME;
+use crate::model::CreateConsoleLinkResponse;
+use troupe_base::clock::monotonic_now;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

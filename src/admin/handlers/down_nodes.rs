@@ -1,13 +1,13 @@
 //! The effect of nodes that are down on a layout change.
 
-use crate::admin::model::DownNode;
-use crate::admin::{Admin, PeerInfo, PeerLiveness};
+use crate::model::DownNode;
+use crate::{Admin, PeerInfo, PeerLiveness};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::layout::{Layout, LayoutVersion, ReplicaSet};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_control::layout::{Layout, LayoutVersion, ReplicaSet};
 
 /// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has to refute it.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);

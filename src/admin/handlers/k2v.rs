@@ -1,16 +1,16 @@
 //! Calls that are specific to K2V.
 
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::limits::PARTITIONS_SCANNED_MAX;
-use crate::admin::model::{
+use crate::call::{AdminCall, json};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::limits::PARTITIONS_SCANNED_MAX;
+use crate::model::{
     GetShardMapResponse, ListConflictsResponse, ListLargestPartitionsResponse, ShardMapReplicas,
     ShardMapVersion,
 };
-use crate::admin::{Admin, BucketUsage};
+use crate::{Admin, BucketUsage};
 use std::collections::BTreeMap;
-use troupe_actors::ids::ShardIndex;
+use troupe_base::ids::ShardIndex;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -1,17 +1,15 @@
-use crate::admin::call::{AdminCall, json};
-use crate::admin::dates::{expiration, rfc3339};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{
+use crate::call::{AdminCall, json};
+use crate::dates::{expiration, rfc3339};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{
     GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem,
     UpdateKeyRequestBody,
 };
-use crate::admin::{Admin, search};
+use crate::{Admin, search};
 use std::collections::BTreeSet;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{
-    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, SecretKey,
-};
+use troupe_base::clock::WallMs;
+use troupe_control::{AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, SecretKey};
 
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";

@@ -1,23 +1,23 @@
 use super::down_nodes;
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{
+use crate::call::{AdminCall, json};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
     NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
     UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
-use crate::admin::{Admin, guarantees, search};
-use crate::config::Bytes;
+use crate::{Admin, guarantees, search};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::control::{Command, ControlError, ControlSnapshot};
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::layout::{
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
+use troupe_control::layout::{
     Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, StagedRole,
 };
-use troupe_actors::limits::SHARD_COUNT;
+use troupe_control::{Command, ControlError, ControlSnapshot};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -1,17 +1,17 @@
 //! Calls that are addressed to particular nodes. `node` is `self` (the default), `*` or a node id.
 
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::local::{self, LocalAnswer, LocalCall};
-use crate::admin::model::*;
-use crate::admin::{Admin, top};
+use crate::call::{AdminCall, json};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::local::{self, LocalAnswer, LocalCall};
+use crate::model::*;
+use crate::{Admin, top};
 use actix_web::http::Method;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::ids::NodeId;
+use troupe_base::ids::NodeId;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

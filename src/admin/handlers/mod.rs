@@ -55,3 +55,7 @@ fn not_offered() -> Vec<Endpoint> {
             .needs("domain", "A domain name"),
     ]
 }
+
+/// The prefix of the modules that log operators' changes. They are exempt from the log's rate limit, or a flood could hide a
+/// change.
+pub const AUDIT_MODULES: &str = module_path!();

@@ -1,14 +1,14 @@
-use crate::admin::call::{AdminCall, json};
-use crate::admin::endpoint::{Audience, Endpoint, SuccessResponse};
-use crate::admin::error::AdminResult;
-use crate::admin::model::AcceptDataLossResponse;
-use crate::admin::{Admin, expiry, findings, health, openapi};
-use crate::http::k2v;
-use crate::metrics::{Exposition, Kind};
+use crate::call::{AdminCall, json};
+use crate::endpoint::{Audience, Endpoint, SuccessResponse};
+use crate::error::AdminResult;
+use crate::model::AcceptDataLossResponse;
+use crate::{Admin, expiry, findings, health, openapi};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
-use troupe_actors::clock::wall_now;
+use troupe_base::clock::wall_now;
+use troupe_gateway::http::k2v;
+use troupe_gateway::metrics::{Exposition, Kind};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

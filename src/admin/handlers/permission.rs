@@ -1,11 +1,11 @@
 use super::bucket::{existing, info};
-use crate::admin::call::AdminCall;
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{BucketKeyPermChangeRequest, GetBucketInfoResponse};
-use crate::admin::{Admin, search};
-use troupe_actors::control::{Command, KeyId, Permissions};
-use troupe_actors::ids::{BucketId, PartitionKey};
+use crate::call::AdminCall;
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{BucketKeyPermChangeRequest, GetBucketInfoResponse};
+use crate::{Admin, search};
+use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_control::{Command, KeyId, Permissions};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

@@ -1,18 +1,18 @@
 //! `DownloadSnapshot`. It has a scope of its own, because a snapshot holds the node's items and all secret keys.
 
-use crate::admin::call::AdminCall;
-use crate::admin::endpoint::{Endpoint, SuccessResponse};
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::limits::SNAPSHOT_PIECE_BYTES;
-use crate::admin::{Admin, SnapshotArchive, admit};
+use crate::call::AdminCall;
+use crate::endpoint::{Endpoint, SuccessResponse};
+use crate::error::{AdminError, AdminResult};
+use crate::limits::SNAPSHOT_PIECE_BYTES;
+use crate::{Admin, SnapshotArchive, admit};
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use std::io::{self, Read};
 use tokio::sync::mpsc;
-use troupe_actors::blocking;
-use troupe_actors::clock::wall_now;
+use troupe_base::blocking;
+use troupe_base::clock::wall_now;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![

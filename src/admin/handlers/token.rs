@@ -1,15 +1,15 @@
-use crate::admin::access::{Caller, ListenerAuth, OWN_TOKEN};
-use crate::admin::call::{AdminCall, json};
-use crate::admin::dates::{expiration, rfc3339};
-use crate::admin::endpoint::Endpoint;
-use crate::admin::error::{AdminError, AdminResult};
-use crate::admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
-use crate::admin::{Admin, search};
+use crate::access::{Caller, ListenerAuth, OWN_TOKEN};
+use crate::call::{AdminCall, json};
+use crate::dates::{expiration, rfc3339};
+use crate::endpoint::Endpoint;
+use crate::error::{AdminError, AdminResult};
+use crate::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
+use crate::{Admin, search};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{AdminToken, AdminTokenId, Command};
+use troupe_base::clock::WallMs;
+use troupe_control::{AdminToken, AdminTokenId, Command};
 
 const NAME_DEFAULT: &str = "Unnamed token";
 

@@ -1,8 +1,8 @@
 use super::ApiBucketKeyPerm;
-use crate::admin::BucketUsage;
+use crate::BucketUsage;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use troupe_actors::control::{CorsRule, Quotas};
+use troupe_control::{CorsRule, Quotas};
 
 /// One bucket in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

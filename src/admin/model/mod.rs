@@ -39,17 +39,17 @@ pub struct ApiBucketKeyPerm {
     pub owner: bool,
 }
 
-impl From<troupe_actors::control::Permissions> for ApiBucketKeyPerm {
-    fn from(permissions: troupe_actors::control::Permissions) -> ApiBucketKeyPerm {
-        let troupe_actors::control::Permissions { read, write, owner } = permissions;
+impl From<troupe_control::Permissions> for ApiBucketKeyPerm {
+    fn from(permissions: troupe_control::Permissions) -> ApiBucketKeyPerm {
+        let troupe_control::Permissions { read, write, owner } = permissions;
         ApiBucketKeyPerm { read, write, owner }
     }
 }
 
-impl From<ApiBucketKeyPerm> for troupe_actors::control::Permissions {
-    fn from(permissions: ApiBucketKeyPerm) -> troupe_actors::control::Permissions {
+impl From<ApiBucketKeyPerm> for troupe_control::Permissions {
+    fn from(permissions: ApiBucketKeyPerm) -> troupe_control::Permissions {
         let ApiBucketKeyPerm { read, write, owner } = permissions;
-        troupe_actors::control::Permissions { read, write, owner }
+        troupe_control::Permissions { read, write, owner }
     }
 }
 

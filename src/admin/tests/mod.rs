@@ -8,12 +8,10 @@ mod openapi;
 mod workers;
 
 use super::*;
-use crate::admin::model::{
+use crate::model::{
     FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
     WorkerLastError, WorkerStateResp,
 };
-use crate::config::Secret;
-use crate::metrics::{Activity, Top};
 use actix::Arbiter;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
@@ -23,15 +21,17 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use troupe_actors::control::{Command, ControlOptions};
-use troupe_actors::ids::{BucketId, NodeId, ShardIndex};
-use troupe_actors::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
-use troupe_actors::store::Epoch;
-use troupe_actors::store::lane::LaneHandle;
-use troupe_actors::store::lane::actor::LaneActor;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::transport::NoPeers;
-use troupe_actors::transport::{DiskState, Duplicate, Goodbye, PeerAddr};
+use troupe_base::ids::{BucketId, NodeId, ShardIndex};
+use troupe_config::Secret;
+use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
+use troupe_control::{Command, ControlOptions};
+use troupe_gateway::metrics::{Activity, Top};
+use troupe_store::Epoch;
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_test_kit::store::memory_store;
+use troupe_transport::NoPeers;
+use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);
 
@@ -123,8 +123,8 @@ impl NodeView for FixedView {
         Err("there is no room".to_owned())
     }
 
-    fn write_metrics(&self, out: &mut crate::metrics::Exposition) {
-        out.single("counted", "A count.", crate::metrics::Kind::Counter, 7.0);
+    fn write_metrics(&self, out: &mut troupe_gateway::metrics::Exposition) {
+        out.single("counted", "A count.", troupe_gateway::metrics::Kind::Counter, 7.0);
     }
 
     fn peers(&self) -> BTreeMap<NodeId, PeerInfo> {
@@ -285,7 +285,7 @@ impl Api {
             has_peers: false,
             node_key: [1; 32],
         };
-        let store = Arc::new(MemoryStore::new(Epoch(1)));
+        let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
         let control =
             Control::start(&[], LaneHandle::new(lane.recipient()), NoPeers::peers(), Box::new(drop), options)

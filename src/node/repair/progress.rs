@@ -1,11 +1,11 @@
 //! The progress of a repair.
 
 use std::fmt;
-use troupe_actors::limits::SHARD_COUNT;
+use troupe_base::limits::SHARD_COUNT;
 
 /// The kind of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::node) enum RepairKind {
+pub(crate) enum RepairKind {
     /// Replaces damaged rows, and corrects counters and digests.
     Scrub,
     /// Corrects counters and digests.
@@ -16,7 +16,7 @@ pub(in crate::node) enum RepairKind {
 
 /// Whether a repair is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::node) enum RepairState {
+pub(crate) enum RepairState {
     Idle,
     Running,
     Paused,
@@ -24,33 +24,33 @@ pub(in crate::node) enum RepairState {
 
 /// The progress of the current repair, or the result of the last one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(in crate::node) struct RepairProgress {
-    pub(in crate::node) kind: RepairKind,
-    pub(in crate::node) state: RepairState,
+pub(crate) struct RepairProgress {
+    pub(crate) kind: RepairKind,
+    pub(crate) state: RepairState,
     /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
-    pub(in crate::node) shards: usize,
+    pub(crate) shards: usize,
     /// Items whose rows were damaged.
-    pub(in crate::node) damaged: u64,
+    pub(crate) damaged: u64,
     /// Damaged items that were replaced.
-    pub(in crate::node) replaced: u64,
+    pub(crate) replaced: u64,
     /// Partitions whose counters or digest did not match their rows.
-    pub(in crate::node) corrected: u64,
+    pub(crate) corrected: u64,
     /// Some of the items that remain damaged, with the reasons.
-    pub(in crate::node) left: Vec<String>,
+    pub(crate) left: Vec<String>,
     /// Why the last repair ended early.
-    pub(in crate::node) failure: Option<String>,
+    pub(crate) failure: Option<String>,
     /// Identifies the thread that runs the repair.
-    pub(in crate::node) run: u64,
+    pub(crate) run: u64,
 }
 
 impl RepairProgress {
-    pub(in crate::node) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
+    pub(crate) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
         let (left, failure) = (Vec::new(), None);
         RepairProgress { kind, state, shards: 0, damaged: 0, replaced: 0, corrected: 0, left, failure, run }
     }
 
     /// The text that is saved; empty for a finished repair.
-    pub(in crate::node) fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         let RepairProgress { kind, state, shards, damaged, replaced, corrected, .. } = self;
         match state {
             RepairState::Idle => String::new(),
@@ -59,7 +59,7 @@ impl RepairProgress {
         }
     }
 
-    pub(in crate::node) fn of_text(text: &str) -> Option<RepairProgress> {
+    pub(crate) fn of_text(text: &str) -> Option<RepairProgress> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [kind, state, numbers @ ..] = words.as_slice() else { return None };
         let numbers: Vec<u64> = numbers.iter().map(|number| number.parse().ok()).collect::<Option<_>>()?;

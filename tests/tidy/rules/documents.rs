@@ -103,7 +103,12 @@ fn what_a_page_names_and_is_not_there_is_found() {
 fn what_is_there_is_not() {
     use crate::check;
     check(rule, "docs/x.md", "[a](../src/main.rs) [b](https://example.org/x) [c](../tests)", 0);
-    check(rule, "README.md", "`src/`, `cargo test --workspace`, `src/http/{a,b}.rs`, `lmdb_map_size`", 0);
+    check(
+        rule,
+        "README.md",
+        "`src/`, `cargo test --workspace`, `src/gateway/http/{a,b}.rs`, `lmdb_map_size`",
+        0,
+    );
     check(rule, "README.md", "# A heading, with `code`\n[a](#nothing", 1);
     check(rule, "main.rs", "`src/no/such.rs`", 0);
     assert_eq!(anchor("## Items, siblings and `code`"), "items-siblings-and-code");

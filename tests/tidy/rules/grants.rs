@@ -3,8 +3,8 @@
 use crate::source::Source;
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
-    let is_gateway = source.path.starts_with("src/http/") && source.is_rust() && !source.is_test();
-    if !is_gateway || source.path == "src/http/grant.rs" {
+    let is_gateway = source.path.starts_with("src/gateway/http/") && source.is_rust() && !source.is_test();
+    if !is_gateway || source.path == "src/gateway/http/grant.rs" {
         return Vec::new();
     }
     let complaint = "this skips the check of the key's prefix: use `Grant::partition`";
@@ -18,6 +18,6 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 #[test]
 fn a_partition_that_bypasses_the_grant_is_found() {
     use crate::check;
-    check(rule, "src/http/k2v/read_item.rs", "let partition = Partition::new(bucket, key);", 1);
-    check(rule, "src/http/grant.rs", "let partition = Partition::new(bucket, key);", 0);
+    check(rule, "src/gateway/http/k2v/read_item.rs", "let partition = Partition::new(bucket, key);", 1);
+    check(rule, "src/gateway/http/grant.rs", "let partition = Partition::new(bucket, key);", 0);
 }

@@ -1,4 +1,4 @@
-//! Cores do no IO: in `actors/src` only the files that are named for it do.
+//! Cores do no IO: in `actors/` only the files that are named for it do.
 
 use crate::source::Source;
 
@@ -8,17 +8,20 @@ const SHELLS: &[&str] =
 
 /// Beyond the design's list: path and why.
 const ADDITIONS: &[(&str, &str)] = &[
-    ("actors/src/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
-    ("actors/src/store/journalled/folders.rs", "the folders of the stores"),
-    ("actors/src/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
-    ("actors/src/replication/conditional/shell.rs", "a task for each shard that this node leads"),
+    ("actors/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
+    ("actors/store/journalled/folders.rs", "the folders of the stores"),
+    ("actors/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
+    ("actors/replication/conditional/shell.rs", "a task for each shard that this node leads"),
     (
-        "actors/src/antientropy/expiries/shell.rs",
+        "actors/replication/anti_entropy/expiries/shell.rs",
         "the tasks that delete expired values, on the thread that it is given",
     ),
-    ("actors/src/antientropy/tombstones/shell.rs", "the task that collects tombstones, on the same thread"),
-    ("actors/src/blocking.rs", "threads for what would hold up those of the actors"),
-    ("actors/src/whole_file.rs", "small files, replaced as a whole, for several shells"),
+    (
+        "actors/replication/anti_entropy/tombstones/shell.rs",
+        "the task that collects tombstones, on the same thread",
+    ),
+    ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
+    ("actors/base/whole_file.rs", "small files, replaced as a whole, for several shells"),
 ];
 
 const IO: &[&str] = &[
@@ -46,12 +49,12 @@ const IO: &[&str] = &[
 ];
 
 /// Where actors are named beside `actor.rs`: what the rest of the node holds of them, and the messages between them.
-const ACTORS_NAMED: &[&str] = &["/handle.rs", "/mod.rs"];
+const ACTORS_NAMED: &[&str] = &["/handle.rs", "/mod.rs", "/lib.rs"];
 
 const ACTORS: &[&str] = &["actix", "actix_rt"];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
-    let is_core = source.path.starts_with("actors/src/") && source.is_rust() && !source.is_test();
+    let is_core = source.path.starts_with("actors/") && source.is_rust() && !source.is_test();
     if is_core && source.path.ends_with("/actor.rs") && !source.production_code().contains("impl Actor for") {
         return vec![format!(
             "{}: a file of this name holds an actix actor: call it `shell.rs`",
@@ -89,33 +92,28 @@ fn spelled_out(code: &str) -> String {
 #[test]
 fn io_in_a_core_is_found() {
     use crate::check;
-    check(rule, "actors/src/shard/core.rs", "use std::fs;", 1);
-    check(rule, "actors/src/shard/core.rs", "use std::{collections::BTreeMap, fs, net::IpAddr};", 1);
-    check(rule, "actors/src/store/memory.rs", "let now = std::time::Instant::now();", 1);
-    check(rule, "actors/src/store/memory.rs", "fn f(env: &heed::Env) { std::thread::sleep(x) }", 2);
-    check(rule, "actors/src/shard/core.rs", "use actix::Addr;", 1);
-    check(rule, "actors/src/shard/reactor.rs", "use std::fs;", 1);
-    check(rule, "actors/src/store/clocks.rs", "SystemTime::now()", 1);
+    check(rule, "actors/shard/core.rs", "use std::fs;", 1);
+    check(rule, "actors/shard/core.rs", "use std::{collections::BTreeMap, fs, net::IpAddr};", 1);
+    check(rule, "actors/store/memory.rs", "let now = std::time::Instant::now();", 1);
+    check(rule, "actors/store/memory.rs", "fn f(env: &heed::Env) { std::thread::sleep(x) }", 2);
+    check(rule, "actors/shard/core.rs", "use actix::Addr;", 1);
+    check(rule, "actors/shard/reactor.rs", "use std::fs;", 1);
+    check(rule, "actors/store/clocks.rs", "SystemTime::now()", 1);
 }
 
 #[test]
 fn a_file_named_for_an_actor_without_one_is_found() {
-    crate::check(rule, "actors/src/shard/actor.rs", "pub async fn run() {}", 1);
+    crate::check(rule, "actors/shard/actor.rs", "pub async fn run() {}", 1);
 }
 
 #[test]
 fn io_in_a_shell_and_words_about_io_are_not_found() {
     use crate::check;
-    check(
-        rule,
-        "actors/src/shard/actor.rs",
-        "use actix::Actor; impl Actor for A {} std::thread::spawn(f)",
-        0,
-    );
-    check(rule, "actors/src/shard/handle.rs", "use actix::Addr;", 0);
-    check(rule, "actors/src/store/lmdb.rs", "use heed::Env; use std::fs;", 0);
-    check(rule, "actors/src/store/lmdb/open.rs", "use heed::Env; use std::fs;", 0);
-    check(rule, "actors/src/shard/core.rs", "// std::fs\n//! heed\nuse std::time::Instant;", 0);
-    check(rule, "actors/src/shard/core.rs", "#[cfg(test)]\nmod tests { use std::fs; }", 0);
+    check(rule, "actors/shard/actor.rs", "use actix::Actor; impl Actor for A {} std::thread::spawn(f)", 0);
+    check(rule, "actors/shard/handle.rs", "use actix::Addr;", 0);
+    check(rule, "actors/store/lmdb.rs", "use heed::Env; use std::fs;", 0);
+    check(rule, "actors/store/lmdb/open.rs", "use heed::Env; use std::fs;", 0);
+    check(rule, "actors/shard/core.rs", "// std::fs\n//! heed\nuse std::time::Instant;", 0);
+    check(rule, "actors/shard/core.rs", "#[cfg(test)]\nmod tests { use std::fs; }", 0);
     check(rule, "src/main.rs", "use std::fs;", 0);
 }

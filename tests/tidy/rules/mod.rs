@@ -6,7 +6,6 @@ mod dialect;
 mod documents;
 mod grants;
 mod io;
-mod layers;
 mod names;
 mod places;
 mod type_names;
@@ -21,7 +20,6 @@ const RULES: &[Rule] = &[
     documents::rule,
     grants::rule,
     io::rule,
-    layers::rule,
     names::rule,
     places::rule,
     words::rule,

@@ -13,8 +13,8 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 #[test]
 fn a_drawer_is_found() {
     use crate::check;
-    check(rule, "src/http/utils.rs", "", 1);
+    check(rule, "src/gateway/http/utils.rs", "", 1);
     check(rule, "actors/src/common/mod.rs", "", 1);
-    check(rule, "src/http/commons.rs", "", 0);
+    check(rule, "src/gateway/http/commons.rs", "", 0);
     check(rule, "docs/types.md", "", 0);
 }

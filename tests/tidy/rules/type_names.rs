@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const PER_CORE: &[&str] = &["Effect", "Event", "Message", "RequestId"];
 
 /// The client is a library for other programs, and has its own names.
-const FOLDERS: &[&str] = &["src/", "actors/src/"];
+const FOLDERS: &[&str] = &["src/", "actors/"];
 
 /// Unlike the other rules, this one compares files with each other.
 pub(crate) fn rule(sources: &[Source]) -> Vec<String> {

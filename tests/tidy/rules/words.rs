@@ -5,7 +5,7 @@ use crate::source::Source;
 const UNFINISHED: &[&str] = &["todo!", "unimplemented!", "dbg!", "#[ignore"];
 
 /// The modules that may hold `unsafe`: opening an LMDB environment is.
-const UNSAFE_ALLOWED: &[&str] = &["actors/src/store/lmdb.rs", "actors/src/store/lmdb/"];
+const UNSAFE_ALLOWED: &[&str] = &["actors/store/lmdb.rs", "actors/store/lmdb/"];
 
 pub(crate) fn rule(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();
@@ -28,7 +28,7 @@ fn unfinished_and_unsafe_code_is_found() {
     check(rule, "src/main.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}", 1);
     check(rule, "src/main.rs", "addr.do_send(x); addr.do_send::<X>(x)", 2);
     check(rule, "src/main.rs", "fn f() { unsafe { g() } }", 1);
-    check(rule, "actors/src/store/memory.rs", "unsafe fn f() {}", 1);
+    check(rule, "actors/store/memory.rs", "unsafe fn f() {}", 1);
 }
 
 #[test]

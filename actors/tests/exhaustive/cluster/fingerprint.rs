@@ -5,9 +5,9 @@ use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
-use troupe_actors::causality::Item;
-use troupe_actors::ids::ActorId;
-use troupe_actors::store::Write;
+use troupe_base::ids::ActorId;
+use troupe_causality::Item;
+use troupe_store::Write;
 
 impl Cluster {
     /// Two states with the same fingerprint behave alike. The fields left out follow from the others: the overlay from

@@ -2,7 +2,7 @@
 
 use super::{Cluster, View};
 use std::collections::BTreeSet;
-use troupe_actors::causality::{Dot, Item};
+use troupe_causality::{Dot, Item};
 
 impl Cluster {
     pub(crate) fn read_under_way(&self) -> Option<(usize, &View, &[bool])> {

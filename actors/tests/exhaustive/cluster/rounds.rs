@@ -3,7 +3,7 @@
 use super::{Cluster, Received, Requester, RoundHalf, node, partition, sort_key};
 use crate::step::Step;
 use std::rc::Rc;
-use troupe_actors::shard::{Event, ItemState, States};
+use troupe_shard::{Event, ItemState, States};
 
 impl Cluster {
     pub(super) fn round_begins(&mut self, a: usize, b: usize) {

@@ -4,20 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
-use troupe_actors::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_actors::replication::conditional::core::{
-    self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId,
-};
-use troupe_actors::replication::conditional::{ConditionalRequest, LeaderTime};
-use troupe_actors::shard::{
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Item, Value};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_replication::conditional::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
+use troupe_replication::conditional::{ConditionalRequest, LeaderTime};
+use troupe_shard::{
     Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
     ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError, WritePlan,
 };
-use troupe_actors::store::lane::{BatchId, Fence};
-use troupe_actors::store::{Epoch, Position, StoreError, StoredItem, Write};
+use troupe_store::lane::{BatchId, Fence};
+use troupe_store::{Epoch, Position, StoreError, StoredItem, Write};
 
 /// Added to a racer's number, it names the decision that settles the racer's proposal.
 const SETTLING: usize = 100;
@@ -487,7 +485,7 @@ impl Cluster {
         &mut self,
         message: &Message,
         outcome: Result<(), WriteError>,
-        reply: Option<troupe_actors::shard::RegisterReply>,
+        reply: Option<troupe_shard::RegisterReply>,
     ) {
         let (from, peer) = (message.from, id(message.to));
         match message.body {
@@ -624,7 +622,7 @@ impl Cluster {
 /// No search is deep enough for the harm that this would do: it takes four decisions.
 #[test]
 fn a_leader_that_fails_to_finish_an_open_proposal_does_not_use_its_ballot_again() {
-    use troupe_actors::mutation::{Mutation, turn_on};
+    use troupe_base::mutation::{Mutation, turn_on};
     const RACERS: &[Racer] = &[super::at(1, &[0]), super::at(0, &[1]), super::at(0, &[2])];
     let uses_it_again = |mutation| {
         turn_on(mutation);

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
-use troupe_actors::control::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer};
-use troupe_actors::ids::NodeId;
-use troupe_actors::mutation::{Mutation, is_on};
+use troupe_base::ids::NodeId;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer};
 
 pub(super) const NODES: usize = 3;
 

@@ -3,7 +3,7 @@
 use super::{REPLICAS, Run};
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_actors::limits::LINK_SILENCE_MS_MAX;
+use troupe_base::limits::LINK_SILENCE_MS_MAX;
 
 /// What is wrong with the cluster, again and again. One replica, the *victim*, is drawn for the whole run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use troupe_actors::replication::Replicas;
-use troupe_actors::replication::feed::{BucketFeed, Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_replication::Replicas;
+use troupe_replication::feed::{BucketFeed, Feed, FeedEvent, PartitionMarkers, PartitionsFeed};
 
 /// What the gateway waits after a page that found too few replicas.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

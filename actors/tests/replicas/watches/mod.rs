@@ -17,9 +17,9 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use troupe_actors::causality::{Context, Value};
-use troupe_actors::mutation::Mutation;
-use troupe_actors::replication::feed::{BucketFeed, BucketPosition, Feed, FeedEvent};
+use troupe_base::mutation::Mutation;
+use troupe_causality::{Context, Value};
+use troupe_replication::feed::{BucketFeed, BucketPosition, Feed, FeedEvent};
 
 /// The seeds of each trouble, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 2;

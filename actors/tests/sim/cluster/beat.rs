@@ -4,7 +4,9 @@ use super::machine::Inside;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use std::collections::BTreeMap;
-use troupe_actors::{control, incarnation, membership};
+use troupe_control as control;
+use troupe_control::incarnation;
+use troupe_control::membership;
 
 /// Microseconds between two beats at the end of a run.
 const RESTING_US: [u64; 2] = [20_000, 60_000];

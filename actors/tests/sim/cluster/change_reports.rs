@@ -4,15 +4,15 @@ use super::world::Cluster;
 use crate::keyspace::{PARTITIONS, shard_of};
 use crate::oracle::Histories;
 use std::borrow::Cow;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::ids::ActorId;
-use troupe_actors::replication::local_replica::items_page;
-use troupe_actors::replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
-use troupe_actors::replication::range_read::core::{self as items, ItemEntry, SourcePage};
-use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
-use troupe_actors::replication::range_read::merge::ReplicaPage;
-use troupe_actors::shard::Unseen;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::ActorId;
+use troupe_causality::SeenMarker;
+use troupe_replication::local_replica::items_page;
+use troupe_replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
+use troupe_replication::range_read::core::{self as items, ItemEntry, SourcePage};
+use troupe_replication::range_read::cursor::{PageBudget, Selection};
+use troupe_replication::range_read::merge::ReplicaPage;
+use troupe_shard::Unseen;
+use troupe_store::range::KeyRange;
 
 /// A range poll's request to a replica.
 #[derive(Clone)]

@@ -16,15 +16,15 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::{Histories, Writes};
 use std::sync::Arc;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::layout::Layout;
-use troupe_actors::replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
-use troupe_actors::replication::range_read::cursor::Selection;
-use troupe_actors::replication::range_read::merge::{
+use troupe_base::ids::{ItemKey, NodeId, SortKey};
+use troupe_causality::SeenMarker;
+use troupe_control::layout::Layout;
+use troupe_replication::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, PollQuorums};
+use troupe_replication::range_read::cursor::Selection;
+use troupe_replication::range_read::merge::{
     HashPage, PageDifferences, ReplicaPage, differences, merge_differences,
 };
-use troupe_actors::store::range::KeyRange;
+use troupe_store::range::KeyRange;
 
 /// An open read of a range poll.
 pub(crate) struct OpenChangesRead {

@@ -11,9 +11,9 @@ use crate::oracle::{WriteId, Writes};
 use crate::random::Random;
 use crate::shape::{Part, Shape};
 use crate::token::{SentToken, Token};
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::replication::range_read::core::ItemFilter;
-use troupe_actors::store::range::KeyRange;
+use troupe_causality::SeenMarker;
+use troupe_replication::range_read::core::ItemFilter;
+use troupe_store::range::KeyRange;
 
 /// Identifies a client's request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

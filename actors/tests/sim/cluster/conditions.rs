@@ -10,10 +10,10 @@ use crate::oracle::{Histories, History, WriteId, Writes};
 use crate::shape::Part;
 use crate::token::SentToken;
 use std::collections::BTreeMap;
-use troupe_actors::causality::{Dot, ETag, Item};
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::ActorId;
-use troupe_actors::shard::{Condition, Proposal, ProposalId, RegisterBallot, States, WriteError};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::ActorId;
+use troupe_causality::{Dot, ETag, Item};
+use troupe_shard::{Condition, Proposal, ProposalId, RegisterBallot, States, WriteError};
 
 /// The percentage of writes that have a condition, in a run with conditional writes.
 const CONDITIONAL_PERCENT: [u64; 3] = [30, 70, 95];

@@ -9,13 +9,13 @@ use crate::invariants::{Violation, control};
 use crate::keyspace::ItemIndex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use troupe_actors::control::{
+use troupe_base::ids::NodeId;
+use troupe_control::layout::{Incarnation, LayoutParameters, LayoutVersion};
+use troupe_control::{
     ControlCore, ControlSnapshot, ControlStatus, Effect, Envelope, Event, PublishedLayouts, RequestId, Row,
 };
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::{Incarnation, LayoutParameters, LayoutVersion};
-use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
-use troupe_actors::store::{Snapshot, Write};
+use troupe_store::lane::{Batch, BatchId, Fence, Owner, PersistError};
+use troupe_store::{Snapshot, Write};
 
 /// The control plane of one process.
 pub(crate) struct Control {

@@ -2,7 +2,7 @@
 
 use crate::random::Random;
 use crate::shape::{Part, Shape};
-use troupe_actors::layout::{LayoutParameters, ParameterChanges};
+use troupe_control::layout::{LayoutParameters, ParameterChanges};
 
 /// The largest replication factor.
 const COPIES_MAX: usize = 5;

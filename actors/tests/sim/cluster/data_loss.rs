@@ -8,13 +8,13 @@ use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
 use crate::oracle::Histories;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::ids::NodeId;
-use troupe_actors::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
-use troupe_actors::membership;
-use troupe_actors::mutation::{Mutation, is_on};
-use troupe_actors::shard;
-use troupe_actors::store::{ShardState, Snapshot};
-use troupe_actors::transport::Environment;
+use troupe_base::ids::NodeId;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::incarnation::{DataState, Effect, Event, IncarnationCore, IncarnationRecord};
+use troupe_control::membership;
+use troupe_shard as shard;
+use troupe_store::{ShardState, Snapshot};
+use troupe_transport::Environment;
 
 /// Data loss detection of one process.
 pub(crate) struct DataLossCheck {

@@ -14,12 +14,12 @@ use crate::oracle::{Histories as Known, History};
 use crate::random::Random;
 use crate::shape::Part;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::antientropy::{
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_replication::anti_entropy::{
     AskId, ComparisonSide, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView,
     Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask, StoredReplica,
 };
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::shard::{self, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
+use troupe_shard::{self as shard, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
 
 /// How many round openings of one replica are kept until their rounds end.
 const SIDES_MAX: usize = 64;
@@ -363,6 +363,6 @@ impl Cluster {
     }
 }
 
-fn malformed(error: troupe_actors::antientropy::MalformedEntropyMessage) -> Violation {
+fn malformed(error: troupe_replication::anti_entropy::MalformedEntropyMessage) -> Violation {
     Violation { invariant: "what anti-entropy sends can be read", what: error.to_string() }
 }

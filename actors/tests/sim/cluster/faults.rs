@@ -8,9 +8,9 @@ use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::shape::Part;
 use std::collections::BTreeSet;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::store::Epoch;
-use troupe_actors::transport::Environment;
+use troupe_base::coverage::{self, Situation};
+use troupe_store::Epoch;
+use troupe_transport::Environment;
 
 /// How many microseconds anti-entropy runs to recover a node that lost data.
 const RECOVERY_US: u64 = 1_000_000;

@@ -7,9 +7,9 @@ use super::world::Cluster;
 use crate::invariants::{Violation, rest};
 use crate::keyspace::ItemIndex;
 use crate::oracle::Writes;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::shard::ShardCore;
-use troupe_actors::store::range::KeyRange;
+use troupe_causality::SeenMarker;
+use troupe_shard::ShardCore;
+use troupe_store::range::KeyRange;
 
 impl Cluster {
     /// A follower's next request. `None` if the client is not a follower.

@@ -7,7 +7,7 @@ use crate::keyspace::ItemIndex;
 use crate::oracle::WriteId;
 use crate::shape::Part;
 use crate::space::Space;
-use troupe_actors::causality::Item;
+use troupe_causality::Item;
 
 impl Cluster {
     /// Another program takes most or all of a node's free space.

@@ -10,10 +10,10 @@ use crate::invariants::{Violation, refused, tokens};
 use crate::keyspace::SHARDS;
 use crate::oracle::{Fate, WriteId};
 use crate::token::SentToken;
-use troupe_actors::causality::Context;
-use troupe_actors::layout::Layout;
-use troupe_actors::replication::write::core::{Coordination, Effect, WriteAttempt, candidates};
-use troupe_actors::transport::{NotSent, RequestError};
+use troupe_causality::Context;
+use troupe_control::layout::Layout;
+use troupe_replication::write::core::{Coordination, Effect, WriteAttempt, candidates};
+use troupe_transport::{NotSent, RequestError};
 
 /// The writes to one shard while they search for a coordinator.
 pub(crate) struct OpenCoordination {

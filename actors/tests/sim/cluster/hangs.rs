@@ -6,7 +6,7 @@ use super::world::{Cluster, Message};
 use crate::invariants::Violation;
 use crate::random::Random;
 use crate::shape::Part;
-use troupe_actors::limits::LINK_SILENCE_MS_MAX;
+use troupe_base::limits::LINK_SILENCE_MS_MAX;
 
 /// The percentage of runs in which nodes hang, and the percentage of faults in those runs that hang a node.
 const RUNS_PERCENT: u64 = 30;

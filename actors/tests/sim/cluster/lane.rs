@@ -11,11 +11,11 @@ use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, History, Oracle, WriteId};
 use crate::shape::Part;
 use std::collections::BTreeSet;
-use troupe_actors::mutation::{Mutation, is_on};
-use troupe_actors::store::lane::Batch;
-use troupe_actors::store::lane::BatchId;
-use troupe_actors::store::lane::core::{Effect, Event};
-use troupe_actors::store::{CommitError, Store, Write};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_store::lane::Batch;
+use troupe_store::lane::BatchId;
+use troupe_store::lane::core::{Effect, Event};
+use troupe_store::{CommitError, Store, Write};
 
 /// A disk fails after at most this many operations, slightly more than one commit takes.
 const FAILING_OPERATIONS_MAX: u64 = 4;

@@ -4,11 +4,11 @@
 use super::world::Cluster;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
-use troupe_actors::antientropy::{EntropyView, ShardTask};
-use troupe_actors::control::Event;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::{NodeId, ShardIndex};
-use troupe_actors::layout::{Layout, ReplicaSet, ShardSet};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_control::Event;
+use troupe_control::layout::{Layout, ReplicaSet, ShardSet};
+use troupe_replication::anti_entropy::{EntropyView, ShardTask};
 
 /// The simulator's summary of a layout. Holding the `Layout` itself would keep its node from acking a newer version.
 #[derive(Clone, Default)]

@@ -11,17 +11,15 @@ use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
 use crate::oracle::{Histories, WriteId};
 use std::collections::{BTreeMap, VecDeque};
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{ItemKey, NodeId};
-use troupe_actors::layout::Layout;
-use troupe_actors::replication::conditional::core::{
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ItemKey, NodeId};
+use troupe_control::layout::Layout;
+use troupe_replication::conditional::core::{
     Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId, leaders,
 };
-use troupe_actors::replication::conditional::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
-use troupe_actors::replication::write::core::write_plan;
-use troupe_actors::shard::{
-    self, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, WriteError,
-};
+use troupe_replication::conditional::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
+use troupe_replication::write::core::write_plan;
+use troupe_shard::{self, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, WriteError};
 
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
 const ASTRAY_PERCENT: u64 = 35;
@@ -325,7 +323,9 @@ impl Cluster {
         let staged = process.shards[shard].stage_decided(now, states, layout, &mut read);
         let request = self.request_to_shard(node, shard, Origin::Decided(place, phase));
         match staged {
-            Ok(staged) => self.shard_steps(node, shard, shard::Event::Submit { request, staged }, changes),
+            Ok(staged) => {
+                self.shard_steps(node, shard, troupe_shard::Event::Submit { request, staged }, changes)
+            }
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
         }
     }
@@ -367,7 +367,7 @@ impl Cluster {
         match process.shards[shard].stage_register(request, &mut read) {
             Ok((staged, reply)) => {
                 process.leading.replies.insert((shard, id), (Ok(reply), known));
-                self.shard_steps(node, shard, shard::Event::Submit { request: id, staged }, Vec::new())
+                self.shard_steps(node, shard, troupe_shard::Event::Submit { request: id, staged }, Vec::new())
             }
             Err(error) => self.shard_answers(node, shard, id, Err(error)),
         }

@@ -30,14 +30,14 @@ use crate::oracle::WriteId;
 use crate::random::Random;
 use crate::shape::{Part, Shape};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_actors::antientropy;
-use troupe_actors::causality::Context;
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::NodeId;
-use troupe_actors::replication::item_read::core::Event as Read;
-use troupe_actors::shard::{Event, Register, RequestId, ShardCore};
-use troupe_actors::store::lane::{Batch, BatchId, Fence, PersistError};
-use troupe_actors::store::{CommitError, Epoch, Snapshot, Store};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_causality::Context;
+use troupe_replication::anti_entropy;
+use troupe_replication::item_read::core::Event as Read;
+use troupe_shard::{Event, Register, RequestId, ShardCore};
+use troupe_store::lane::{Batch, BatchId, Fence, PersistError};
+use troupe_store::{CommitError, Epoch, Snapshot, Store};
 
 pub(crate) struct Machine {
     pub(super) id: NodeId,
@@ -144,7 +144,7 @@ pub(crate) enum Inside {
     /// A message from anti-entropy to a shard.
     EntropyToShard { shard: usize, input: Box<ShardInput> },
     /// A merge or a removal that anti-entropy requested has ended.
-    EntropyCompletion(Box<antientropy::Event>),
+    EntropyCompletion(Box<anti_entropy::Event>),
     /// A removal that was refused is tried again.
     Removes(usize),
     /// A tick for the control plane and for data loss detection.

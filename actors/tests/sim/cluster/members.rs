@@ -10,7 +10,7 @@ use crate::invariants::Violation;
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::time::Duration;
-use troupe_actors::membership::{About, Effect, Event, MemberId, MembershipCore, Message, Now};
+use troupe_control::membership::{About, Effect, Event, MemberId, MembershipCore, Message, Now};
 
 /// Microseconds between two ticks. The real actor wakes its core exactly when asked. This rate is just high enough for
 /// indirect probes to run before a node is suspected.

@@ -6,11 +6,11 @@ use super::world::Cluster;
 use crate::invariants::{Violation, rest};
 use crate::random::Random;
 use crate::shape::Part;
-use troupe_actors::control::Command;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::ShardIndex;
-use troupe_actors::layout::{ReplicaSet, StagedRole};
-use troupe_actors::limits::NEWCOMER_ABSENT_MS;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::ShardIndex;
+use troupe_base::limits::NEWCOMER_ABSENT_MS;
+use troupe_control::Command;
+use troupe_control::layout::{ReplicaSet, StagedRole};
 
 const SERVED: &str = "new nodes that die before they are read take no data offline";
 

@@ -7,9 +7,9 @@ use crate::invariants::{Violation, control};
 use crate::random::Random;
 use crate::shape::Part;
 use std::collections::BTreeMap;
-use troupe_actors::control::{Command, ControlError, Event, KeyId, Permissions, RequestId, SecretKey};
-use troupe_actors::ids::{BucketId, NodeId};
-use troupe_actors::layout::{NodeRole, ParameterChanges, StagedRole};
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_control::layout::{NodeRole, ParameterChanges, StagedRole};
+use troupe_control::{Command, ControlError, Event, KeyId, Permissions, RequestId, SecretKey};
 
 /// How many layout versions may be live before operators wait.
 const LIVE_MAX: u64 = 4;

@@ -9,11 +9,11 @@ use crate::invariants::{Violation, polls};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::Writes;
 use crate::token::Token;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::replication::poll::core::{Effect, Event, PollCore};
-use troupe_actors::shard::Watched;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::coverage::{self, Situation};
+use troupe_causality::SeenMarker;
+use troupe_replication::poll::core::{Effect, Event, PollCore};
+use troupe_shard::Watched;
+use troupe_store::range::KeyRange;
 
 /// An open poll.
 pub(crate) struct Poll {

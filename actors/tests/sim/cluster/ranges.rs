@@ -9,18 +9,16 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::Writes;
 use std::borrow::Cow;
-use troupe_actors::causality::Item;
-use troupe_actors::ids::{ItemKey, NodeId, SortKey};
-use troupe_actors::layout::{Layout, ReplicaSet};
-use troupe_actors::replication::local_replica::items_page;
-use troupe_actors::replication::range_read::core::{
-    ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage,
-};
-use troupe_actors::replication::range_read::cursor::{PageBudget, Selection};
-use troupe_actors::replication::range_read::merge::{
+use troupe_base::ids::{ItemKey, NodeId, SortKey};
+use troupe_causality::Item;
+use troupe_control::layout::{Layout, ReplicaSet};
+use troupe_replication::local_replica::items_page;
+use troupe_replication::range_read::core::{ItemEntry, ItemFilter, ItemsReader, ReadProgress, SourcePage};
+use troupe_replication::range_read::cursor::{PageBudget, Selection};
+use troupe_replication::range_read::merge::{
     HashPage, PageDifferences, ReplicaPage, differences, merge_fetched, merge_pages,
 };
-use troupe_actors::store::range::KeyRange;
+use troupe_store::range::KeyRange;
 
 /// A range that a client wants to read.
 #[derive(Clone)]
@@ -148,7 +146,7 @@ impl Cluster {
         let clock = core.clock().advertised();
         let snapshot = machine.disk.store.snapshot().ok()?;
         let mut budget = PageBudget::new(self.page_limits);
-        let wanted = troupe_actors::replication::range_read::core::PageQuery {
+        let wanted = troupe_replication::range_read::core::PageQuery {
             selection: &ask.selection,
             items_max: ask.items_max,
             unseen: None,

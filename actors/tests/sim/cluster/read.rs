@@ -14,13 +14,13 @@ use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
 use crate::oracle::{History, Writes};
 use crate::token::Token;
 use std::collections::BTreeSet;
-use troupe_actors::causality::{Context, Item};
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::Layout;
-use troupe_actors::replication::item_read::core::{Effect, Event, ItemRead};
-use troupe_actors::replication::item_read::state::ReplicaItem;
-use troupe_actors::shard::{ItemState, States};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::NodeId;
+use troupe_causality::{Context, Item};
+use troupe_control::layout::Layout;
+use troupe_replication::item_read::core::{Effect, Event, ItemRead};
+use troupe_replication::item_read::state::ReplicaItem;
+use troupe_shard::{ItemState, States};
 
 /// An open item read.
 pub(crate) struct Reading {

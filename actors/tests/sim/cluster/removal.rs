@@ -8,12 +8,12 @@ use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
 use crate::local_shards::LocalShards;
-use troupe_actors::antientropy::tombstones::Sweep;
-use troupe_actors::antientropy::{Event, ShardTask, rows_of};
-use troupe_actors::clock::WallMs;
-use troupe_actors::ids::{ItemKey, Partition, SortKey};
-use troupe_actors::shard::{self, Removal, ShardCore};
-use troupe_actors::store::{Position, StoreError};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ItemKey, Partition, SortKey};
+use troupe_replication::anti_entropy::tombstones::Sweep;
+use troupe_replication::anti_entropy::{Event, ShardTask, rows_of};
+use troupe_shard::{self as shard, Removal, ShardCore};
+use troupe_store::{Position, StoreError};
 
 impl Cluster {
     /// Removes the next rows of a dropped shard, or finishes its removal.

@@ -15,14 +15,14 @@ use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
 use crate::limits::SHARD_LIMITS;
 use crate::shape::Part;
 use crate::token::Token;
-use troupe_actors::causality::SeenMarker;
-use troupe_actors::clock::WallMs;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::{ActorId, NodeId};
-use troupe_actors::shard::ShardCore;
-use troupe_actors::store::lane::Fence;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::{Epoch, Snapshot};
+use troupe_base::clock::WallMs;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::{ActorId, NodeId};
+use troupe_causality::SeenMarker;
+use troupe_shard::ShardCore;
+use troupe_store::lane::Fence;
+use troupe_store::range::KeyRange;
+use troupe_store::{Epoch, Snapshot};
 
 const OPENED: &str =
     "the environment is opened {?as it was left|after a restore or a loss}: {?a new epoch|the epoch goes on}";

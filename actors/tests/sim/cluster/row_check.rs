@@ -6,9 +6,9 @@ use super::shards::Origin;
 use super::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::shard::{Effect, Event, verify_rows};
-use troupe_actors::store::Write;
+use troupe_base::coverage::{self, Situation};
+use troupe_shard::{Effect, Event, verify_rows};
+use troupe_store::Write;
 
 const ROWS_VERIFIED: &str = "a shard that lacks rows fails its row check, and stores that";
 

@@ -5,8 +5,8 @@ use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, Oracle, Writes};
 use std::collections::VecDeque;
-use troupe_actors::causality::Dot;
-use troupe_actors::shard::States;
+use troupe_causality::Dot;
+use troupe_shard::States;
 
 /// The number of snapshots that are kept. No message waits for more steps.
 const MOMENTS_MAX: usize = 256;

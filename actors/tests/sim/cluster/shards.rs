@@ -12,17 +12,17 @@ use crate::disk::{stored_item, stored_row};
 use crate::invariants::{Violation, dots, refused, require};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
 use crate::oracle::{History, WriteId};
-use troupe_actors::antientropy::{self, MergeId};
-use troupe_actors::causality::{Context, Item, Value};
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::ItemKey;
-use troupe_actors::layout::Layout;
-use troupe_actors::limits::PEER_TICK_MS;
-use troupe_actors::replication::conditional::{self, ConditionalRequest};
-use troupe_actors::replication::write::core::{WriteAttempt, write_plan};
-use troupe_actors::shard::{Effect, Event, ItemWrite, RequestId, Staged, States, WriteError};
-use troupe_actors::store::Write;
-use troupe_actors::store::lane::{Batch, BatchId, Fence, Owner, PersistError};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::ItemKey;
+use troupe_base::limits::PEER_TICK_MS;
+use troupe_causality::{Context, Item, Value};
+use troupe_control::layout::Layout;
+use troupe_replication::anti_entropy::{self, MergeId};
+use troupe_replication::conditional::{self, ConditionalRequest};
+use troupe_replication::write::core::{WriteAttempt, write_plan};
+use troupe_shard::{Effect, Event, ItemWrite, RequestId, Staged, States, WriteError};
+use troupe_store::Write;
+use troupe_store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 
 /// The origin of a request to a shard.
 #[derive(Clone, Copy)]
@@ -348,7 +348,7 @@ impl Cluster {
             Origin::Repair(request) => self.repaired(node, request, node, outcome.is_ok()),
             Origin::Changes(place) => self.changes_stored(node, place, outcome.is_ok()),
             Origin::Entropy(merge) => {
-                let merged = antientropy::Event::Merged { merge, outcome: outcome.into() };
+                let merged = anti_entropy::Event::Merged { merge, outcome: outcome.into() };
                 self.notify_entropy(node, merged);
                 Ok(())
             }

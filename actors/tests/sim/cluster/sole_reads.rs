@@ -13,17 +13,17 @@ use crate::invariants::pages::PageCheck;
 use crate::invariants::{Violation, counters, pages, polls, ranges};
 use crate::keyspace::{BUCKET, ItemIndex, PARTITIONS, shard_of};
 use crate::oracle::{History, Writes};
-use troupe_actors::causality::Item;
-use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::index::lanes::{LaneIndexReader, LaneStep};
-use troupe_actors::replication::local_replica::{index_page, read_items};
-use troupe_actors::replication::range_poll::PollVerdict;
-use troupe_actors::replication::range_poll::sole::ChangesReader;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::replication::range_read::delete::{deletion, tombstone};
-use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::range::KeyRange;
+use troupe_base::ids::{ItemKey, SortKey};
+use troupe_causality::Item;
+use troupe_replication::index::lanes::{LaneIndexReader, LaneStep};
+use troupe_replication::local_replica::{index_page, read_items};
+use troupe_replication::range_poll::PollVerdict;
+use troupe_replication::range_poll::sole::ChangesReader;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_replication::range_read::delete::{deletion, tombstone};
+use troupe_store::counters::PartitionCounters;
+use troupe_store::range::KeyRange;
 
 /// More writes than a page of a deletion makes.
 pub(super) const PAGE_WRITES_MAX: usize = 16;

@@ -7,10 +7,10 @@ use crate::disk::Durability;
 use crate::invariants::Violation;
 use crate::limits::TOMBSTONE_PASS_INTERVAL_MS;
 use crate::shape::Part;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::limits::RELAXED_SYNC_INTERVAL_MS;
-use troupe_actors::store::CommitError;
-use troupe_actors::store::journalled::CheckpointStep;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::limits::RELAXED_SYNC_INTERVAL_MS;
+use troupe_store::CommitError;
+use troupe_store::journalled::CheckpointStep;
 
 /// A step in the background.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

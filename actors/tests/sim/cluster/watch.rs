@@ -11,13 +11,13 @@ use crate::local_shards::number_of;
 use crate::shape::Part;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use troupe_actors::coverage::{self, Situation};
-use troupe_actors::ids::NodeId;
-use troupe_actors::layout::ReplicaSet;
-use troupe_actors::replication::message::WireWatched;
-use troupe_actors::replication::poll::core as poll;
-use troupe_actors::replication::poll::subscriptions::{Effect, Subscriptions, Waiter};
-use troupe_actors::shard::{Event, PollId, Watched};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::NodeId;
+use troupe_control::layout::ReplicaSet;
+use troupe_replication::message::WireWatched;
+use troupe_replication::poll::core as poll;
+use troupe_replication::poll::subscriptions::{Effect, Subscriptions, Waiter};
+use troupe_shard::{Event, PollId, Watched};
 
 /// One poll's subscriptions at replicas.
 #[derive(Default)]

@@ -24,10 +24,10 @@ use crate::simulation::Simulation;
 use crate::trace::Trace;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use troupe_actors::antientropy::EntropyLimits;
-use troupe_actors::clock::WallMs;
-use troupe_actors::layout::Layout;
-use troupe_actors::replication::range_read::cursor::PageLimits;
+use troupe_base::clock::WallMs;
+use troupe_control::layout::Layout;
+use troupe_replication::anti_entropy::EntropyLimits;
+use troupe_replication::range_read::cursor::PageLimits;
 
 /// A scheduled event.
 pub(crate) enum Message {

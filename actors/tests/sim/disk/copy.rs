@@ -3,11 +3,11 @@
 use super::{DiskStore, Durability, Environment};
 use crate::fuse::Fuse;
 use std::sync::Arc;
-use troupe_actors::incarnation::IncarnationRecord;
-use troupe_actors::limits::DELETED_RUN_ROWS_MIN;
-use troupe_actors::store::Epoch;
-use troupe_actors::store::epoch::{CloseWitness, FileIdentity};
-use troupe_actors::transport;
+use troupe_base::limits::DELETED_RUN_ROWS_MIN;
+use troupe_control::incarnation::IncarnationRecord;
+use troupe_store::Epoch;
+use troupe_store::epoch::{CloseWitness, FileIdentity};
+use troupe_transport as transport;
 
 /// What a copy of the folder holds.
 #[derive(Clone)]

@@ -1,8 +1,8 @@
 //! The clocks of one machine.
 
 use crate::random::Random;
-use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::ClockReading;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClockReading;
 
 /// The true time at the start of a run, in milliseconds since 1970.
 pub(super) const START_MS: u64 = 1_800_000_000_000;

@@ -9,7 +9,7 @@ mod replica;
 mod world;
 
 use crate::effort::tried;
-use troupe_actors::mutation::{Mutation, turn_on};
+use troupe_base::mutation::{Mutation, turn_on};
 use world::World;
 
 const NEVER_EARLY: &str = "nothing unexpired is missing";

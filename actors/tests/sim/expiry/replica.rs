@@ -5,20 +5,20 @@ use super::{Broken, COUNTED};
 use crate::random::Random;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
-use troupe_actors::antientropy::expiries::ExpiryPass;
-use troupe_actors::causality::Item;
-use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::{ClockCore, ClusterTime, SavedTime};
-use troupe_actors::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
-use troupe_actors::replication::item_read::state::ReplicaItem;
-use troupe_actors::replication::local_replica::index_page;
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits};
-use troupe_actors::shard::{ShardCore, ShardLimits};
-use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::lane::Fence;
-use troupe_actors::store::memory::MemoryStore;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::{Epoch, Snapshot, Store};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::{ClockCore, ClusterTime, SavedTime};
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::Item;
+use troupe_replication::anti_entropy::expiries::ExpiryPass;
+use troupe_replication::item_read::state::ReplicaItem;
+use troupe_replication::local_replica::index_page;
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_shard::{ShardCore, ShardLimits};
+use troupe_store::counters::PartitionCounters;
+use troupe_store::lane::Fence;
+use troupe_store::range::KeyRange;
+use troupe_store::{Epoch, Snapshot, Store};
+use troupe_test_kit::store::{MemoryStore, memory_store};
 
 /// The partition of all items.
 pub(super) static PARTITION: LazyLock<Partition> =
@@ -76,7 +76,7 @@ impl Process {
 
 impl Replica {
     pub(super) fn new(at: usize, nodes: usize, random: &mut Random) -> Replica {
-        let (store, clocks) = (MemoryStore::new(Epoch(1)), Clocks::right(random));
+        let (store, clocks) = (memory_store(Epoch(1)), Clocks::right(random));
         let process = Process::start(at, nodes, &store, ClockCore::new(clocks.read(0)), random);
         let saved = process.time.to_save(clocks.read(0));
         Replica { store, saved, clocks, process }

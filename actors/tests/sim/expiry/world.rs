@@ -6,21 +6,19 @@ use super::{Broken, DELETED, NEVER_EARLY, NEVER_LATE, SUPERSEDED};
 use crate::random::Random;
 use crate::scheduler::Scheduler;
 use std::sync::LazyLock;
-use troupe_actors::antientropy::expiries::ExpiryPass;
-use troupe_actors::causality::{Context, Dot, Expiry, Item, Value};
-use troupe_actors::clock::WallMs;
-use troupe_actors::cluster_time::{ClockReport, ExpiryTime, TtlStart};
-use troupe_actors::limits::CLOCK_START_GAP_MS_MAX;
-use troupe_actors::replication::item_read::state::ReplicaItem;
-use troupe_actors::replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
-use troupe_actors::replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_actors::shard::{
-    Effect, Event, ItemState, ItemWrite, RequestId, Staged, States, WriteError, WritePlan,
-};
-use troupe_actors::store::lane::{BatchId, Fence, PersistError};
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::schedule::still_scheduled;
-use troupe_actors::store::{Epoch, Snapshot, Store, Write};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::{ClockReport, ExpiryTime, TtlStart};
+use troupe_base::limits::CLOCK_START_GAP_MS_MAX;
+use troupe_causality::{Context, Dot, Expiry, Item, Value};
+use troupe_replication::anti_entropy::expiries::ExpiryPass;
+use troupe_replication::item_read::state::ReplicaItem;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, SourcePage};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_shard::{Effect, Event, ItemState, ItemWrite, RequestId, Staged, States, WriteError, WritePlan};
+use troupe_store::lane::{BatchId, Fence, PersistError};
+use troupe_store::range::KeyRange;
+use troupe_store::schedule::still_scheduled;
+use troupe_store::{Epoch, Snapshot, Store, Write};
 
 /// How long clients write and faults occur, and how long the run lasts.
 const FAULTS_MS: u64 = 30_000;

@@ -1,10 +1,10 @@
 use super::{Violation, require};
 use std::fmt::Display;
 use std::sync::Arc;
-use troupe_actors::clock::WallMs;
-use troupe_actors::control::{Command, ControlCore, ControlSnapshot, Effect, Event, Permissions, Row};
-use troupe_actors::ids::{BucketId, NodeId};
-use troupe_actors::layout::{Incarnation, LayoutParameters};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_control::layout::{Incarnation, LayoutParameters};
+use troupe_control::{Command, ControlCore, ControlSnapshot, Effect, Event, Permissions, Row};
 
 pub(crate) const DURABLE: &str = "what the control plane publishes is durable, all of it and nothing else";
 pub(crate) const MADE: &str = "a change that was acknowledged is durable";

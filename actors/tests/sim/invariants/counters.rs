@@ -3,9 +3,9 @@ use crate::keyspace::{BUCKET, ItemIndex, PARTITIONS};
 use crate::oracle::{Histories, Oracle};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use troupe_actors::store::Snapshot;
-use troupe_actors::store::counters::PartitionCounters;
-use troupe_actors::store::range::KeyRange;
+use troupe_store::Snapshot;
+use troupe_store::counters::PartitionCounters;
+use troupe_store::range::KeyRange;
 
 pub(crate) const EXACT: &str = "the counters of a partition equal a full count";
 

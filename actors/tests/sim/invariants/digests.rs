@@ -2,10 +2,10 @@ use super::{Violation, require};
 use crate::keyspace::PARTITIONS;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use troupe_actors::store::partition::PartitionState;
-use troupe_actors::store::range::KeyRange;
-use troupe_actors::store::segments::Segment;
-use troupe_actors::store::{Snapshot, Store, StoreError};
+use troupe_store::partition::PartitionState;
+use troupe_store::range::KeyRange;
+use troupe_store::segments::Segment;
+use troupe_store::{Snapshot, Store, StoreError};
 
 pub(crate) const EXACT: &str = "digests and numbers of rows are those of the rows";
 

@@ -1,7 +1,7 @@
 use super::{Violation, require};
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Oracle, WriteId};
-use troupe_actors::causality::{Dot, Item, Value};
+use troupe_causality::{Dot, Item, Value};
 
 pub(crate) const ONCE: &str = "a dot is minted once, ever";
 pub(crate) const ALIVE: &str = "a new value is alive in the state that it was minted for";

@@ -3,9 +3,9 @@ use crate::keyspace::{ItemIndex, PARTITIONS};
 use crate::oracle::{Histories, Oracle};
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use troupe_actors::causality::Item;
-use troupe_actors::replication::range_read::core::{ItemFilter, ReadProgress};
-use troupe_actors::store::range::KeyRange;
+use troupe_causality::Item;
+use troupe_replication::range_read::core::{ItemFilter, ReadProgress};
+use troupe_store::range::KeyRange;
 
 pub(crate) const ONCE: &str = "pages hold every key once, in order";
 pub(crate) const WHOLE: &str = "pages leave nothing out that was there all the time";

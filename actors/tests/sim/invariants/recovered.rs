@@ -1,6 +1,6 @@
 use super::Violation;
 use crate::ledger::{Entry, Ledger};
-use troupe_actors::store::journal::JournalError;
+use troupe_store::journal::JournalError;
 
 pub(crate) const OPENED: &str = "a store can be opened after any crash";
 pub(crate) const KEPT: &str = "every group that was durable is there after a crash, and none that never was";

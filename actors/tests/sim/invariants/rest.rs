@@ -1,7 +1,7 @@
 use super::{Violation, require};
 use crate::oracle::{Fate, Oracle, WriteId};
 use std::any::Any;
-use troupe_actors::store::CommitError;
+use troupe_store::CommitError;
 
 /// Far more messages than any run needs. Exceeding it means a livelock.
 const MESSAGES_MAX: u64 = 500_000;

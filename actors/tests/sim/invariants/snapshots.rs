@@ -2,7 +2,7 @@ use super::{Violation, counters};
 use crate::cluster::invariants::held;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, Oracle};
-use troupe_actors::store::Snapshot;
+use troupe_store::Snapshot;
 
 pub(crate) const MOMENT: &str = "a snapshot is of one moment, whatever happens while it is taken";
 

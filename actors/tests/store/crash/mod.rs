@@ -21,11 +21,11 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use tree::{CrashTree, TreeState};
-use troupe_actors::mutation::{Mutation, turn_on};
-use troupe_actors::store::journal::JournalHeader;
-use troupe_actors::store::journalled::{Durability, JournalledStore};
-use troupe_actors::store::lmdb::{LmdbTree, OpenError};
-use troupe_actors::store::{Store, Write};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_store::journal::JournalHeader;
+use troupe_store::journalled::{Durability, JournalledStore};
+use troupe_store::lmdb::{LmdbTree, OpenError};
+use troupe_store::{Store, Write};
 
 /// For optimised and unoptimised builds.
 const IMAGES_DEFAULT: [usize; 2] = [10_000, 2_000];
@@ -143,7 +143,7 @@ impl CrashScenario {
         dir: &Path,
         (tree, journal): &(Vec<u8>, FileState),
         promised: usize,
-    ) -> Result<(CrashStore, CrashFile, Arc<Moments>), troupe_actors::store::journal::JournalError> {
+    ) -> Result<(CrashStore, CrashFile, Arc<Moments>), troupe_store::journal::JournalError> {
         clear(dir);
         fs::write(dir.join("data.mdb"), tree).unwrap();
         // A process forked by another test holds the inherited lock until it calls `exec`.

@@ -6,11 +6,11 @@ use super::moment::Moments;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use troupe_actors::store::journal::SECTOR_BYTES;
-use troupe_actors::store::lmdb::{LmdbSnapshot, LmdbTree};
-use troupe_actors::store::rows::RowChange;
-use troupe_actors::store::tree::{SpaceNeed, Tree};
-use troupe_actors::store::{CommitError, Epoch, StoreError};
+use troupe_store::journal::SECTOR_BYTES;
+use troupe_store::lmdb::{LmdbSnapshot, LmdbTree};
+use troupe_store::rows::RowChange;
+use troupe_store::tree::{SpaceNeed, Tree};
+use troupe_store::{CommitError, Epoch, StoreError};
 
 const PAGE_BYTES: usize = 4096;
 

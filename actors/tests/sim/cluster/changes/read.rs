@@ -5,9 +5,9 @@ use crate::keyspace::ItemIndex;
 use crate::oracle::Histories;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use troupe_actors::ids::{NodeId, SortKey};
-use troupe_actors::replication::range_poll::core::ItemsRead;
-use troupe_actors::replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
+use troupe_base::ids::{NodeId, SortKey};
+use troupe_replication::range_poll::core::ItemsRead;
+use troupe_replication::range_read::merge::{HashPage, MergedPage, ReplicaPage};
 
 impl OpenChangesRead {
     /// Records that these items were read at a replica with the histories `known`.

@@ -8,10 +8,10 @@ use crate::cluster::shards::Origin;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, PARTITIONS, shard_of};
-use troupe_actors::causality::{Context, Item};
-use troupe_actors::ids::{ItemKey, SortKey};
-use troupe_actors::replication::range_poll::core::ReplicaRepair;
-use troupe_actors::shard::{ItemState, States};
+use troupe_base::ids::{ItemKey, SortKey};
+use troupe_causality::{Context, Item};
+use troupe_replication::range_poll::core::ReplicaRepair;
+use troupe_shard::{ItemState, States};
 
 impl Cluster {
     pub(super) fn changes_repair(

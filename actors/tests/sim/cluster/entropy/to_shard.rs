@@ -6,8 +6,8 @@ use crate::cluster::shards::Origin;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
-use troupe_actors::antientropy::ShardTask;
-use troupe_actors::shard::{self, Removal, Transition};
+use troupe_replication::anti_entropy::ShardTask;
+use troupe_shard::{self as shard, Removal, Transition};
 
 impl Cluster {
     /// Delivers one message from anti-entropy to a shard.

@@ -3,7 +3,7 @@ use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use crate::keyspace::SHARDS;
 use crate::oracle::WriteId;
-use troupe_actors::ids::NodeId;
+use troupe_base::ids::NodeId;
 
 pub(crate) const DURABLE: &str =
     "an acknowledged write is durable at a write quorum of its replicas in every layout version";

@@ -2,9 +2,9 @@ use crate::cluster::control::Versions;
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
 use std::sync::Arc;
-use troupe_actors::control::{ControlSnapshot, KeyId};
-use troupe_actors::layout::LayoutVersion;
-use troupe_actors::limits::CUT_OFF_AFTER_MS;
+use troupe_base::limits::CUT_OFF_AFTER_MS;
+use troupe_control::layout::LayoutVersion;
+use troupe_control::{ControlSnapshot, KeyId};
 
 pub(crate) const ONE: &str = "a number names one layout version, at every node";
 pub(crate) const KNOWN: &str = "at rest, every node with a role has every acknowledged change";

@@ -3,8 +3,8 @@ use crate::disk::stored_item;
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::oracle::{Fate, WriteId, Writes};
-use troupe_actors::antientropy::ShardTask;
-use troupe_actors::causality::{CLOSED, Context};
+use troupe_causality::{CLOSED, Context};
+use troupe_replication::anti_entropy::ShardTask;
 
 pub(crate) const TRUE: &str = "a replica claims to know nothing that it never took in";
 pub(crate) const WHOLE: &str = "a replica at rest knows everything that it took in";

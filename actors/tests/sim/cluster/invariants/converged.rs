@@ -3,9 +3,9 @@ use crate::disk::{stored_item, stored_row};
 use crate::invariants::Violation;
 use crate::keyspace::{ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
-use troupe_actors::antientropy::ShardTask;
-use troupe_actors::shard::may_collect;
-use troupe_actors::store::{Position, StoredItem};
+use troupe_replication::anti_entropy::ShardTask;
+use troupe_shard::may_collect;
+use troupe_store::{Position, StoredItem};
 
 pub(crate) const EQUAL: &str = "replicas that were compared in calm are equal";
 pub(crate) const GAINED: &str = "a replica that was compared with all others in calm has everything";

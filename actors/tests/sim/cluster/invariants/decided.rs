@@ -3,8 +3,8 @@ use crate::cluster::conditions::Expectation;
 use crate::cluster::world::Cluster;
 use crate::invariants::{Violation, dots, refused, require};
 use crate::oracle::{Oracle, WriteId, Writes};
-use troupe_actors::causality::{Dot, ETag};
-use troupe_actors::shard::{Condition, FailedCondition};
+use troupe_causality::{Dot, ETag};
+use troupe_shard::{Condition, FailedCondition};
 
 pub(crate) const ORDERED: &str = "a conditional write is decided by the state that the earlier ones left";
 pub(crate) const CURRENT: &str = "a conditional write sees every write that was acknowledged before it began";

@@ -4,7 +4,7 @@ use crate::disk::stored_item;
 use crate::invariants::{Violation, counters, digests};
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, Oracle};
-use troupe_actors::causality::Item;
+use troupe_causality::Item;
 
 pub(crate) const EXACT: &str =
     "a replica holds every value that it took in and that nothing it took in overwrote, and nothing else";

@@ -1,6 +1,6 @@
 use crate::cluster::world::Cluster;
 use crate::invariants::Violation;
-use troupe_actors::membership::MemberState;
+use troupe_control::membership::MemberState;
 
 pub(crate) const UP: &str = "at rest, every node reports every running one as up";
 pub(crate) const DOWN: &str = "a node that ended or hangs is reported as down by every running one";

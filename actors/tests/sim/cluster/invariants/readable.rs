@@ -1,7 +1,7 @@
 use crate::invariants::Violation;
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Fate, Oracle, Writes};
-use troupe_actors::causality::Item;
+use troupe_causality::Item;
 
 pub(crate) const READABLE: &str = "a read returns every promised value that no later write's token covered";
 pub(crate) const DEAD: &str = "no read returns what a promised write had overwritten";

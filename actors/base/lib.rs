@@ -1,0 +1,25 @@
+//! What all crates of Troupe share.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`ids`] | a type for every key and id |
+//! | [`limits`] | every bound of the engine, with its reason |
+//! | [`clock`] | the only reader of this machine's clocks |
+//! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
+//! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
+//! | [`request_timing`] | where a slow request spent its time |
+//! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
+
+#[cfg(not(target_os = "linux"))]
+compile_error!("the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)");
+
+pub mod blocking;
+pub mod clock;
+pub mod cluster_time;
+pub mod coverage;
+pub mod ids;
+pub mod limits;
+pub mod mutation;
+pub mod request_timing;
+pub mod wake;
+pub mod whole_file;

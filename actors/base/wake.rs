@@ -1,0 +1,106 @@
+//! Wakes another thread once for all the messages that this thread has for it.
+//!
+//! A thread that is woken for the first message handles it alone and sleeps again. Each message then costs a system
+//! call and a context switch, and a message to another node also a packet. So a thread that
+//! [batches its wake-ups](batch_wakes) first runs all its tasks that are ready. No timer is involved: a single
+//! request waits for nothing.
+
+use futures_util::task::AtomicWaker;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+thread_local! {
+    static PENDING: RefCell<Option<PendingWakes>> = const { RefCell::new(None) };
+}
+
+struct PendingWakes {
+    /// The task of [`batch_wakes`].
+    task: Waker,
+    targets: Vec<Arc<AtomicWaker>>,
+}
+
+/// Ends the batching when its task is dropped.
+struct Batching;
+
+impl Drop for Batching {
+    fn drop(&mut self) {
+        // The variable is gone already if the thread is ending.
+        let _ = PENDING.try_with(|pending| wake_all(pending.take()));
+    }
+}
+
+/// Delivers this thread's wake-ups of shards and links. Spawn it on a single-threaded runtime whose tasks never wait
+/// for those without yielding. It runs until it is dropped.
+pub async fn batch_wakes() {
+    let _batching = Batching;
+    poll_fn(|context| {
+        wake_all(PENDING.replace(Some(PendingWakes { task: context.waker().clone(), targets: Vec::new() })));
+        Poll::<()>::Pending
+    })
+    .await;
+}
+
+/// Wakes `target` after this thread's ready tasks if it batches its wake-ups, and otherwise at once.
+pub fn wake_soon(target: &Arc<AtomicWaker>) {
+    let defer = |pending: &RefCell<Option<PendingWakes>>| {
+        let mut pending = pending.borrow_mut();
+        let PendingWakes { task, targets } = pending.as_mut()?;
+        if targets.is_empty() {
+            task.wake_by_ref();
+        }
+        if !targets.iter().any(|other| Arc::ptr_eq(other, target)) {
+            targets.push(Arc::clone(target));
+        }
+        Some(())
+    };
+    if PENDING.try_with(defer).ok().flatten().is_none() {
+        target.wake();
+    }
+}
+
+fn wake_all(pending: Option<PendingWakes>) {
+    pending.into_iter().flat_map(|pending| pending.targets).for_each(|target| target.wake());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    #[derive(Default)]
+    struct WakeCount(AtomicUsize);
+
+    impl Wake for WakeCount {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn a_wake_waits_for_the_batching_task_and_is_not_lost_with_it() {
+        let (target, count) = (Arc::new(AtomicWaker::new()), Arc::new(WakeCount::default()));
+        let wakes = || count.0.load(Ordering::Relaxed);
+        let wake = || {
+            target.register(&Waker::from(Arc::clone(&count)));
+            wake_soon(&target);
+        };
+        wake();
+        assert_eq!(wakes(), 1, "at once without the task");
+        let mut task = Box::pin(batch_wakes());
+        assert!(task.as_mut().now_or_never().is_none());
+        wake();
+        wake();
+        assert_eq!(wakes(), 1);
+        assert!(task.as_mut().now_or_never().is_none());
+        assert_eq!(wakes(), 2, "once for both");
+        wake();
+        drop(task);
+        assert_eq!(wakes(), 3);
+        wake();
+        assert_eq!(wakes(), 4);
+    }
+}

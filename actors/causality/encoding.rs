@@ -1,0 +1,113 @@
+//! The bytes of an item, as they are stored and sent.
+//!
+//! ```text
+//! item    = branches varint ‖ branch*
+//! branch  = actor u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
+//! sibling = time varint ‖ value
+//! value   = 0                                          a tombstone
+//!         | 1 ‖ length varint ‖ bytes
+//!         | 2 ‖ length varint ‖ bytes ‖ expiry varint   bytes that expire
+//!         | 3 ‖ expiry varint                           the tombstone that they become
+//! expiry  = Unix seconds + 2^38 × the milliseconds by which a distrusted clock was ahead, which are nearly always 0
+//! ```
+//!
+//! `seen` is encoded as 0 if it equals the newest sibling's time, as in nearly every item. Otherwise it is larger than
+//! that time.
+
+use super::item::{Branch, Item, Sibling};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use troupe_base::ids::ActorId;
+use troupe_base::limits::TOKEN_ACTORS_MAX;
+
+#[derive(Serialize)]
+struct BranchToWrite<'i, 'a> {
+    #[serde(with = "actor_as_fixed_bytes")]
+    actor: ActorId,
+    seen: u64,
+    siblings: &'i [Sibling<'a>],
+}
+
+#[derive(Deserialize)]
+struct BranchAsRead<'a> {
+    #[serde(with = "actor_as_fixed_bytes")]
+    actor: ActorId,
+    seen: u64,
+    #[serde(borrow)]
+    siblings: Vec<Sibling<'a>>,
+}
+
+impl Serialize for Branch<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let seen = if self.newest_time() == Some(self.seen) { 0 } else { self.seen };
+        BranchToWrite { actor: self.actor, seen, siblings: &self.siblings }.serialize(serializer)
+    }
+}
+
+impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Branch<'a>, D::Error> {
+        let BranchAsRead { actor, seen, siblings } = BranchAsRead::deserialize(deserializer)?;
+        let newest = siblings.last().map_or(0, |last| last.time);
+        if (1..=newest).contains(&seen) {
+            return Err(serde::de::Error::custom("`seen` is neither 0 nor above the newest sibling's time"));
+        }
+        Ok(Branch { actor, seen: seen.max(newest), siblings })
+    }
+}
+
+impl<'a> Item<'a> {
+    /// Encodes the item into a vector of exactly the right size.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![0; self.encoded_bytes()];
+        self.encode_into(&mut bytes);
+        bytes
+    }
+
+    /// Encodes the item into `bytes`, which must be [`Item::encoded_bytes`] long.
+    pub fn encode_into(&self, bytes: &mut [u8]) {
+        // Serialising into a slice copies each value at once, while `Extend` would copy it byte by byte.
+        postcard::to_slice(&self.branches, bytes).expect("the buffer is as long as the item");
+    }
+
+    /// The length of the encoding, computed without copying values.
+    pub fn encoded_bytes(&self) -> usize {
+        postcard::serialize_with_flavor(&self.branches, postcard::ser_flavors::Size::default())
+            .expect("an item is made of what postcard knows")
+    }
+
+    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many actors as a token
+    /// can name.
+    pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
+        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 13. Actors take 8, and a value's kind
+        // takes 1.
+        const ACTOR: u64 = 8 + 10 + 10;
+        const SIBLING: u64 = 10 + 1 + 5 + 13;
+        let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
+        siblings.saturating_add(10 + TOKEN_ACTORS_MAX as u64 * ACTOR)
+    }
+
+    /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
+    pub fn decode(bytes: &'a [u8]) -> Option<Item<'a>> {
+        let (branches, rest) = postcard::take_from_bytes::<Vec<Branch<'a>>>(bytes).ok()?;
+        let item = Item { branches };
+        (rest.is_empty() && item.is_well_formed()).then_some(item)
+    }
+
+    fn is_well_formed(&self) -> bool {
+        self.branches.is_sorted_by(|a, b| a.actor < b.actor)
+            && self.branches.iter().all(|branch| branch.siblings.is_sorted_by(|a, b| a.time < b.time))
+    }
+}
+
+mod actor_as_fixed_bytes {
+    //! Actor ids are random, so a varint would only be longer than eight bytes.
+    use serde::{Deserializer, Serializer};
+    use troupe_base::ids::ActorId;
+
+    pub(super) fn serialize<S: Serializer>(actor: &ActorId, serializer: S) -> Result<S::Ok, S::Error> {
+        postcard::fixint::le::serialize(&actor.0, serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ActorId, D::Error> {
+        postcard::fixint::le::deserialize(deserializer).map(ActorId)
+    }
+}

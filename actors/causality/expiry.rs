@@ -1,0 +1,283 @@
+//! Values that end. An expired value is its own tombstone: it keeps its dot, so no message announces the deletion, and
+//! tokens stay valid.
+
+use super::item::{Item, Value};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::{ExpiryTime, TtlStart};
+use troupe_base::limits::EXPIRY_UNIX_S_MAX;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// The low bits of an encoded [`Expiry`], which hold its second.
+const SECOND_BITS: u32 = 38;
+const _: () = assert!(EXPIRY_UNIX_S_MAX < 1 << SECOND_BITS);
+
+/// The first second in which a value no longer exists, counted from the Unix epoch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Expiry {
+    unix_seconds: u64,
+    /// [`TtlStart::distrusted_ms`] when the value's time to live began. By the trusted clocks, the value has lived for
+    /// that time so much earlier. At most the milliseconds of `unix_seconds`.
+    distrusted_ms: u64,
+}
+
+impl Expiry {
+    /// `None` above [`EXPIRY_UNIX_S_MAX`].
+    pub fn at(unix_seconds: u64) -> Option<Expiry> {
+        (unix_seconds <= EXPIRY_UNIX_S_MAX).then_some(Expiry { unix_seconds, distrusted_ms: 0 })
+    }
+
+    /// The first whole second that is at least `ttl_s` seconds after `start`. `None` above [`EXPIRY_UNIX_S_MAX`].
+    pub fn after(start: TtlStart, ttl_s: u64) -> Option<Expiry> {
+        let expiry = Expiry::at(start.at.0.div_ceil(1000).checked_add(ttl_s)?)?;
+        Some(Expiry { distrusted_ms: start.distrusted_ms.min(start.at.0), ..expiry })
+    }
+
+    /// Seconds since the Unix epoch.
+    pub fn unix_seconds(self) -> u64 {
+        self.unix_seconds
+    }
+
+    /// The second alone, as the schedule of deletions keeps it.
+    #[must_use]
+    pub fn scheduled(self) -> Expiry {
+        Expiry { distrusted_ms: 0, ..self }
+    }
+
+    /// The moment at which the value ends.
+    pub fn moment(self) -> WallMs {
+        WallMs(self.unix_seconds * 1000)
+    }
+
+    /// How long the value is still shown; zero if it is hidden.
+    pub fn left_ms(self, time: ExpiryTime) -> u64 {
+        self.moment().0.saturating_sub(self.certainly_reached(time).max(time.hides_upto).0)
+    }
+
+    /// The time that has come for this value whichever of the clocks is right. If its time to live began after a
+    /// distrusted jump, that is the time after the jump, as long as the trusted clocks have advanced as much.
+    fn certainly_reached(self, time: ExpiryTime) -> WallMs {
+        let distrusted_ms = if is_on(Mutation::LeaseOutlivesAJump) { 0 } else { self.distrusted_ms };
+        WallMs(time.agreed.0.saturating_add(distrusted_ms)).min(time.latest)
+    }
+
+    /// Whether the value has ended at `now`.
+    pub fn is_due(self, now: WallMs) -> bool {
+        self.moment() <= now
+    }
+}
+
+impl Serialize for Expiry {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (u128::from(self.distrusted_ms) << SECOND_BITS | u128::from(self.unix_seconds)).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Expiry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Expiry, D::Error> {
+        let both = u128::deserialize(deserializer)?;
+        let expiry = u64::try_from(both % (1 << SECOND_BITS)).ok().and_then(Expiry::at);
+        match (expiry, u64::try_from(both >> SECOND_BITS)) {
+            (Some(expiry), Ok(distrusted_ms)) if distrusted_ms <= expiry.moment().0 => {
+                Ok(Expiry { distrusted_ms, ..expiry })
+            }
+            _ => Err(serde::de::Error::custom("the time of expiry is too late")),
+        }
+    }
+}
+
+impl Value<'_> {
+    /// Whether `other` expires while this value still exists.
+    pub(super) fn outlasts(&self, other: &Value<'_>) -> bool {
+        other.expiry().is_some_and(|other| self.expiry().is_none_or(|own| own > other))
+    }
+}
+
+impl Item<'_> {
+    /// Turns the values that are due at `now` into tombstones, and returns whether there were any.
+    ///
+    /// A tombstone wins every merge with its value. So a state that was expired only to be shown or to decide a
+    /// condition must not be stored or sent as a repair: deletion goes by a more careful time
+    /// ([`troupe_base::cluster_time::ClusterTime`]).
+    pub fn expire(&mut self, now: impl Into<ExpiryTime>) -> bool {
+        let (now, mut has_changed) = (now.into(), false);
+        for (_, value) in self.siblings_mut() {
+            if let Some(expiry) = value.expiry().filter(|expiry| expiry.left_ms(now) == 0) {
+                *value = Value::Expired(expiry);
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
+    /// Discards the siblings that have certainly expired, as a write does. The context still covers their dots, so they
+    /// are dead at every replica that merges this state. A value that is only hidden stays.
+    pub fn discard_expired(&mut self, now: ExpiryTime) {
+        if is_on(Mutation::ExpiredSiblingKept) {
+            return;
+        }
+        self.discard(|value| match value {
+            Value::Expiring(_, expiry) if is_on(Mutation::HiddenValueSuperseded) => expiry.left_ms(now) == 0,
+            Value::Expiring(_, expiry) => expiry.is_due(now.agreed),
+            Value::Expired(_) => true,
+            Value::Tombstone | Value::Bytes(_) => false,
+        });
+    }
+
+    /// Discards the expiring values that `new` repeats and outlasts or equals. Reads show only `new` in any case.
+    pub fn discard_repeated(&mut self, new: &Value<'_>) {
+        self.discard(|old| old.expiry().is_some() && old.bytes() == new.bytes() && !old.outlasts(new));
+    }
+
+    fn discard(&mut self, is_discarded: impl Fn(&Value<'_>) -> bool) {
+        for branch in &mut self.branches {
+            branch.siblings.retain(|sibling| !is_discarded(&sibling.value));
+        }
+    }
+
+    /// The earliest expiry among the values; `None` if none expires.
+    pub fn next_expiry(&self) -> Option<Expiry> {
+        self.siblings().filter_map(|(_, value)| value.expiry()).min()
+    }
+
+    /// How many siblings are tombstones of expired values.
+    pub fn expired_count(&self) -> usize {
+        self.siblings().filter(|(_, value)| matches!(value, Value::Expired(_))).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Context, Dot, TokenKey};
+    use troupe_base::ids::{ActorId, PartitionHash};
+
+    fn item(values: &[(&'static str, Option<u64>)]) -> Item<'static> {
+        let mut item = Item::empty();
+        for (time, (text, expiry)) in (1..).zip(values) {
+            let value = Value::until(text.as_bytes().into(), expiry.and_then(Expiry::at));
+            item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+        }
+        item
+    }
+
+    fn at(mut item: Item<'static>, now_ms: u64) -> Item<'static> {
+        item.expire(WallMs(now_ms));
+        item
+    }
+
+    fn start(at_ms: u64, distrusted_ms: u64) -> TtlStart {
+        TtlStart { at: WallMs(at_ms), distrusted_ms }
+    }
+
+    fn time([agreed, hides_upto, latest]: [u64; 3]) -> ExpiryTime {
+        ExpiryTime { agreed: WallMs(agreed), hides_upto: WallMs(hides_upto), latest: WallMs(latest) }
+    }
+
+    #[test]
+    fn a_write_discards_what_has_certainly_expired_and_no_merge_brings_it_back() {
+        let old = at(item(&[("a", Some(5)), ("b", None), ("c", Some(7)), ("d", Some(9))]), 5000);
+        let mut new = old.clone();
+        new.discard_expired(time([7000, 9000, 9000]));
+        let left: Vec<_> = new.siblings().map(|(_, value)| value.bytes()).collect();
+        assert_eq!(left, [Some(&b"b"[..]), Some(b"d")], "the last one is only hidden");
+        for (mut ours, theirs) in [(old.clone(), &new), (new.clone(), &old)] {
+            ours.merge(theirs);
+            assert_eq!(ours, new);
+        }
+    }
+
+    #[test]
+    fn an_expired_value_that_the_coordinator_lacked_is_no_sibling_of_the_new_one() {
+        let mut written = Item::empty();
+        written.write(Dot { actor: ActorId(2), time: 9 }, &Context::empty(), Value::Bytes(b"new"[..].into()));
+        let mut merged = item(&[("old", Some(7))]);
+        merged.merge(&written);
+        assert_eq!(merged.values().len(), 2);
+        let merged = at(merged, 7000);
+        assert_eq!((merged.values(), merged.etag()), (written.values(), written.etag()));
+    }
+
+    #[test]
+    fn a_time_to_live_that_began_after_a_jump_ends_when_both_times_have_advanced_by_it() {
+        let lease = Expiry::after(start(67_000, 60_000), 2).unwrap();
+        assert_eq!(lease.unix_seconds(), 69);
+        assert_eq!(lease.left_ms(time([7000, 7000, 67_000])), 2000);
+        assert_eq!(lease.left_ms(time([9000, 9000, 69_000])), 0);
+        assert_eq!(lease.left_ms(time([8000, 8000, 900_000])), 1000, "a second jump does not end it");
+        assert_eq!(lease.left_ms(time([68_000; 3])), 1000, "nor does trusting the first");
+    }
+
+    #[test]
+    fn a_value_ends_with_the_first_millisecond_of_its_second() {
+        let value = item(&[("a", Some(7))]);
+        assert_eq!(at(value.clone(), 6999), value);
+        let expired = at(value.clone(), 7000);
+        assert!(expired.is_tombstone());
+        assert_eq!(expired.token_context(), value.token_context());
+        assert_eq!((expired.next_expiry(), expired.expired_count()), (None, 1));
+    }
+
+    #[test]
+    fn a_time_to_live_is_never_cut_short() {
+        assert_eq!(Expiry::after(start(7000, 0), 1), Expiry::at(8));
+        assert_eq!(Expiry::after(start(7001, 0), 1), Expiry::at(9));
+        assert_eq!(Expiry::after(start(7001, 0), EXPIRY_UNIX_S_MAX), None);
+        assert_eq!(Expiry::after(start(7001, 0), u64::MAX), None);
+    }
+
+    #[test]
+    fn a_value_merged_with_its_own_tombstone_is_the_tombstone() {
+        let value = item(&[("a", Some(7)), ("b", Some(9))]);
+        let expired = at(value.clone(), 7000);
+        for (mut ours, theirs) in [(value.clone(), &expired), (expired.clone(), &value)] {
+            ours.merge(theirs);
+            assert_eq!(ours, expired);
+        }
+    }
+
+    #[test]
+    fn expiring_changes_the_hash_of_reads_and_not_that_of_digests() {
+        let value = item(&[("a", Some(7))]);
+        let expired = at(value.clone(), 7000);
+        assert_eq!(value.written_hash(), expired.written_hash());
+        assert_ne!(value.written_hash(), item(&[("a", Some(8))]).written_hash());
+        assert_ne!(value.state_hash(), expired.state_hash());
+    }
+
+    #[test]
+    fn equal_values_show_once_with_the_later_expiry() {
+        let shown = |values| item(values).values().iter().map(|value| value.expiry()).collect::<Vec<_>>();
+        assert_eq!(shown(&[("a", Some(7)), ("b", None), ("a", Some(9))]), [Expiry::at(9), None]);
+        assert_eq!(shown(&[("a", Some(9)), ("a", Some(7))]), [Expiry::at(9)]);
+        assert_eq!(shown(&[("a", Some(9)), ("a", None), ("a", Some(10))]), [None]);
+    }
+
+    #[test]
+    fn a_token_tells_a_poll_of_each_expiry_once_and_overwrites_as_before() {
+        let (tokens, partition) = (TokenKey::new(&[1; 32]), PartitionHash([3; 16]));
+        let states =
+            [0, 7000, 9000].map(|now_ms| at(item(&[("a", Some(9)), ("b", Some(7)), ("c", None)]), now_ms));
+        for (read_at, read) in states.iter().enumerate() {
+            let seen = tokens.open_seen(partition, "s", &tokens.seal_item(partition, "s", read)).unwrap();
+            assert_eq!(seen.context, read.token_context());
+            for (polled_at, polled) in states.iter().enumerate() {
+                assert_eq!(seen.has_missed(polled), polled_at > read_at);
+            }
+        }
+    }
+
+    #[test]
+    fn the_encoding_of_expiring_and_expired_values_never_changes() {
+        let both = at(item(&[("a", Some(7)), ("b", Some(300))]), 7000);
+        assert_eq!(hex::encode(both.encode()), "010100000000000000000201030702020162ac02");
+        assert_eq!(Item::decode(&both.encode()), Some(both));
+        let after_a_jump = Expiry::after(start(5000, 3), 2).unwrap();
+        let encoded = postcard::to_allocvec(&after_a_jump).unwrap();
+        assert_eq!(hex::encode(&encoded), "878080808018");
+        assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
+        for wrong in [u128::from(EXPIRY_UNIX_S_MAX + 1), 7001 << SECOND_BITS | 7] {
+            assert!(postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err());
+        }
+    }
+}

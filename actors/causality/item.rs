@@ -1,0 +1,292 @@
+use super::{Context, Dot, Expiry};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use troupe_base::ids::ActorId;
+
+/// The value of one write. [`Value::bytes`] tells a value from a deletion.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Value<'a> {
+    /// The item was deleted.
+    Tombstone,
+    /// Opaque bytes, perhaps none.
+    Bytes(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>),
+    /// Opaque bytes until a time.
+    Expiring(#[serde(borrow, with = "serde_bytes")] Cow<'a, [u8]>, Expiry),
+    /// The tombstone that [`Value::Expiring`] becomes at its time, under the same dot.
+    Expired(Expiry),
+}
+
+impl<'a> Value<'a> {
+    /// Bytes that last until `expiry`, or for ever.
+    pub fn until(bytes: Cow<'a, [u8]>, expiry: Option<Expiry>) -> Value<'a> {
+        match expiry {
+            Some(expiry) => Value::Expiring(bytes, expiry),
+            None => Value::Bytes(bytes),
+        }
+    }
+
+    /// A copy that owns its bytes.
+    pub fn into_owned(self) -> Value<'static> {
+        match self {
+            Value::Tombstone => Value::Tombstone,
+            Value::Bytes(bytes) => Value::Bytes(Cow::Owned(bytes.into_owned())),
+            Value::Expiring(bytes, expiry) => Value::Expiring(Cow::Owned(bytes.into_owned()), expiry),
+            Value::Expired(expiry) => Value::Expired(expiry),
+        }
+    }
+
+    /// The same value, borrowing its bytes.
+    pub fn borrowed(&self) -> Value<'_> {
+        match self {
+            Value::Tombstone => Value::Tombstone,
+            Value::Bytes(bytes) => Value::Bytes(Cow::Borrowed(bytes)),
+            Value::Expiring(bytes, expiry) => Value::Expiring(Cow::Borrowed(bytes), *expiry),
+            Value::Expired(expiry) => Value::Expired(*expiry),
+        }
+    }
+
+    /// The bytes; `None` for a tombstone.
+    pub fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Value::Tombstone | Value::Expired(_) => None,
+            Value::Bytes(bytes) | Value::Expiring(bytes, _) => Some(bytes),
+        }
+    }
+
+    /// Like [`Value::bytes`], for replacing them.
+    pub fn bytes_mut(&mut self) -> Option<&mut Cow<'a, [u8]>> {
+        match self {
+            Value::Tombstone | Value::Expired(_) => None,
+            Value::Bytes(bytes) | Value::Expiring(bytes, _) => Some(bytes),
+        }
+    }
+
+    /// When the bytes expire; `None` if they never do, and for a tombstone.
+    pub fn expiry(&self) -> Option<Expiry> {
+        match self {
+            Value::Expiring(_, expiry) => Some(*expiry),
+            Value::Tombstone | Value::Bytes(_) | Value::Expired(_) => None,
+        }
+    }
+}
+
+/// A live value and the time of its dot.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Sibling<'a> {
+    /// The dot's time; its actor is the branch's.
+    pub time: u64,
+    /// The value.
+    #[serde(borrow)]
+    pub value: Value<'a>,
+}
+
+/// One actor's part of an item. It covers every dot up to `seen`; the siblings are the live ones.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Branch<'a> {
+    /// The actor that minted the dots.
+    pub actor: ActorId,
+    /// Every dot of the actor up to this time is a sibling here, was overwritten, or belongs to another item. Never below
+    /// the newest sibling's time.
+    pub seen: u64,
+    /// Ascending by time.
+    pub siblings: Vec<Sibling<'a>>,
+}
+
+impl Branch<'_> {
+    /// The time of the newest sibling; `None` without one.
+    pub fn newest_time(&self) -> Option<u64> {
+        self.siblings.last().map(|last| last.time)
+    }
+}
+
+/// An item: its live values, and a context that determines which other dots are dead.
+///
+/// A covered dot that is not a sibling is dead. A dot that is not covered is unknown. Stored states omit part of the
+/// context: see [`Item::strip`] and [`Item::fill`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Item<'a> {
+    /// Ascending by actor, each actor once.
+    pub(super) branches: Vec<Branch<'a>>,
+}
+
+impl<'a> Item<'a> {
+    /// An item that was never written.
+    pub fn empty() -> Item<'a> {
+        Item::default()
+    }
+
+    /// The branches, ascending by actor.
+    pub fn branches(&self) -> &[Branch<'a>] {
+        &self.branches
+    }
+
+    /// Whether it was never written.
+    pub fn is_empty(&self) -> bool {
+        self.branches.is_empty()
+    }
+
+    /// The context of a causality token for this item: the newest live dot of each actor. It covers every value that a
+    /// read returns, and omits actors without a live value.
+    pub fn token_context(&self) -> Context {
+        let newest = |branch: &Branch<'_>| Some((branch.actor, branch.newest_time()?));
+        let pairs = self.branches.iter().filter_map(newest).collect();
+        Context::from_ascending(pairs).expect("branches ascend by actor, each of them once")
+    }
+
+    /// How many actors have a live value: as many as the item's token names.
+    pub fn live_actor_count(&self) -> usize {
+        self.branches.iter().filter(|branch| !branch.siblings.is_empty()).count()
+    }
+
+    /// The actors whose live values differ from those in `old`.
+    pub fn actors_of_other_values(&self, old: &Item<'_>) -> impl Iterator<Item = ActorId> {
+        self.branches
+            .iter()
+            .map(|branch| branch.actor)
+            .filter(move |actor| !self.times(*actor).eq(old.times(*actor)))
+    }
+
+    /// The times of an actor's live values.
+    fn times(&self, actor: ActorId) -> impl Iterator<Item = u64> {
+        let branch = self.branches.binary_search_by_key(&actor, |branch| branch.actor).ok();
+        branch.into_iter().flat_map(move |at| &self.branches[at].siblings).map(|sibling| sibling.time)
+    }
+
+    /// Whether a reader who holds `context` has seen every live value.
+    pub fn is_covered_by(&self, context: &Context) -> bool {
+        self.branches.iter().all(|branch| match branch.newest_time() {
+            Some(time) => context.covers(Dot { actor: branch.actor, time }),
+            None => true,
+        })
+    }
+
+    /// All live values, duplicates included, by actor and time.
+    pub fn siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
+        self.branches.iter().flat_map(|branch| {
+            branch
+                .siblings
+                .iter()
+                .map(|sibling| (Dot { actor: branch.actor, time: sibling.time }, &sibling.value))
+        })
+    }
+
+    /// Like [`Item::siblings`], mutably, for splitting off and loading out-of-line values.
+    pub fn siblings_mut(&mut self) -> impl Iterator<Item = (Dot, &mut Value<'a>)> {
+        self.branches.iter_mut().flat_map(|branch| {
+            let actor = branch.actor;
+            branch
+                .siblings
+                .iter_mut()
+                .map(move |sibling| (Dot { actor, time: sibling.time }, &mut sibling.value))
+        })
+    }
+
+    /// The live values that survive a write with `context`.
+    pub fn siblings_not_covered_by(&self, context: &Context) -> impl Iterator<Item = (Dot, &Value<'a>)> {
+        self.siblings().filter(|(dot, _)| !context.covers(*dot))
+    }
+
+    /// The siblings that a reader is shown. An expired value is left out beside one that exists, so it makes no
+    /// difference whether a write has discarded it.
+    pub(super) fn shown_siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
+        let is_tombstone = self.is_tombstone();
+        self.siblings().filter(move |(_, value)| is_tombstone || !matches!(value, Value::Expired(_)))
+    }
+
+    /// The live values as a reader sees them, without duplicates, and without expired ones beside one that exists. Of
+    /// equal values, the one that lasts longest stands for all.
+    pub fn values(&self) -> Vec<&Value<'a>> {
+        if self.sibling_count() <= 1 {
+            return self.siblings().map(|(_, value)| value).collect();
+        }
+        let mut values: Vec<&Value<'a>> = Vec::new();
+        let mut places = BTreeMap::new();
+        for (_, value) in self.shown_siblings() {
+            let at = *places.entry(value.bytes()).or_insert(values.len());
+            match values.get_mut(at) {
+                None => values.push(value),
+                Some(equal) if value.outlasts(equal) => *equal = value,
+                Some(_) => {}
+            }
+        }
+        values
+    }
+
+    /// Whether every live value is a tombstone.
+    pub fn is_tombstone(&self) -> bool {
+        self.siblings().all(|(_, value)| value.bytes().is_none())
+    }
+
+    /// How many values are alive, duplicates included.
+    pub fn sibling_count(&self) -> usize {
+        self.branches.iter().map(|branch| branch.siblings.len()).sum()
+    }
+
+    /// Applies one client write: what `context` covers is discarded, `value` is added as `dot`.
+    ///
+    /// `dot.time` must exceed every time that its actor ever minted, here or elsewhere.
+    pub fn write(&mut self, dot: Dot, context: &Context, value: Value<'a>) {
+        for &(actor, time) in context.pairs() {
+            let branch = self.branch_mut(actor);
+            branch.siblings.retain(|sibling| sibling.time > time);
+            branch.seen = branch.seen.max(time);
+        }
+        let branch = self.branch_mut(dot.actor);
+        debug_assert!(branch.seen < dot.time, "{dot:?} is not above {}", branch.seen);
+        branch.siblings.push(Sibling { time: dot.time, value });
+        branch.seen = dot.time;
+    }
+
+    /// The newest time of `actor` that the item's context covers; 0 if none.
+    pub fn newest_time_of(&self, actor: ActorId) -> u64 {
+        self.branches
+            .binary_search_by_key(&actor, |branch| branch.actor)
+            .map_or(0, |at| self.branches[at].seen)
+    }
+
+    /// The same item with other values under the same dots.
+    #[must_use]
+    pub fn map_values<'b>(self, mut map: impl FnMut(Value<'a>) -> Value<'b>) -> Item<'b> {
+        let branches = self.branches.into_iter().map(|branch| Branch {
+            actor: branch.actor,
+            seen: branch.seen,
+            siblings: branch
+                .siblings
+                .into_iter()
+                .map(|sibling| Sibling { time: sibling.time, value: map(sibling.value) })
+                .collect(),
+        });
+        Item { branches: branches.collect() }
+    }
+
+    /// The same item, borrowing its values.
+    pub fn borrowed(&self) -> Item<'_> {
+        let branches = self.branches.iter().map(|branch| Branch {
+            actor: branch.actor,
+            seen: branch.seen,
+            siblings: branch
+                .siblings
+                .iter()
+                .map(|sibling| Sibling { time: sibling.time, value: sibling.value.borrowed() })
+                .collect(),
+        });
+        Item { branches: branches.collect() }
+    }
+
+    /// A copy that borrows nothing.
+    pub fn into_owned(self) -> Item<'static> {
+        self.map_values(Value::into_owned)
+    }
+
+    pub(super) fn branch_mut(&mut self, actor: ActorId) -> &mut Branch<'a> {
+        let at = match self.branches.binary_search_by_key(&actor, |branch| branch.actor) {
+            Ok(at) => at,
+            Err(at) => {
+                self.branches.insert(at, Branch { actor, seen: 0, siblings: Vec::new() });
+                at
+            }
+        };
+        &mut self.branches[at]
+    }
+}

@@ -1,0 +1,44 @@
+//! Causality tracking: dots, siblings, contexts, and the sealed tokens that carry contexts to clients and back.
+//!
+//! The method is the dotted version vector set of Preguiça, Baquero, Almeida, Fonte and Gonçalves ("Dotted Version
+//! Vectors: Logical Clocks for Optimistic Replication", 2010; Almeida et al., "Scalable and Accurate Causality
+//! Tracking for Eventually Consistent Stores", 2014).
+//!
+//! Laws, each a property test in this module:
+//!
+//! * merging is commutative, associative and idempotent;
+//! * a write discards exactly the values that its context covers, and no concurrent one;
+//! * a read's token covers the values that the read returned, and nothing unknown to the reader;
+//! * stripping a state by a clock and filling it again changes nothing that a reader or a merge sees.
+
+mod context;
+mod encoding;
+mod etag;
+mod expiry;
+mod item;
+mod join;
+mod marker;
+mod seal;
+mod state_hash;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use context::{CLOSED, Context};
+pub use etag::{ETag, MalformedETag};
+pub use expiry::Expiry;
+pub use item::{Branch, Item, Sibling, Value};
+pub use marker::{MarkerError, SeenMarker};
+pub use seal::TokenKey;
+pub use token::{SeenItem, TokenError};
+
+use troupe_base::ids::ActorId;
+
+/// The unique identity of one write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Dot {
+    /// The actor that minted it.
+    pub actor: ActorId,
+    /// The actor's clock, larger than in each of its earlier dots.
+    pub time: u64,
+}

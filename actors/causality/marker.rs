@@ -1,0 +1,80 @@
+//! Seen markers: a range poller's position in a shard's history.
+
+use super::seal::{Binding, SealError, SealPurpose, TokenKey};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::limits::MARKER_BYTES_MAX;
+
+/// The changes of a partition that a reader has seen.
+///
+/// A pair `(actor, position)` means that the reader has seen every change up to `position` at the replica that owns
+/// `actor`, both its own writes and merged ones. A marker therefore has one pair for each contributing replica,
+/// regardless of the number of items and epochs. A replica that does not find the actor in its history treats nothing
+/// as seen: the reader may get duplicates, but misses nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SeenMarker {
+    /// The pairs, in any order. One of them may hold the time of issue instead of a position.
+    pub seen: Vec<(ActorId, u64)>,
+}
+
+/// The pair of this actor holds the time of issue. Actor ids are random, so no shard has it.
+const ISSUED: ActorId = ActorId(u64::from_be_bytes(*b"issued!!"));
+
+impl SeenMarker {
+    /// The same positions, with the time at which the read that found them began.
+    #[must_use]
+    pub fn issued_at(&self, time: WallMs) -> SeenMarker {
+        SeenMarker { seen: self.positions().chain([(ISSUED, time.0)]).collect() }
+    }
+
+    /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet shard stand still.
+    pub fn issued(&self) -> Option<WallMs> {
+        self.seen.iter().find(|(actor, _)| *actor == ISSUED).map(|(_, time)| WallMs(*time))
+    }
+
+    /// The pairs of replicas.
+    pub fn positions(&self) -> impl Iterator<Item = (ActorId, u64)> {
+        self.seen.iter().copied().filter(|(actor, _)| *actor != ISSUED)
+    }
+}
+
+/// A seen marker that this cluster did not issue for this partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MarkerError {
+    /// More bytes than any marker has.
+    #[error("the seen marker is longer than {MARKER_BYTES_MAX} bytes")]
+    TooLong,
+    /// Not base64url without padding, or not a whole number of fields.
+    #[error("the seen marker is malformed: pass it back exactly as it was received")]
+    Malformed,
+    /// The seal does not match.
+    #[error("the seen marker was not issued by this cluster for this partition")]
+    Forged,
+}
+
+impl From<SealError> for MarkerError {
+    fn from(error: SealError) -> MarkerError {
+        match error {
+            SealError::TooLong => MarkerError::TooLong,
+            SealError::Alphabet | SealError::Length => MarkerError::Malformed,
+            SealError::Mac => MarkerError::Forged,
+        }
+    }
+}
+
+impl TokenKey {
+    /// Seals a marker. It is valid for any range of `partition` and for no other partition.
+    pub fn seal_marker(&self, partition: PartitionHash, marker: &SeenMarker) -> String {
+        self.seal(SealPurpose::Marker, Binding { partition, sort_key: None }, &marker.seen)
+    }
+
+    /// Verifies and decodes a marker of `partition`.
+    ///
+    /// # Errors
+    /// [`MarkerError`] if this cluster did not issue it for this partition.
+    pub fn open_marker(&self, partition: PartitionHash, text: &str) -> Result<SeenMarker, MarkerError> {
+        let binding = Binding { partition, sort_key: None };
+        let seen = self.open(SealPurpose::Marker, binding, MARKER_BYTES_MAX, text)?;
+        Ok(SeenMarker { seen })
+    }
+}

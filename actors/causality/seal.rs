@@ -1,0 +1,147 @@
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest, Sha256};
+use siphasher::sip::SipHasher24;
+use std::fmt;
+use std::hash::Hasher;
+use std::sync::Arc;
+use subtle::ConstantTimeEq;
+use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::mutation::{Mutation, is_on};
+
+/// The cluster's key for authenticating causality tokens and seen markers. Clients can only return what this cluster
+/// issued, so their input never advances a clock or adds invented actors to an item.
+///
+/// Sealed bytes are `mac u64, (actor u64, time u64)*`, big-endian with ascending actors, sent as base64url without
+/// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012). A forger's
+/// only oracle is this server, and a forgery takes about 2^63 requests. A listing seals every item, and an HMAC was a
+/// third of its cost.
+#[derive(Clone)]
+pub struct TokenKey {
+    keyed: SipHasher24,
+    /// Other keys of this cluster, whose seals are also accepted.
+    others: Arc<[SipHasher24]>,
+}
+
+/// Domain separator, so that a token is never accepted as a marker or the reverse.
+#[derive(Clone, Copy)]
+pub(super) enum SealPurpose {
+    Token,
+    Marker,
+}
+
+/// The item or partition that sealed text is valid for.
+///
+/// The MAC covers `partition hash [16]`, for an item also `length u64 ‖ sort key`, and then the body. The length keeps
+/// the sort key from running into the body. Binding to the bucket and partition key instead of their hash would add
+/// nothing, because partitions with the same hash share their rows.
+#[derive(Clone, Copy)]
+pub(super) struct Binding<'a> {
+    pub(super) partition: PartitionHash,
+    /// `None`: all items of the partition.
+    pub(super) sort_key: Option<&'a str>,
+}
+
+/// Sealed text that this cluster did not issue.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum SealError {
+    TooLong,
+    Alphabet,
+    Length,
+    Mac,
+}
+
+const MAC_BYTES: usize = 8;
+const PAIR_BYTES: usize = 16;
+
+impl TokenKey {
+    /// Takes the key of the control plane.
+    pub fn new(key: &[u8; 32]) -> TokenKey {
+        TokenKey { keyed: keyed(key), others: Arc::new([]) }
+    }
+
+    /// Also accepts text sealed with these keys.
+    #[must_use]
+    pub fn opening<'k>(self, others: impl Iterator<Item = &'k [u8; 32]>) -> TokenKey {
+        TokenKey { others: others.map(keyed).collect(), ..self }
+    }
+
+    pub(super) fn seal(
+        &self,
+        purpose: SealPurpose,
+        binding: Binding<'_>,
+        pairs: &[(ActorId, u64)],
+    ) -> String {
+        let mut bytes = Vec::with_capacity(MAC_BYTES + pairs.len() * PAIR_BYTES);
+        bytes.extend_from_slice(&[0; MAC_BYTES]);
+        for (actor, time) in pairs {
+            bytes.extend_from_slice(&actor.0.to_be_bytes());
+            bytes.extend_from_slice(&time.to_be_bytes());
+        }
+        let mac = mac(&self.keyed, purpose, binding, &bytes[MAC_BYTES..]);
+        bytes[..MAC_BYTES].copy_from_slice(&mac);
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    pub(super) fn open(
+        &self,
+        purpose: SealPurpose,
+        binding: Binding<'_>,
+        bytes_max: usize,
+        text: &str,
+    ) -> Result<Vec<(ActorId, u64)>, SealError> {
+        if text.len() > bytes_max.div_ceil(3) * 4 {
+            return Err(SealError::TooLong);
+        }
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| SealError::Alphabet)?;
+        let (mac, body) = bytes.split_first_chunk::<MAC_BYTES>().ok_or(SealError::Length)?;
+        let (pairs, rest) = body.as_chunks::<PAIR_BYTES>();
+        if !rest.is_empty() {
+            return Err(SealError::Length);
+        }
+        let mut keys = std::iter::once(&self.keyed).chain(&*self.others);
+        if !keys.any(|key| bool::from(self::mac(key, purpose, binding, body).ct_eq(mac))) {
+            return Err(SealError::Mac);
+        }
+        Ok(pairs.iter().map(read_pair).collect())
+    }
+}
+
+/// Derives SipHash's 128-bit key from the whole key.
+fn keyed(key: &[u8; 32]) -> SipHasher24 {
+    let digest: [u8; 32] = Sha256::digest(key).into();
+    let mut half = [0; 16];
+    half.copy_from_slice(&digest[..16]);
+    SipHasher24::new_with_key(&half)
+}
+
+fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8]) -> [u8; MAC_BYTES] {
+    let mut mac = *key;
+    mac.write(match purpose {
+        SealPurpose::Token => b"t",
+        SealPurpose::Marker => b"m",
+    });
+    let is_unbound = is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
+    let binding =
+        if is_unbound { Binding { partition: PartitionHash([0; 16]), sort_key: None } } else { binding };
+    mac.write(&binding.partition.0);
+    if let Some(sort_key) = binding.sort_key {
+        mac.write(&(sort_key.len() as u64).to_be_bytes());
+        mac.write(sort_key.as_bytes());
+    }
+    mac.write(body);
+    mac.finish().to_be_bytes()
+}
+
+impl fmt::Debug for TokenKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenKey(secret)")
+    }
+}
+
+fn read_pair(pair: &[u8; PAIR_BYTES]) -> (ActorId, u64) {
+    let (mut actor, mut time) = ([0; 8], [0; 8]);
+    actor.copy_from_slice(&pair[..8]);
+    time.copy_from_slice(&pair[8..]);
+    (ActorId(u64::from_be_bytes(actor)), u64::from_be_bytes(time))
+}

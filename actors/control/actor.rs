@@ -1,0 +1,353 @@
+use super::command::{Command, ControlError};
+use super::core::ControlCore;
+use super::event::{Effect, Event, RequestId};
+use super::message::Envelope;
+use super::options::{ControlOptions, StartError};
+use super::published_layouts::PublishedLayouts;
+use super::rows::Row;
+use super::snapshot::ControlSnapshot;
+use super::status::{ControlStatus, Readiness};
+use crate::layout::ShardSet;
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, ready};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{oneshot, watch};
+use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
+use troupe_store::Write;
+use troupe_store::lane::{LaneHandle, Owner, PersistError};
+use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
+
+/// Persists control plane rows as one batch in the lane that the shards use.
+pub(super) async fn write_rows(lane: LaneHandle, rows: Vec<Row>, grows: bool) -> Result<(), PersistError> {
+    let row = |(key, value)| Write::PutControl { key, value, grows };
+    lane.store(Owner::Control, rows.into_iter().map(row).collect()).await
+}
+
+/// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends messages.
+struct ControlActor {
+    core: ControlCore,
+    lane: LaneHandle,
+    shared: Arc<PublishedState>,
+    start: Option<Event>,
+    /// The caller that starts the node, until the first snapshot is published.
+    starter: Option<oneshot::Sender<Result<(), PersistError>>>,
+    callers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
+    next_request: u64,
+    peers: Peers,
+    /// Until the cluster has an id.
+    on_cluster: Option<OnCluster>,
+    linked: BTreeSet<NodeId>,
+    layouts: PublishedLayouts,
+}
+
+/// The state that handles read without a message to the actor.
+struct PublishedState {
+    snapshot: ArcSwap<ControlSnapshot>,
+    layout_changed: watch::Sender<()>,
+    status: ArcSwap<ControlStatus>,
+    started: Instant,
+}
+
+/// A callback that receives the cluster id as soon as there is one.
+pub type OnCluster = Box<dyn Fn(ClusterId) + Send>;
+
+/// The control plane of a running node. Cheap to clone.
+#[derive(Clone)]
+pub struct Control {
+    actor: Addr<ControlActor>,
+    shared: Arc<PublishedState>,
+}
+
+impl Control {
+    /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits to the same store,
+    /// in the same transactions as the shards' batches.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn start(
+        rows: &[Row],
+        lane: LaneHandle,
+        peers: Peers,
+        on_cluster: OnCluster,
+        options: ControlOptions,
+    ) -> Result<Control, StartError> {
+        let ControlOptions { node, node_key, first_parameters, token_key, incarnation, has_peers } = options;
+        let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
+        let status = ControlStatus {
+            readiness: Readiness::Joining,
+            clocks_off: BTreeMap::new(),
+            foreign: BTreeSet::new(),
+            is_recovering_promises: false,
+        };
+        let shared = Arc::new(PublishedState {
+            snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
+            layout_changed: watch::Sender::default(),
+            status: ArcSwap::from_pointee(status),
+            started: monotonic_now(),
+        });
+        let (sender, receiver) = oneshot::channel();
+        let actor = ControlActor {
+            core,
+            lane,
+            shared: Arc::clone(&shared),
+            start: Some(Event::Start { token_key, incarnation, has_peers }),
+            starter: Some(sender),
+            callers: BTreeMap::new(),
+            next_request: 0,
+            peers,
+            on_cluster: Some(on_cluster),
+            linked: BTreeSet::new(),
+            layouts: PublishedLayouts::default(),
+        };
+        let actor = actor.start();
+        receiver.await.map_err(|_| StartError::Stopped)??;
+        Ok(Control { actor, shared })
+    }
+
+    /// The newest snapshot. Hold it for exactly one request: the request then sees one consistent state, and a layout
+    /// change waits for requests that hold an older snapshot.
+    pub fn snapshot(&self) -> Arc<ControlSnapshot> {
+        self.shared.snapshot.load_full()
+    }
+
+    /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
+    pub fn trusts(&self, node: NodeId) -> bool {
+        self.shared.snapshot.load().trusted.contains(node)
+    }
+
+    /// Subscribes to changes of the layout, including progress of a layout change.
+    pub fn layout_changes(&self) -> watch::Receiver<()> {
+        self.shared.layout_changed.subscribe()
+    }
+
+    /// This node's readiness, and the problems that it sees with its peers.
+    pub fn status(&self) -> Arc<ControlStatus> {
+        self.shared.status.load_full()
+    }
+
+    /// Whether requests may be served: this node has joined the cluster and recently agreed with enough voters.
+    pub fn serves(&self) -> bool {
+        self.shared.status.load().readiness.serves(self.shared.uptime_ms())
+    }
+
+    /// Applies a command. On `Ok` the change is durable, every later [`Control::snapshot`] contains it, and a majority
+    /// of the voters hold it.
+    ///
+    /// # Errors
+    /// [`ControlError`] gives the reason why the change was not made or not confirmed.
+    pub async fn change(&self, command: Command) -> Result<(), ControlError> {
+        self.actor.send(Submit(command)).await.unwrap_or(Err(ControlError::Stopped))
+    }
+
+    /// Reports that this node holds all data of `shards` that the replicas of older layout versions hold. `version` is
+    /// the layout's `sync_version` at the time of the comparison.
+    pub async fn synced(&self, version: u64, shards: ShardSet) {
+        // A node that stops compares again after its next start.
+        let _ = self.actor.send(CoreEvent(Event::Synced { version, shards })).await;
+    }
+
+    /// Reports whether this node still has everything that it ever stored. The default is `true`.
+    pub async fn set_data_intact(&self, is_intact: bool) {
+        // A node that stops checks again after its next start.
+        let _ = self.actor.send(CoreEvent(Event::DataIntact(is_intact))).await;
+    }
+
+    /// Lets this node vote again although too few voters answered the recovery of its lost promises.
+    pub async fn accept_lost_promises(&self) {
+        // If the node stops, the operator repeats the command.
+        let _ = self.actor.send(CoreEvent(Event::PromisesLost)).await;
+    }
+
+    /// The service for peers' messages, to be registered as [`Subsystem::Control`].
+    pub fn service(&self) -> Arc<dyn PeerService> {
+        Arc::new(ControlService { actor: self.actor.clone() })
+    }
+}
+
+impl PublishedState {
+    fn uptime_ms(&self) -> u64 {
+        let uptime = monotonic_now().saturating_duration_since(self.started);
+        u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl std::fmt::Debug for Control {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Control").finish_non_exhaustive()
+    }
+}
+
+/// Receives peers' messages. A message that does not fit in the mailbox is dropped, and the next exchange makes up for
+/// it.
+struct ControlService {
+    actor: Addr<ControlActor>,
+}
+
+impl PeerService for ControlService {
+    fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        ready(Err(Refusal::NotServed)).boxed()
+    }
+
+    fn on_tell(&self, from: NodeId, body: Bytes) {
+        if let Some(envelope) = Envelope::decode(&body) {
+            let _ = self.actor.try_send(CoreEvent(Event::Received { from, envelope }));
+        }
+    }
+
+    fn on_untrusted_tell(&self, from: NodeId, body: Bytes) {
+        // The core filters messages from untrusted peers.
+        self.on_tell(from, body);
+    }
+
+    fn link(&self, _: NodeId, _: bool) {
+        let _ = self.actor.try_send(SyncLinks);
+    }
+}
+
+#[derive(Message)]
+#[rtype(result = "Result<(), ControlError>")]
+struct Submit(Command);
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct CoreEvent(Event);
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct SyncLinks;
+
+impl Actor for ControlActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        context.set_mailbox_capacity(CONTROL_INBOX_MAX);
+        if let Some(start) = self.start.take() {
+            self.run(start, context);
+        }
+        context.run_interval(Duration::from_millis(CONTROL_TICK_MS), |actor, context| {
+            actor.sync_links(context);
+            let uptime_ms = actor.shared.uptime_ms();
+            actor.run(Event::Tick { uptime_ms }, context);
+        });
+    }
+}
+
+impl Handler<Submit> for ControlActor {
+    type Result = ResponseFuture<Result<(), ControlError>>;
+
+    fn handle(&mut self, Submit(command): Submit, context: &mut Context<Self>) -> Self::Result {
+        let (sender, receiver) = oneshot::channel();
+        let request = RequestId(self.next_request);
+        self.next_request += 1;
+        self.callers.insert(request, sender);
+        self.run(Event::Command { request, command }, context);
+        Box::pin(async { receiver.await.unwrap_or(Err(ControlError::Stopped)) })
+    }
+}
+
+impl Handler<CoreEvent> for ControlActor {
+    type Result = ();
+
+    fn handle(&mut self, CoreEvent(event): CoreEvent, context: &mut Context<Self>) {
+        self.run(event, context);
+    }
+}
+
+impl Handler<SyncLinks> for ControlActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SyncLinks, context: &mut Context<Self>) {
+        self.sync_links(context);
+    }
+}
+
+impl ControlActor {
+    fn run(&mut self, event: Event, context: &mut Context<Self>) {
+        for effect in self.core.step(wall_now(), event) {
+            match effect {
+                Effect::Persist { rows, grows } => self.persist(rows, grows, context),
+                Effect::Publish(snapshot) => self.publish(snapshot),
+                Effect::Answer { request, result } => {
+                    // A caller that has hung up needs no answer.
+                    let _ = self.callers.remove(&request).map(|caller| caller.send(result));
+                }
+                Effect::Send { to, envelope } => {
+                    // The next exchange makes up for a message that is not sent.
+                    let _ = self.peers.tell(to, Subsystem::Control, envelope.encode());
+                }
+                Effect::Report(status) => self.report(status),
+            }
+        }
+        if let Some(held) = self.layouts.in_use_update() {
+            self.run(Event::LayoutsInUse(held), context);
+        }
+    }
+
+    fn publish(&mut self, snapshot: Arc<ControlSnapshot>) {
+        let is_new = self.layouts.publish(&snapshot.layout);
+        if let Some(cluster) = snapshot.cluster
+            && let Some(on_cluster) = self.on_cluster.take()
+        {
+            on_cluster(cluster);
+        }
+        self.shared.snapshot.store(snapshot);
+        if is_new {
+            self.shared.layout_changed.send_replace(());
+        }
+        self.report_start(Ok(()));
+    }
+
+    fn report(&self, status: ControlStatus) {
+        let before = self.shared.status.load_full();
+        for (peer, ahead_ms) in &status.clocks_off {
+            if before.clocks_off.get(peer) != Some(ahead_ms) {
+                log::warn!("control: the clock of node {peer} is about {} s ahead", ahead_ms / 1000);
+            }
+        }
+        for peer in status.foreign.difference(&before.foreign) {
+            log::warn!("control: node {peer} belongs to another cluster: its messages are ignored");
+        }
+        let is_joining = |status: &ControlStatus| status.readiness == Readiness::Joining;
+        if is_joining(&before) && !is_joining(&status) {
+            log::info!("control: this node has caught up with the cluster and serves requests");
+        }
+        self.shared.status.store(Arc::new(status));
+    }
+
+    /// Compares the transport's links with the known ones, because link events can be lost in a full mailbox.
+    fn sync_links(&mut self, context: &mut Context<Self>) {
+        let links = self.peers.links();
+        let up: BTreeSet<NodeId> =
+            links.iter().filter(|(_, link)| link.is_up).map(|(peer, _)| *peer).collect();
+        let before = std::mem::replace(&mut self.linked, up.clone());
+        for peer in before.difference(&up) {
+            self.run(Event::Link { peer: *peer, is_up: false }, context);
+        }
+        for peer in up.difference(&before) {
+            self.run(Event::Link { peer: *peer, is_up: true }, context);
+        }
+    }
+
+    fn persist(&mut self, rows: Vec<Row>, grows: bool, context: &mut Context<Self>) {
+        let outcome = write_rows(self.lane.clone(), rows, grows);
+        context.spawn(outcome.into_actor(self).map(|outcome, actor, context| {
+            if let Err(error) = &outcome {
+                log::error!("control: a change could not be made durable: {error}");
+                actor.report_start(Err(error.clone()));
+            }
+            actor.run(outcome.map_or_else(Event::PersistFailed, |()| Event::Persisted), context);
+        }));
+    }
+
+    fn report_start(&mut self, result: Result<(), PersistError>) {
+        // The caller that started the node may have given up waiting.
+        let _ = self.starter.take().map(|starter| starter.send(result));
+    }
+}

@@ -1,0 +1,164 @@
+use crate::command::ControlError;
+use crate::entities::{ItemPermission, KeyState, PermissionState};
+use crate::merge::{Latest, Lifetime, Stamp};
+use crate::names::{FreeText, KeyId, SecretKey};
+use crate::snapshot::{Permissions, Prefixes};
+use crate::state::ControlState;
+use troupe_base::ids::{BucketId, PartitionKey};
+
+pub(super) fn create(
+    state: &ControlState,
+    stamp: Stamp,
+    id: KeyId,
+    secret: SecretKey,
+    name: FreeText,
+    expires_ms: Option<u64>,
+    may_create_buckets: bool,
+) -> Result<ControlState, ControlError> {
+    if state.keys.contains_key(&id) {
+        return Err(ControlError::KeyIdTaken(id));
+    }
+    let key = KeyState {
+        secret: Latest::new(stamp, secret),
+        created_ms: stamp.time_ms,
+        name: Latest::new(stamp, name),
+        expires_ms: Latest::new(stamp, expires_ms),
+        may_create_buckets: Latest::new(stamp, may_create_buckets),
+    };
+    let mut delta = ControlState::default();
+    delta.keys.insert(id, Lifetime::Live(key));
+    Ok(delta)
+}
+
+pub(super) fn update(
+    state: &ControlState,
+    stamp: Stamp,
+    id: KeyId,
+    name: Option<FreeText>,
+    expires_ms: Option<Option<u64>>,
+    may_create_buckets: Option<bool>,
+) -> Result<ControlState, ControlError> {
+    let before = state.live_key(id)?;
+    let mut after = before.clone();
+    if let Some(name) = name {
+        after.name.set(stamp, name);
+    }
+    if let Some(expires_ms) = expires_ms {
+        after.expires_ms.set(stamp, expires_ms);
+    }
+    if let Some(may) = may_create_buckets {
+        after.may_create_buckets.set(stamp, may);
+    }
+    let mut delta = ControlState::default();
+    if after != *before {
+        delta.keys.insert(id, Lifetime::Live(after));
+    }
+    Ok(delta)
+}
+
+/// Deletes a key and its local aliases, so that they no longer count as names of a bucket.
+pub(super) fn delete(state: &ControlState, stamp: Stamp, id: KeyId) -> Result<ControlState, ControlError> {
+    state.live_key(id)?;
+    let mut delta = ControlState::default();
+    delta.keys.insert(id, Lifetime::Deleted);
+    for (name, target) in &state.local_aliases {
+        if name.0 == id && target.get().is_some() {
+            delta.local_aliases.insert(name.clone(), Latest::after(Some(target), stamp, None));
+        }
+    }
+    Ok(delta)
+}
+
+pub(super) fn change_permissions(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    allowed: bool,
+) -> Result<ControlState, ControlError> {
+    state.live_key(who.0)?;
+    state.live_bucket(who.1)?;
+    Ok(set_permissions(state, stamp, who, change, allowed))
+}
+
+/// Like [`change_permissions`], without checking that the key and the bucket exist.
+pub(super) fn set_permissions(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    allowed: bool,
+) -> ControlState {
+    set_registers(state, stamp, who, change, allowed, |own, other| {
+        let inherited = if allowed && !own.is_allowed() { other.prefix() } else { None };
+        own.prefix().or(inherited).cloned()
+    })
+}
+
+pub(super) fn allow_within(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    prefix: Option<&PartitionKey>,
+) -> Result<ControlState, ControlError> {
+    state.live_key(who.0)?;
+    state.live_bucket(who.1)?;
+    if change.owner && prefix.is_some() {
+        return Err(ControlError::OwnerWithPrefix);
+    }
+    Ok(set_registers(state, stamp, who, change, true, |_, _| prefix.cloned()))
+}
+
+/// `prefix` chooses the new prefix of reading or writing, from that permission and the other one as they were.
+fn set_registers(
+    state: &ControlState,
+    stamp: Stamp,
+    who: (KeyId, BucketId),
+    change: Permissions,
+    allowed: bool,
+    prefix: impl Fn(&ItemPermission, &ItemPermission) -> Option<PartitionKey>,
+) -> ControlState {
+    let nothing = || {
+        let denied = || Latest::unset(ItemPermission::Denied);
+        PermissionState { read: denied(), write: denied(), owner: Latest::unset(false) }
+    };
+    let before = state.permissions.get(&who).cloned().unwrap_or_else(nothing);
+    let (read, write) = (before.read.get(), before.write.get());
+    let mut after = before.clone();
+    if change.read {
+        after.read.set(stamp, ItemPermission::new(allowed, prefix(read, write)));
+    }
+    if change.write {
+        after.write.set(stamp, ItemPermission::new(allowed, prefix(write, read)));
+    }
+    if change.owner {
+        after.owner.set(stamp, allowed);
+    }
+    let mut delta = ControlState::default();
+    if after != before {
+        delta.permissions.insert(who, after);
+    }
+    delta
+}
+
+impl PermissionState {
+    /// The current permissions.
+    pub fn get(&self) -> Permissions {
+        let (read, write) = (self.read.get().is_allowed(), self.write.get().is_allowed());
+        Permissions { read, write, owner: *self.owner.get() }
+    }
+
+    /// The prefixes of the current permissions.
+    pub fn prefixes(&self) -> Prefixes {
+        let of =
+            |permission: &ItemPermission| permission.prefix().filter(|_| permission.is_allowed()).cloned();
+        Prefixes { read: of(self.read.get()), write: of(self.write.get()) }
+    }
+}
+
+impl ControlState {
+    pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {
+        self.keys.get(&id).and_then(Lifetime::live).ok_or(ControlError::NoSuchKey(id))
+    }
+}

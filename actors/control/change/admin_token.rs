@@ -1,0 +1,114 @@
+use crate::command::{Command, ControlError};
+use crate::entities::AdminTokenState;
+use crate::merge::{Latest, Lifetime, Stamp};
+use crate::names::{AdminTokenId, FreeText};
+use crate::state::ControlState;
+use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_TEXT_BYTES_MAX};
+
+pub(super) fn create(
+    state: &ControlState,
+    stamp: Stamp,
+    id: AdminTokenId,
+    secret_sha256: [u8; 32],
+    name: FreeText,
+    expires_ms: Option<u64>,
+    scope: Vec<String>,
+) -> Result<ControlState, ControlError> {
+    if state.admin_tokens.contains_key(&id) {
+        return Err(ControlError::AdminTokenIdTaken(id));
+    }
+    check_scope(&scope)?;
+    let token = AdminTokenState {
+        secret_sha256,
+        created_ms: stamp.time_ms,
+        name: Latest::new(stamp, name),
+        expires_ms: Latest::new(stamp, expires_ms),
+        scope: Latest::new(stamp, scope),
+    };
+    let mut delta = ControlState::default();
+    delta.admin_tokens.insert(id, Lifetime::Live(token));
+    Ok(delta)
+}
+
+pub(super) fn update(
+    state: &ControlState,
+    stamp: Stamp,
+    id: AdminTokenId,
+    name: Option<FreeText>,
+    expires_ms: Option<Option<u64>>,
+    scope: Option<Vec<String>>,
+) -> Result<ControlState, ControlError> {
+    let before = live(state, id)?;
+    let mut after = before.clone();
+    if let Some(name) = name {
+        after.name.set(stamp, name);
+    }
+    if let Some(expires_ms) = expires_ms {
+        after.expires_ms.set(stamp, expires_ms);
+    }
+    if let Some(scope) = scope {
+        check_scope(&scope)?;
+        after.scope.set(stamp, scope);
+    }
+    let mut delta = ControlState::default();
+    if after != *before {
+        delta.admin_tokens.insert(id, Lifetime::Live(after));
+    }
+    Ok(delta)
+}
+
+pub(super) fn delete(state: &ControlState, id: AdminTokenId) -> Result<ControlState, ControlError> {
+    live(state, id)?;
+    let mut delta = ControlState::default();
+    delta.admin_tokens.insert(id, Lifetime::Deleted);
+    Ok(delta)
+}
+
+/// The token, if it may call `endpoint` at the time of `stamp`.
+pub(super) fn authorise<'s>(
+    state: &'s ControlState,
+    stamp: Stamp,
+    id: AdminTokenId,
+    endpoint: &str,
+) -> Result<&'s AdminTokenState, ControlError> {
+    let token = live(state, id).map_err(|_| ControlError::TokenRevoked)?;
+    let is_in_time = token.expires_ms.get().is_none_or(|expires| stamp.time_ms < expires);
+    if is_in_time && allows(token, endpoint) { Ok(token) } else { Err(ControlError::TokenRevoked) }
+}
+
+/// Refuses a command about a token that has, before or after the command, a wider scope or a later expiration than
+/// `caller`.
+pub(super) fn check_within(
+    state: &ControlState,
+    caller: &AdminTokenState,
+    command: &Command,
+) -> Result<(), ControlError> {
+    let covers = |scope: &[String]| scope.iter().all(|name| allows(caller, name));
+    let outlives =
+        |end: Option<u64>| caller.expires_ms.get().is_none_or(|own| end.is_some_and(|end| end <= own));
+    let manages =
+        |id| live(state, id).map(|token| covers(token.scope.get()) && outlives(*token.expires_ms.get()));
+    let is_within = match command {
+        Command::CreateAdminToken { scope, expires_ms, .. } => covers(scope) && outlives(*expires_ms),
+        Command::UpdateAdminToken { id, scope, expires_ms, .. } => {
+            manages(*id)? && scope.as_deref().is_none_or(covers) && expires_ms.is_none_or(outlives)
+        }
+        Command::DeleteAdminToken { id } => manages(*id)?,
+        _ => true,
+    };
+    if is_within { Ok(()) } else { Err(ControlError::StrongerToken) }
+}
+
+fn allows(token: &AdminTokenState, endpoint: &str) -> bool {
+    token.scope.get().iter().any(|allowed| allowed == "*" || allowed == endpoint)
+}
+
+fn live(state: &ControlState, id: AdminTokenId) -> Result<&AdminTokenState, ControlError> {
+    state.admin_tokens.get(&id).and_then(Lifetime::live).ok_or(ControlError::NoSuchAdminToken(id))
+}
+
+fn check_scope(scope: &[String]) -> Result<(), ControlError> {
+    let is_name = |name: &String| (1..=CONTROL_TEXT_BYTES_MAX).contains(&name.len());
+    let fits = (1..=ADMIN_SCOPE_MAX).contains(&scope.len()) && scope.iter().all(is_name);
+    if fits { Ok(()) } else { Err(ControlError::Scope) }
+}

@@ -1,0 +1,189 @@
+use crate::command::ControlError;
+use crate::layout::{
+    LayoutId, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, Skipped, StagedRole,
+};
+use crate::merge::{Latest, Stamp};
+use crate::state::ControlState;
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::REPLICATION_FACTOR_MAX;
+
+pub(super) fn stage(
+    state: &ControlState,
+    stamp: Stamp,
+    roles: Vec<(NodeId, StagedRole)>,
+    parameters: Option<ParameterChanges>,
+) -> Result<ControlState, ControlError> {
+    let current = state.current_layout();
+    let mut delta = ControlState::default();
+    for (node, change) in roles {
+        let change = simplify(&current.roles, node, change)?;
+        stage_role(state, &mut delta, stamp, node, change);
+    }
+    if let Some(parameters) = parameters {
+        if parameters.replication_factor.is_some_and(|factor| !is_factor(factor)) {
+            return Err(ControlError::ReplicationFactor);
+        }
+        let staged = state.staged_parameters().then(parameters);
+        // The first version's defaults depend on the node that applies it, so nothing can be dropped as unchanged.
+        let change = if current.number == 0 { staged } else { staged.beyond(current.parameters) };
+        stage_parameters(state, &mut delta, stamp, change);
+    }
+    Ok(delta)
+}
+
+fn is_factor(factor: u8) -> bool {
+    (1..=REPLICATION_FACTOR_MAX).contains(&usize::from(factor))
+}
+
+/// Validates a change, and drops it if it matches the current role.
+fn simplify(
+    roles: &BTreeMap<NodeId, NodeRole>,
+    node: NodeId,
+    change: StagedRole,
+) -> Result<StagedRole, ControlError> {
+    match change {
+        StagedRole::Assign(role) => {
+            role.check().map_err(|reason| ControlError::Role { node, reason })?;
+            let is_current = roles.get(&node) == Some(&role);
+            Ok(if is_current { StagedRole::Unchanged } else { StagedRole::Assign(role) })
+        }
+        StagedRole::Remove if roles.contains_key(&node) => Ok(StagedRole::Remove),
+        StagedRole::Remove | StagedRole::Unchanged => Ok(StagedRole::Unchanged),
+    }
+}
+
+/// Applies the staged changes as the next version and clears them. Parameters without a staged change are inherited
+/// from the previous version, or from `first` for the first version.
+pub(super) fn apply(
+    state: &ControlState,
+    stamp: Stamp,
+    first: LayoutParameters,
+    version: u64,
+) -> Result<ControlState, ControlError> {
+    let current = state.current_layout();
+    if current.number.checked_add(1) != Some(version) {
+        return Err(ControlError::WrongLayoutVersion { given: version, current: current.number });
+    }
+    let mut delta = revert(state, stamp);
+    if delta.staged_roles.is_empty() && delta.staged_parameters.is_none() {
+        return Err(ControlError::NothingStaged);
+    }
+    let mut next = state.next_layout(first)?;
+    if current.number == 0 {
+        // The first version's id is the cluster id. The stamp is unique, so the id is too.
+        next.parent = LayoutId(Sha256::digest(stamp.encode()).into());
+        delta.electorate = next.number;
+    }
+    delta.layouts.insert(next.number, Arc::new(next));
+    Ok(delta)
+}
+
+/// Makes the next version a copy of `back_to`, the one that is read.
+pub(super) fn withdraw(
+    state: &ControlState,
+    version: u64,
+    back_to: u64,
+    dead: &[NodeId],
+) -> Result<ControlState, ControlError> {
+    let next = state.layout().withdrawal(version).filter(|(read, _)| *read == back_to);
+    let (_, next) = next.ok_or(ControlError::NotUnderWay(version))?;
+    let mut delta = ControlState::default();
+    let leaving = dead.iter().filter(|node| !next.roles.contains_key(node));
+    delta.skipped.extend(leaving.map(|node| (*node, Skipped { acked: next.number, synced: 0 })));
+    delta.layouts.insert(next.number, Arc::new(next));
+    Ok(delta)
+}
+
+/// Withdraws a version without an operator, and records that for one.
+pub(super) fn withdraw_stalled(
+    state: &ControlState,
+    stamp: Stamp,
+    version: u64,
+    back_to: u64,
+) -> Result<ControlState, ControlError> {
+    let withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, Some(version)));
+    Ok(ControlState { withdrawn, ..withdraw(state, version, back_to, &[])? })
+}
+
+pub(super) fn move_electorate(state: &ControlState, version: u64) -> ControlState {
+    let can_vote = state.layouts.get(&version).is_some_and(|version| !version.storage_nodes().is_empty());
+    let electorate = if can_vote && version > state.electorate { version } else { 0 };
+    ControlState { electorate, ..ControlState::default() }
+}
+
+/// Stops layout changes from waiting for dead nodes.
+pub(super) fn skip_dead_nodes(
+    state: &ControlState,
+    nodes: &[NodeId],
+    version: u64,
+    may_miss_data: bool,
+) -> Result<ControlState, ControlError> {
+    let current = state.current_layout();
+    if version == 0 || version > current.number {
+        return Err(ControlError::NoSuchLayoutVersion { given: version, current: current.number });
+    }
+    let mut delta = ControlState::default();
+    let skipped = Skipped { acked: version, synced: if may_miss_data { version } else { 0 } };
+    delta.skipped.extend(nodes.iter().map(|node| (*node, skipped)));
+    Ok(delta)
+}
+
+pub(super) fn revert(state: &ControlState, stamp: Stamp) -> ControlState {
+    let mut delta = ControlState::default();
+    for node in state.staged_roles.keys() {
+        stage_role(state, &mut delta, stamp, *node, StagedRole::Unchanged);
+    }
+    stage_parameters(state, &mut delta, stamp, ParameterChanges::default());
+    if state.withdrawn_version().is_some() {
+        delta.withdrawn = Some(Latest::after(state.withdrawn.as_ref(), stamp, None));
+    }
+    delta
+}
+
+fn stage_role(
+    state: &ControlState,
+    delta: &mut ControlState,
+    stamp: Stamp,
+    node: NodeId,
+    change: StagedRole,
+) {
+    let unchanged = StagedRole::Unchanged;
+    let before = delta.staged_roles.get(&node).or_else(|| state.staged_roles.get(&node)).cloned();
+    let before = before.as_ref();
+    if *before.map_or(&unchanged, Latest::get) != change {
+        delta.staged_roles.insert(node, Latest::after(before, stamp, change));
+    }
+}
+
+fn stage_parameters(state: &ControlState, delta: &mut ControlState, stamp: Stamp, change: ParameterChanges) {
+    if state.staged_parameters() != change {
+        delta.staged_parameters = Some(Latest::after(state.staged_parameters.as_ref(), stamp, change));
+    }
+}
+
+impl ControlState {
+    /// The newest layout version.
+    pub(crate) fn current_layout(&self) -> Arc<LayoutVersion> {
+        self.layouts.values().next_back().cloned().unwrap_or_else(|| Arc::new(LayoutVersion::empty()))
+    }
+
+    /// The version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    pub(crate) fn withdrawn_version(&self) -> Option<u64> {
+        *self.withdrawn.as_ref()?.get()
+    }
+
+    /// What the next version will change about its parameters.
+    pub(crate) fn staged_parameters(&self) -> ParameterChanges {
+        self.staged_parameters.as_ref().map(|staged| *staged.get()).unwrap_or_default()
+    }
+
+    /// The version that the staged changes would make.
+    fn next_layout(&self, first: LayoutParameters) -> Result<LayoutVersion, ControlError> {
+        let staged_roles = self.staged_roles.iter().map(|(node, change)| (node, change.get()));
+        let current = self.current_layout();
+        Ok(current.next(staged_roles, current.next_parameters(self.staged_parameters(), first))?)
+    }
+}

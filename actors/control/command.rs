@@ -1,0 +1,428 @@
+//! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
+
+use super::cors::{CorsError, CorsRule};
+use super::entities::Quotas;
+use super::merge::Stamp;
+use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
+use super::snapshot::Permissions;
+use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
+use troupe_base::ids::{BucketId, NodeId, PartitionKey};
+use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, REPLICATION_FACTOR_MAX};
+use troupe_store::CommitError;
+use troupe_store::lane::PersistError;
+
+/// One atomic change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// Creates a bucket with up to two aliases.
+    CreateBucket {
+        /// A new random id.
+        id: BucketId,
+        /// A global alias.
+        global_alias: Option<Alias>,
+        /// An alias for one key, and that key's permissions.
+        local_alias: Option<(KeyId, Alias, Permissions)>,
+    },
+    /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
+    DeleteBucket {
+        /// The bucket.
+        id: BucketId,
+        /// The stamp of the close that preceded the caller's check. If the bucket was reopened since, it is not
+        /// deleted.
+        closed: Option<Stamp>,
+    },
+    /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every reachable node holds the
+    /// change.
+    CloseBucket {
+        /// The bucket.
+        id: BucketId,
+    },
+    /// Reopens a closed bucket for writes.
+    ReopenBucket {
+        /// The bucket.
+        id: BucketId,
+        /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
+        closed: Stamp,
+    },
+    /// Creates a bucket and a key, and grants the key all permissions on the bucket. Each of the three happens once per
+    /// cluster, so later changes and deletions by operators are kept.
+    Provision {
+        /// The bucket's name, and the id that it gets if there is no bucket of this name.
+        bucket: Option<(Alias, BucketId)>,
+        /// The key's id, secret and display name.
+        key: Option<(KeyId, SecretKey, FreeText)>,
+    },
+    /// Replaces a bucket's CORS rules.
+    SetCorsRules {
+        /// The bucket.
+        id: BucketId,
+        /// The new rules.
+        rules: Vec<CorsRule>,
+    },
+    /// Replaces a bucket's quotas.
+    SetQuotas {
+        /// The bucket.
+        id: BucketId,
+        /// Both new quotas.
+        quotas: Quotas,
+    },
+    /// Adds a global alias to a bucket.
+    AddGlobalAlias {
+        /// The bucket.
+        id: BucketId,
+        /// The name.
+        alias: Alias,
+    },
+    /// Removes a global alias.
+    RemoveGlobalAlias {
+        /// The bucket.
+        id: BucketId,
+        /// The name.
+        alias: Alias,
+    },
+    /// Adds an alias that is valid for one key.
+    AddLocalAlias {
+        /// The bucket.
+        id: BucketId,
+        /// The access key.
+        key: KeyId,
+        /// The name.
+        alias: Alias,
+    },
+    /// Removes an alias that is valid for one key.
+    RemoveLocalAlias {
+        /// The bucket.
+        id: BucketId,
+        /// The access key.
+        key: KeyId,
+        /// The name.
+        alias: Alias,
+    },
+    /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A permission that the key
+    /// holds stays as it is. Another gets the prefix that it had last, or else the prefix of the other permission.
+    Allow {
+        /// The access key.
+        key: KeyId,
+        /// The bucket.
+        id: BucketId,
+        /// The permissions to grant. The others are unchanged.
+        permissions: Permissions,
+    },
+    /// Revokes the permissions of a key that are set in `permissions`.
+    Deny {
+        /// The access key.
+        key: KeyId,
+        /// The bucket.
+        id: BucketId,
+        /// The permissions to revoke. The others are unchanged.
+        permissions: Permissions,
+    },
+    /// Creates or imports an access key.
+    CreateKey {
+        /// The key's public id.
+        id: KeyId,
+        /// The key's secret.
+        secret: SecretKey,
+        /// The display name.
+        name: FreeText,
+        /// The expiration time, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+        /// Whether it may create buckets.
+        may_create_buckets: bool,
+    },
+    /// Updates the fields that are `Some`.
+    UpdateKey {
+        /// The access key.
+        id: KeyId,
+        /// A new name.
+        name: Option<FreeText>,
+        /// A new expiration; `Some(None)` for never.
+        expires_ms: Option<Option<u64>>,
+        /// Whether it may create buckets.
+        may_create_buckets: Option<bool>,
+    },
+    /// Deletes an access key; its id cannot be used again.
+    DeleteKey {
+        /// The access key.
+        id: KeyId,
+    },
+    /// Creates an admin API token.
+    CreateAdminToken {
+        /// The part before the dot: a new random id.
+        id: AdminTokenId,
+        /// SHA-256 of the whole token.
+        secret_sha256: [u8; 32],
+        /// The display name.
+        name: FreeText,
+        /// The expiration time, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+        /// Endpoints that it may call.
+        scope: Vec<String>,
+    },
+    /// Updates the fields that are `Some`.
+    UpdateAdminToken {
+        /// The token.
+        id: AdminTokenId,
+        /// A new name.
+        name: Option<FreeText>,
+        /// A new expiration; `Some(None)` for never.
+        expires_ms: Option<Option<u64>>,
+        /// A new scope.
+        scope: Option<Vec<String>>,
+    },
+    /// Deletes a token of the admin API; its id cannot be used again.
+    DeleteAdminToken {
+        /// The token.
+        id: AdminTokenId,
+    },
+    /// Stages changes for the next layout version. Other staged changes are kept.
+    StageLayout {
+        /// Role changes, by node.
+        roles: Vec<(NodeId, StagedRole)>,
+        /// Parameter changes. Other staged parameters are kept.
+        parameters: Option<ParameterChanges>,
+    },
+    /// Applies the staged changes as the next layout version.
+    ApplyLayout {
+        /// The number of the new version: the current one plus one, so that an operator applies only what they have
+        /// seen.
+        version: u64,
+    },
+    /// Withdraws the versions that are not read yet: the next version repeats the one that is read. Staged changes are
+    /// kept.
+    WithdrawLayout {
+        /// The newest version, so that an operator withdraws only what they have seen.
+        version: u64,
+        /// The version that is read.
+        back_to: u64,
+        /// Nodes that are dead. The change does not wait for those of them that lose their role.
+        dead: Vec<NodeId>,
+    },
+    /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm. Nodes issue it
+    /// themselves when writes wait for new nodes that are absent.
+    WithdrawStalledLayout {
+        /// The newest version.
+        version: u64,
+        /// The version that is read.
+        back_to: u64,
+    },
+    /// Discards the staged changes, and the record of a [`Command::WithdrawStalledLayout`].
+    RevertLayout,
+    /// Stops layout changes from waiting for dead nodes.
+    SkipDeadNodes {
+        /// The dead nodes.
+        nodes: Vec<NodeId>,
+        /// The newest version that does not wait for them.
+        version: u64,
+        /// Whether to continue even if only these nodes may hold some data, which is then lost.
+        may_miss_data: bool,
+    },
+    /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once every older version
+    /// has retired.
+    MoveElectorate {
+        /// The version's number.
+        version: u64,
+    },
+    /// A command of an admin token. The token is checked against the state that the command changes, so no change is
+    /// decided after the token's revocation.
+    ByToken {
+        /// The caller.
+        token: AdminTokenId,
+        /// The endpoint that its scope must cover.
+        endpoint: &'static str,
+        /// The change.
+        command: Box<Command>,
+    },
+    /// Grants a key the permissions that are set in `permissions`, and replaces their prefix.
+    AllowWithin {
+        /// The access key.
+        key: KeyId,
+        /// The bucket.
+        id: BucketId,
+        /// The permissions to grant. The others are unchanged. `owner` takes no prefix.
+        permissions: Permissions,
+        /// The prefix of the partition keys; `None` for the whole bucket.
+        prefix: Option<PartitionKey>,
+    },
+}
+
+impl Command {
+    /// The change itself, without its caller.
+    pub(super) fn change(&self) -> &Command {
+        if let Command::ByToken { command, .. } = self { command } else { self }
+    }
+}
+
+/// Why a command failed. Nothing was changed unless the variant states otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ControlError {
+    /// No bucket has this id.
+    #[error("there is no bucket {0}")]
+    NoSuchBucket(BucketId),
+    /// No access key has this id.
+    #[error("there is no access key {0}")]
+    NoSuchKey(KeyId),
+    /// No admin token has this id.
+    #[error("there is no admin token {0}")]
+    NoSuchAdminToken(AdminTokenId),
+    /// The caller's admin token was revoked while the command waited.
+    #[error("the admin token was deleted, has expired, or no longer covers this call: nothing was changed")]
+    TokenRevoked,
+    /// The command creates, changes or deletes an admin token that is stronger than the caller's.
+    #[error("an admin token manages only tokens within its own scope and expiration: use a stronger one")]
+    StrongerToken,
+    /// The name is not one of the bucket's.
+    #[error("`{0}` is not a name of this bucket")]
+    NoSuchAlias(Alias),
+    /// The alias belongs to another bucket.
+    #[error("the name `{0}` is already taken by another bucket")]
+    AliasTaken(Alias),
+    /// Removing the alias would leave the bucket with only its id.
+    #[error("`{0}` is the bucket's last name: give it another one first, or delete the bucket")]
+    LastAlias(Alias),
+    /// The bucket id is or was in use.
+    #[error("a bucket with id {0} exists, or existed and was deleted: ids are never used again")]
+    BucketIdTaken(BucketId),
+    /// The key id is or was in use.
+    #[error(
+        "an access key with id {0} exists, or existed and was deleted: ids are never used again, so make a new key with `troupe key create`"
+    )]
+    KeyIdTaken(KeyId),
+    /// The token id is or was in use.
+    #[error("an admin token with id {0} exists, or existed and was deleted: ids are never used again")]
+    AdminTokenIdTaken(AdminTokenId),
+    /// The CORS rules are invalid.
+    #[error(transparent)]
+    Cors(#[from] CorsError),
+    /// The owner permission was requested for a prefix.
+    #[error("the owner permission concerns the whole bucket and takes no prefix: grant it separately")]
+    OwnerWithPrefix,
+    /// The scope is out of bounds.
+    #[error("the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`")]
+    Scope,
+    /// The role is invalid.
+    #[error("node {node}: {reason}")]
+    Role {
+        /// The node.
+        node: NodeId,
+        /// The violated bound.
+        reason: RoleError,
+    },
+    /// The replication factor is out of bounds.
+    #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
+    ReplicationFactor,
+    /// The version number is not the next one.
+    #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
+    WrongLayoutVersion {
+        /// The requested version.
+        given: u64,
+        /// The current version.
+        current: u64,
+    },
+    /// The version cannot be withdrawn.
+    #[error(
+        "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
+    )]
+    NotUnderWay(u64),
+    /// There is no such version.
+    #[error("there is no layout version {given}: the layout is at version {current}")]
+    NoSuchLayoutVersion {
+        /// The requested version.
+        given: u64,
+        /// The current version.
+        current: u64,
+    },
+    /// The bucket was reopened, or closed again, while the caller checked that it was empty.
+    #[error(
+        "bucket {0} was reopened meanwhile, or is being deleted by another command: it was left as it is"
+    )]
+    NotClosed(BucketId),
+    /// The key exists with another secret.
+    #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
+    OtherSecret(KeyId),
+    /// Nothing can be stored before the first layout.
+    #[error(
+        "there is no layout yet, and nothing can be stored before there is one: give nodes a role with `troupe layout assign`, \
+         then `troupe layout apply`"
+    )]
+    NoLayout,
+    /// The node that was asked has no role, or is losing it.
+    #[error(
+        "this node has no role in the current layout, and only nodes with a role make changes: run the command on one of them"
+    )]
+    NoRole,
+    /// The node has configured peers and has not reached any of them.
+    #[error(
+        "this node knows of other nodes and has not reached any of them: they may have a layout already. Start them, or remove \
+         them from `bootstrap_peers`"
+    )]
+    Unacquainted,
+    /// Too few nodes answered, and nothing was proposed.
+    #[error(
+        "nothing was changed: it takes {needed}, and these did not answer within {CONTROL_CONFIRM_S} s: {}",
+        list(.missing)
+    )]
+    NoMajority {
+        /// A description of the required quorum.
+        needed: &'static str,
+        /// The nodes that did not answer.
+        missing: Vec<NodeId>,
+    },
+    /// The change was proposed and too few nodes answered, so its outcome is unknown.
+    #[error(
+        "it is not known whether the change is made: these did not answer within {CONTROL_CONFIRM_S} s: {}. The nodes decide it \
+         as soon as a majority is connected. Check the state before you repeat the command",
+        list(.missing)
+    )]
+    Undecided {
+        /// The nodes that did not answer.
+        missing: Vec<NodeId>,
+    },
+    /// The change is made, but too few nodes confirmed that they hold it.
+    #[error(
+        "the change is made, but only {held} of the {needed} nodes that make a majority confirmed within {CONTROL_CONFIRM_S} s \
+         that they applied it. The others follow when they are connected"
+    )]
+    Unconfirmed {
+        /// Voters that hold it.
+        held: usize,
+        /// The size of a majority.
+        needed: usize,
+    },
+    /// Applying would change nothing.
+    #[error("there are no staged changes to apply")]
+    NothingStaged,
+    /// The roles allow no assignment.
+    #[error(transparent)]
+    Assignment(#[from] AssignmentError),
+    /// Too many changes are waiting.
+    #[error("{CONTROL_QUEUE_MAX} changes are already waiting: try again")]
+    Busy,
+    /// The store is full. Nothing was changed.
+    #[error("the change was not made: {0}")]
+    NotStored(#[source] CommitError),
+    /// The store failed while it wrote the change. The node stops serving, and the outcome is known after its next
+    /// start.
+    #[error("the change may or may not have been made: {0}")]
+    Unknown(#[source] PersistError),
+    /// The node is stopping; whether the change was made is unknown.
+    #[error("the node is stopping; the change may or may not have been made")]
+    Stopped,
+}
+
+fn list(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    ids.join(", ")
+}
+
+impl From<PersistError> for ControlError {
+    fn from(error: PersistError) -> ControlError {
+        match error {
+            PersistError::Full(cause) => ControlError::NotStored(cause),
+            // `Fenced` does not happen: no batch of the control plane builds on a refused one.
+            error @ (PersistError::Fenced | PersistError::Broken(_) | PersistError::Stopping) => {
+                ControlError::Unknown(error)
+            }
+        }
+    }
+}

@@ -1,0 +1,208 @@
+use super::{Accepted, Ballot, Decree, DecreeMessage};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::NodeId;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// The phase of a proposer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProposerPhase {
+    /// It asks for promises.
+    Preparing,
+    /// A quorum has promised, and none of it has accepted a decree: call [`Proposer::propose`].
+    Promised,
+    /// It asks to accept a decree.
+    Proposed,
+    /// A decree was chosen.
+    Chosen,
+}
+
+/// Gets a decree chosen for a number, or finds the decree that was already chosen.
+#[derive(Clone, Hash, Debug)]
+pub struct Proposer {
+    node: NodeId,
+    number: u64,
+    /// Empty for the first decree.
+    voters: BTreeSet<NodeId>,
+    /// The decree to propose if none was accepted before.
+    mine: Option<Box<Decree>>,
+    attempt: u32,
+    ballot: Ballot,
+    /// The nodes that are asked for promises.
+    asked: BTreeSet<NodeId>,
+    promises: BTreeMap<NodeId, Option<Accepted>>,
+    /// The decree proposed under the current ballot.
+    proposed: Option<Box<Decree>>,
+    accepted_by: BTreeSet<NodeId>,
+    /// Under this ballot or an earlier one.
+    has_proposed: bool,
+    chosen: Option<Box<Decree>>,
+}
+
+impl Proposer {
+    /// Starts asking the voters for promises about a number. Each proposer of a node needs a different `attempt`, or a
+    /// late reply to an earlier proposer would count for this one.
+    pub fn new(node: NodeId, voters: BTreeSet<NodeId>, number: u64, attempt: u32) -> Proposer {
+        let attempt = if is_on(Mutation::BallotUsedAgain) { 0 } else { attempt };
+        Proposer {
+            node,
+            number,
+            asked: voters.clone(),
+            voters,
+            mine: None,
+            attempt,
+            ballot: Ballot::of_attempt(1, attempt, node),
+            promises: BTreeMap::new(),
+            proposed: None,
+            accepted_by: BTreeSet::new(),
+            has_proposed: false,
+            chosen: None,
+        }
+    }
+
+    /// Starts asking the founders of a first decree.
+    pub fn founding(node: NodeId, mine: Decree, attempt: u32) -> Proposer {
+        let mut proposer = Proposer::new(node, BTreeSet::new(), mine.number, attempt);
+        proposer.asked = mine.founders.clone();
+        proposer.mine = Some(Box::new(mine));
+        proposer
+    }
+
+    /// The current phase.
+    pub fn stage(&self) -> ProposerPhase {
+        match (&self.chosen, &self.proposed) {
+            (Some(_), _) => ProposerPhase::Chosen,
+            (None, Some(_)) => ProposerPhase::Proposed,
+            (None, None) if self.is_promised() => ProposerPhase::Promised,
+            (None, None) => ProposerPhase::Preparing,
+        }
+    }
+
+    /// Whether a decree was proposed under any ballot. It may then be chosen even if this proposer gives up.
+    pub fn has_proposed(&self) -> bool {
+        self.has_proposed
+    }
+
+    /// The decree that was chosen.
+    pub fn chosen(&self) -> Option<&Decree> {
+        self.chosen.as_deref()
+    }
+
+    /// The nodes that have not answered the current request.
+    pub fn waits_for(&self) -> BTreeSet<NodeId> {
+        match &self.proposed {
+            None => self.asked.iter().filter(|node| !self.promises.contains_key(node)).copied().collect(),
+            Some(decree) => self.voters(decree).difference(&self.accepted_by).copied().collect(),
+        }
+    }
+
+    /// The requests to send now, and to resend periodically.
+    pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
+        let request = match (&self.proposed, self.stage()) {
+            (_, ProposerPhase::Chosen | ProposerPhase::Promised) => return Vec::new(),
+            (None, _) => DecreeMessage::Prepare { number: self.number, ballot: self.ballot },
+            (Some(decree), _) => DecreeMessage::Accept { ballot: self.ballot, decree: decree.clone() },
+        };
+        self.waits_for().into_iter().map(|node| (node, request.clone())).collect()
+    }
+
+    /// Proposes `mine`. Only in [`ProposerPhase::Promised`]; nothing happens in any other.
+    pub fn propose(&mut self, mine: Decree) {
+        if self.stage() == ProposerPhase::Promised {
+            self.mine = Some(Box::new(mine));
+            self.propose_if_ready();
+        }
+    }
+
+    /// Handles an acceptor's reply. Returns `true` if the [`Proposer::stage`] changed or there are new
+    /// [`Proposer::requests`].
+    pub fn on_reply(&mut self, from: NodeId, answer: DecreeMessage) -> bool {
+        match answer {
+            DecreeMessage::Promise { number, ballot, accepted } if self.is_current(number, ballot) => {
+                let was_promised = self.is_promised();
+                self.promises.insert(from, accepted);
+                self.propose_if_ready() || (self.proposed.is_none() && !was_promised && self.is_promised())
+            }
+            DecreeMessage::Accepted { number, ballot } if self.is_current(number, ballot) => {
+                self.accepted_by.insert(from);
+                self.choose_if_enough()
+            }
+            DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
+                coverage::reach(Situation::ProposerOutbid);
+                self.try_above(promised.round)
+            }
+            DecreeMessage::Promise { .. }
+            | DecreeMessage::Accepted { .. }
+            | DecreeMessage::Refused { .. }
+            | DecreeMessage::Prepare { .. }
+            | DecreeMessage::Accept { .. } => false,
+        }
+    }
+
+    fn is_current(&self, number: u64, ballot: Ballot) -> bool {
+        self.chosen.is_none() && number == self.number && ballot == self.ballot
+    }
+
+    fn is_promised(&self) -> bool {
+        self.is_quorum(&self.asked, self.promises.len())
+    }
+
+    fn try_above(&mut self, round: u64) -> bool {
+        // No proposer reaches the highest turn by incrementing, so such a round is ignored.
+        let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else { return false };
+        self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
+        self.promises.clear();
+        self.accepted_by.clear();
+        self.proposed = None;
+        true
+    }
+
+    fn propose_if_ready(&mut self) -> bool {
+        if self.proposed.is_some() || !self.is_promised() {
+            return false;
+        }
+        let Some(decree) = self.may_be_chosen().or(self.mine.as_deref()).cloned() else { return false };
+        let unasked: Vec<_> = self.voters(&decree).difference(&self.asked).copied().collect();
+        if !unasked.is_empty() {
+            self.asked.extend(unasked);
+            return self.try_above(0);
+        }
+        coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || self.mine.as_deref() != Some(&decree));
+        self.proposed = Some(Box::new(decree));
+        self.has_proposed = true;
+        true
+    }
+
+    /// The accepted decree of the greatest ballot, out of those that may have been chosen.
+    fn may_be_chosen(&self) -> Option<&Decree> {
+        let mut accepted: Vec<&Accepted> = self.promises.values().flatten().collect();
+        accepted.sort_by_key(|accepted| std::cmp::Reverse(accepted.ballot));
+        accepted.into_iter().map(|accepted| accepted.decree.as_ref()).find(|decree| {
+            let lacks_it = |node: &NodeId| match self.promises.get(node) {
+                Some(Some(accepted)) => *accepted.decree != **decree,
+                Some(None) => true,
+                None => false,
+            };
+            !self.voters.is_empty() || !decree.founders.iter().any(lacks_it)
+        })
+    }
+
+    fn choose_if_enough(&mut self) -> bool {
+        let Some(decree) = self.proposed.clone() else { return false };
+        let voters = self.voters(&decree);
+        let count = voters.intersection(&self.accepted_by).count();
+        if !self.is_quorum(&voters, count) && !is_on(Mutation::DecreeWithoutMajority) {
+            return false;
+        }
+        self.chosen = Some(decree);
+        true
+    }
+
+    fn voters(&self, decree: &Decree) -> BTreeSet<NodeId> {
+        if self.voters.is_empty() { decree.founders.clone() } else { self.voters.clone() }
+    }
+
+    fn is_quorum(&self, voters: &BTreeSet<NodeId>, count: usize) -> bool {
+        if self.voters.is_empty() { count == voters.len() } else { count > voters.len() / 2 }
+    }
+}

@@ -1,0 +1,195 @@
+//! The entities of the control plane. Each is mergeable and persisted as one row.
+//!
+//! They are encoded with postcard, fields in declaration order.
+
+use super::cors::CorsRule;
+use super::merge::{Latest, Merge, Stamp};
+use super::names::{FreeText, SecretKey};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use troupe_base::ids::PartitionKey;
+use troupe_base::limits::TOKEN_KEYS_MAX;
+
+/// A cluster secret, generated at a node's first start. If several nodes generated one before they met, the oldest
+/// seals new tokens, and tokens sealed with the others stay valid.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterSecret {
+    /// When and where it was generated.
+    pub drawn: Stamp,
+    /// The key that seals causality tokens and seen markers.
+    pub token_key: [u8; 32],
+}
+
+impl std::fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterSecret").field("drawn", &self.drawn).finish_non_exhaustive()
+    }
+}
+
+/// The oldest secrets of the cluster, up to [`TOKEN_KEYS_MAX`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Secrets(BTreeSet<ClusterSecret>);
+
+impl Secrets {
+    /// The secret that seals new tokens.
+    pub fn oldest(&self) -> Option<&ClusterSecret> {
+        self.0.first()
+    }
+
+    /// All secrets, the oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &ClusterSecret> {
+        self.0.iter()
+    }
+
+    /// The secrets that `other` does not hold.
+    pub fn without(&self, other: &Secrets) -> Secrets {
+        Secrets(self.0.difference(&other.0).copied().collect())
+    }
+}
+
+impl FromIterator<ClusterSecret> for Secrets {
+    fn from_iter<I: IntoIterator<Item = ClusterSecret>>(secrets: I) -> Secrets {
+        Secrets(secrets.into_iter().collect())
+    }
+}
+
+impl Merge for Secrets {
+    fn merge_with(&mut self, other: &Secrets) {
+        self.0.extend(&other.0);
+        while self.0.len() > TOKEN_KEYS_MAX {
+            self.0.pop_last();
+        }
+    }
+}
+
+/// A bucket. Its aliases are separate rows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BucketState {
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Its CORS rules.
+    pub cors_rules: Latest<Vec<CorsRule>>,
+}
+
+impl Merge for BucketState {
+    fn merge_with(&mut self, other: &BucketState) {
+        self.created_ms = self.created_ms.min(other.created_ms);
+        self.cors_rules.merge_with(&other.cors_rules);
+    }
+}
+
+/// The quotas of a bucket.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Quotas {
+    /// Bytes of keys, values and overhead.
+    pub bytes_max: Option<u64>,
+    /// Items, including deleted ones until their tombstones are collected.
+    pub items_max: Option<u64>,
+}
+
+/// An access key. Its bucket permissions are separate rows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyState {
+    /// The secret that signs its requests.
+    pub secret: Latest<SecretKey>,
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The display name.
+    pub name: Latest<FreeText>,
+    /// The expiration time, in milliseconds since 1970.
+    pub expires_ms: Latest<Option<u64>>,
+    /// Whether it may create buckets. Only S3 lets a key do so; kept for the admin API.
+    pub may_create_buckets: Latest<bool>,
+}
+
+impl Merge for KeyState {
+    fn merge_with(&mut self, other: &KeyState) {
+        self.secret.merge_with(&other.secret);
+        self.created_ms = self.created_ms.min(other.created_ms);
+        self.name.merge_with(&other.name);
+        self.expires_ms.merge_with(&other.expires_ms);
+        self.may_create_buckets.merge_with(&other.may_create_buckets);
+    }
+}
+
+/// The permission to read or to write, together with its prefix of partition keys. Both are one value, so no merge pairs
+/// a permission with a prefix that was given for another.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum ItemPermission {
+    /// Not allowed.
+    Denied,
+    /// Allowed in the whole bucket.
+    Allowed,
+    /// Allowed in the partitions whose keys begin with this prefix.
+    AllowedWithin(PartitionKey),
+    /// Not allowed. The prefix applies again if the permission is granted without one.
+    DeniedWithin(PartitionKey),
+}
+
+impl ItemPermission {
+    pub(super) fn new(is_allowed: bool, prefix: Option<PartitionKey>) -> ItemPermission {
+        match (is_allowed, prefix) {
+            (false, None) => ItemPermission::Denied,
+            (true, None) => ItemPermission::Allowed,
+            (true, Some(prefix)) => ItemPermission::AllowedWithin(prefix),
+            (false, Some(prefix)) => ItemPermission::DeniedWithin(prefix),
+        }
+    }
+
+    pub(super) fn is_allowed(&self) -> bool {
+        matches!(self, ItemPermission::Allowed | ItemPermission::AllowedWithin(_))
+    }
+
+    pub(super) fn prefix(&self) -> Option<&PartitionKey> {
+        match self {
+            ItemPermission::Denied | ItemPermission::Allowed => None,
+            ItemPermission::AllowedWithin(prefix) | ItemPermission::DeniedWithin(prefix) => Some(prefix),
+        }
+    }
+}
+
+/// The permissions of one key on one bucket. Each is a register, so concurrent grants of different permissions all
+/// survive.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PermissionState {
+    /// Read items, list partitions, poll.
+    pub read: Latest<ItemPermission>,
+    /// Insert and delete items.
+    pub write: Latest<ItemPermission>,
+    /// Change the bucket itself.
+    pub owner: Latest<bool>,
+}
+
+impl Merge for PermissionState {
+    fn merge_with(&mut self, other: &PermissionState) {
+        self.read.merge_with(&other.read);
+        self.write.merge_with(&other.write);
+        self.owner.merge_with(&other.owner);
+    }
+}
+
+/// A bearer token of the admin API. Only a hash of its secret is kept.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AdminTokenState {
+    /// SHA-256 of the whole token. The token holds 256 random bits, so a fast hash is as good as a slow one.
+    pub secret_sha256: [u8; 32],
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The display name.
+    pub name: Latest<FreeText>,
+    /// The expiration time, in milliseconds since 1970.
+    pub expires_ms: Latest<Option<u64>>,
+    /// Names of endpoints that it may call; `*` for all of them.
+    pub scope: Latest<Vec<String>>,
+}
+
+impl Merge for AdminTokenState {
+    fn merge_with(&mut self, other: &AdminTokenState) {
+        // Both are set once, together with a random id; the choice only has to be the same everywhere.
+        self.secret_sha256 = self.secret_sha256.min(other.secret_sha256);
+        self.created_ms = self.created_ms.min(other.created_ms);
+        self.name.merge_with(&other.name);
+        self.expires_ms.merge_with(&other.expires_ms);
+        self.scope.merge_with(&other.scope);
+    }
+}

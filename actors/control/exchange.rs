@@ -1,0 +1,109 @@
+//! How peers converge on the same rows. Each change is broadcast at once, and digest exchanges find what was lost.
+//!
+//! ```text
+//! A ── Summary ──▶ B      equal digests: B answers Same
+//! A ◀── Buckets ── B      different digests; if they are equal by now, A sends another summary
+//! A ── Rows, Wanted ─▶ B  for the buckets that differ
+//! A ◀── Rows ──── B
+//! A ◀─ Summary ─▶ B       once the rows are durable, at most one per tick
+//! ```
+
+use super::rows::Row;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{
+    CONTROL_EXCHANGE_MS, CONTROL_MESSAGE_BYTES_MAX, CONTROL_MESSAGES_PER_EXCHANGE, CONTROL_PEERS_PER_EXCHANGE,
+};
+
+/// Decides when to begin an exchange with which peer.
+///
+/// A peer's rows are answered with a summary at once, but with at most one per tick. Otherwise an exchange whose rows
+/// span several messages, or that overlaps other changes, would begin another exchange per message. These would
+/// multiply until the actor only receives, never learns that a write is durable, and never converges.
+#[derive(Debug)]
+pub(super) struct ExchangeSchedule {
+    begun_in_this_tick: BTreeSet<NodeId>,
+    deferred: BTreeSet<NodeId>,
+    /// The peer of the last periodic exchange.
+    last_peer: NodeId,
+    /// The uptime at the last periodic exchange.
+    last_ms: u64,
+}
+
+impl ExchangeSchedule {
+    /// A schedule whose round robin starts after `node`, so that nodes start with different peers.
+    pub(super) fn new(node: NodeId) -> ExchangeSchedule {
+        ExchangeSchedule {
+            begun_in_this_tick: BTreeSet::new(),
+            deferred: BTreeSet::new(),
+            last_peer: node,
+            last_ms: 0,
+        }
+    }
+
+    /// Whether an exchange with `peer` may begin now. If not, it is deferred to the next tick.
+    pub(super) fn begin_or_defer(&mut self, peer: NodeId) -> bool {
+        let may_begin = self.begun_in_this_tick.insert(peer);
+        if !may_begin {
+            self.deferred.insert(peer);
+        }
+        may_begin
+    }
+
+    /// Starts a tick, and returns the peers whose exchanges were deferred to it.
+    pub(super) fn start_tick(&mut self) -> Vec<NodeId> {
+        self.begun_in_this_tick = std::mem::take(&mut self.deferred);
+        self.begun_in_this_tick.iter().copied().collect()
+    }
+
+    /// The next peers in the round robin over `linked`, if a periodic exchange is due.
+    pub(super) fn periodic(&mut self, uptime_ms: u64, linked: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        if uptime_ms.saturating_sub(self.last_ms) < CONTROL_EXCHANGE_MS {
+            return Vec::new();
+        }
+        let count = (1 + linked.len() / CONTROL_PEERS_PER_EXCHANGE).min(linked.len());
+        let after_last = linked.range((Bound::Excluded(self.last_peer), Bound::Unbounded));
+        let peers: Vec<NodeId> = after_last.chain(linked).take(count).copied().collect();
+        self.last_peer = peers.last().copied().unwrap_or(self.last_peer);
+        self.last_ms = uptime_ms;
+        peers
+    }
+}
+
+/// Packs rows into messages, up to the limit of one exchange.
+pub(super) fn in_messages(rows: impl Iterator<Item = Row>) -> Vec<Vec<Row>> {
+    let mut messages: Vec<Vec<Row>> = Vec::new();
+    let mut bytes = 0;
+    for row in rows {
+        let row_bytes = row.0.len() + row.1.len();
+        let count = messages.len();
+        match messages.last_mut() {
+            Some(message) if bytes + row_bytes <= CONTROL_MESSAGE_BYTES_MAX => {
+                bytes += row_bytes;
+                message.push(row);
+            }
+            Some(_) if count == CONTROL_MESSAGES_PER_EXCHANGE => break,
+            Some(_) | None => {
+                bytes = row_bytes;
+                messages.push(vec![row]);
+            }
+        }
+    }
+    messages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_exchanges_visit_the_peers_round_robin() {
+        let node = |number| NodeId([number; 32]);
+        let linked = BTreeSet::from([1, 3, 4].map(node));
+        let mut schedule = ExchangeSchedule::new(node(2));
+        assert_eq!(schedule.periodic(CONTROL_EXCHANGE_MS - 1, &linked), []);
+        let visited = (1..=4).flat_map(|round| schedule.periodic(round * CONTROL_EXCHANGE_MS, &linked));
+        assert_eq!(visited.collect::<Vec<_>>(), [3, 4, 1, 3].map(node));
+    }
+}

@@ -1,0 +1,34 @@
+use serde::{Deserialize, Serialize};
+use troupe_transport::Environment;
+
+/// Identifies an incarnation: a period in which a node keeps everything that it stores. Data loss starts a new one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct IncarnationId {
+    /// Higher than that of any earlier incarnation that peers may know.
+    pub number: u64,
+    /// Random, because an empty disk reuses a number.
+    pub id: u64,
+}
+
+/// A node's report of its commits, as it sends it or as a peer recorded it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CommitReport {
+    /// Its incarnation.
+    pub incarnation: IncarnationId,
+    /// Its boot number.
+    pub boot: u64,
+    /// Its stores with their newest durable commits, by lane.
+    pub stores: Vec<Environment>,
+}
+
+impl CommitReport {
+    /// Whether a node that sent this report has lost data, given that it has `incarnation` and `stores` now.
+    pub(super) fn contradicts(&self, incarnation: IncarnationId, stores: &[Environment]) -> bool {
+        if self.incarnation != incarnation {
+            return self.incarnation.number >= incarnation.number;
+        }
+        self.stores.iter().any(|heard| {
+            stores.iter().find(|own| own.id == heard.id).is_none_or(|own| own.sequence < heard.sequence)
+        })
+    }
+}

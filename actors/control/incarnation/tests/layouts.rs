@@ -1,0 +1,116 @@
+use crate::incarnation::{
+    CommitReport, DataLoss, IncarnationId, IncarnationRecord, Message, QueryReply, RecordError, SavedState,
+};
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::REPORTED_STORES_MAX;
+use troupe_transport::Environment;
+
+fn stores() -> impl Strategy<Value = Vec<Environment>> {
+    let store = any::<(u64, u64)>().prop_map(|(id, sequence)| Environment { id, sequence });
+    prop::collection::vec(store, 0..4)
+}
+
+fn report() -> impl Strategy<Value = CommitReport> {
+    (any::<(u64, u64)>(), any::<u64>(), stores()).prop_map(|((number, id), boot, stores)| {
+        let incarnation = IncarnationId { number, id };
+        CommitReport { incarnation, boot, stores }
+    })
+}
+
+fn message() -> impl Strategy<Value = Message> {
+    prop_oneof![
+        report().prop_map(Message::Query),
+        (prop::option::of(report()), any::<bool>())
+            .prop_map(|(heard, is_lost)| Message::Reply(QueryReply { heard, is_lost })),
+        report().prop_map(Message::Heartbeat),
+        report().prop_map(Message::Contradiction),
+    ]
+}
+
+fn state() -> impl Strategy<Value = IncarnationRecord> {
+    let loss = prop_oneof![
+        any::<(u64, u64)>().prop_map(|(heard, mine)| DataLoss::RolledBack { heard, mine }),
+        Just(DataLoss::Wiped),
+        Just(DataLoss::Copied),
+    ];
+    let saved = prop_oneof![
+        (stores(), any::<bool>()).prop_map(|(since, is_new)| SavedState::Verifying { since, is_new }),
+        loss.prop_map(SavedState::Lost),
+        stores().prop_map(|stores| SavedState::Intact { stores }),
+    ];
+    let heard = prop::collection::btree_map(any::<[u8; 32]>().prop_map(NodeId), report(), 0..4);
+    let starts = prop::collection::vec(any::<u64>(), 0..4);
+    (any::<(u64, u64)>(), saved, starts, heard).prop_map(|((number, id), saved, starts, heard)| {
+        IncarnationRecord { incarnation: IncarnationId { number, id }, saved, starts, heard }
+    })
+}
+
+proptest! {
+    #[test]
+    fn every_message_is_read_as_it_was_written(message in message()) {
+        let bytes = postcard::to_allocvec(&message).unwrap();
+        prop_assert_eq!(postcard::from_bytes::<Message>(&bytes), Ok(message));
+    }
+
+    #[test]
+    fn every_state_is_read_as_it_was_written(state in state(), at in any::<prop::sample::Index>()) {
+        let mut bytes = state.encode();
+        prop_assert_eq!(IncarnationRecord::decode(&bytes), Ok(state));
+        let at = at.index(bytes.len());
+        bytes[at] ^= 1;
+        prop_assert_eq!(IncarnationRecord::decode(&bytes), Err(RecordError::Damaged));
+        prop_assert_eq!(IncarnationRecord::decode(&bytes[..at]), Err(RecordError::Damaged));
+    }
+}
+
+const REPORT: &str = "0109020103ac02";
+
+fn example() -> CommitReport {
+    let stores = vec![Environment { id: 3, sequence: 300 }];
+    CommitReport { incarnation: IncarnationId { number: 1, id: 9 }, boot: 2, stores }
+}
+
+#[test]
+fn the_bytes_of_messages_never_change() {
+    let bytes = |message: &Message| hex::encode(postcard::to_allocvec(message).unwrap());
+    assert_eq!(bytes(&Message::Query(example())), format!("00{REPORT}"));
+    let answer = |heard| Message::Reply(QueryReply { heard, is_lost: true });
+    assert_eq!(bytes(&answer(Some(example()))), format!("0101{REPORT}01"));
+    assert_eq!(bytes(&answer(None)), "010001");
+    assert_eq!(bytes(&Message::Heartbeat(example())), format!("02{REPORT}"));
+    assert_eq!(bytes(&Message::Contradiction(example())), format!("03{REPORT}"));
+}
+
+#[test]
+fn the_bytes_of_the_file_never_change() {
+    let incarnation = IncarnationId { number: 1, id: 9 };
+    let check = |saved, expected: &str| {
+        let heard = BTreeMap::from([(NodeId([4; 32]), example())]);
+        let bytes = IncarnationRecord { incarnation, saved, starts: vec![2, 300], heard }.encode();
+        let (body, _sum) = bytes.split_last_chunk::<4>().unwrap();
+        let node = "04".repeat(32);
+        assert_eq!(hex::encode(body), format!("5452504901{}{expected}0202ac0201{node}{REPORT}", "0109"));
+    };
+    check(SavedState::Verifying { since: example().stores, is_new: true }, "000103ac0201");
+    check(SavedState::Lost(DataLoss::RolledBack { heard: 2, mine: 1 }), "01000201");
+    check(SavedState::Lost(DataLoss::Wiped), "0101");
+    check(SavedState::Lost(DataLoss::Copied), "0102");
+    check(SavedState::Intact { stores: example().stores }, "020103ac02");
+}
+
+#[test]
+fn a_file_of_a_newer_program_is_refused_by_its_format() {
+    let mut bytes = b"TRPI\x02".to_vec();
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    assert_eq!(IncarnationRecord::decode(&bytes), Err(RecordError::Newer(2)));
+}
+
+#[test]
+fn a_message_names_no_more_stores_than_a_node_can_have() {
+    let stores = |count| vec![Environment { id: 1, sequence: 1 }; count];
+    let heartbeat = |count| Message::Heartbeat(CommitReport { stores: stores(count), ..example() });
+    assert!(heartbeat(REPORTED_STORES_MAX).is_within_bounds());
+    assert!(!heartbeat(REPORTED_STORES_MAX + 1).is_within_bounds());
+}

@@ -1,0 +1,229 @@
+//! The parameters that apply to all shards of a layout version: replication factor, zone redundancy and quorum sizes.
+//!
+//! Of `N` replicas reads need `R = ⌈N / 2⌉` and writes `W = N + 1 − R`:
+//!
+//! ```text
+//! N   1  2  3  4  5  6  7
+//! R   1  1  2  2  3  3  4      R + W > N: every read quorum intersects every write quorum
+//! W   1  2  2  3  3  4  4      W + W > N: any two write quorums intersect
+//! ```
+//!
+//! Two read quorums need not intersect if `N` is even. Read repair must therefore reach a write quorum, not only as
+//! many replicas as the read needed.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// Over how many zones the replicas of a shard are spread.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum ZoneRedundancy {
+    /// As many as there are, up to one per replica.
+    Maximum,
+    /// At least this many.
+    AtLeast(u8),
+}
+
+/// How many replicas reads and writes need, the strictest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub enum Consistency {
+    /// Quorums intersect, so every read returns every acknowledged write.
+    #[default]
+    Consistent,
+    /// A read needs one replica, and may miss acknowledged writes.
+    Degraded,
+    /// Reads and writes need one replica. An acknowledged write may be lost with one disk.
+    Dangerous,
+}
+
+impl fmt::Display for Consistency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Consistency::Consistent => "consistent",
+            Consistency::Degraded => "degraded",
+            Consistency::Dangerous => "dangerous",
+        })
+    }
+}
+
+impl Consistency {
+    /// How many of `replicas` a read needs. At least one.
+    pub fn read_quorum(self, replicas: usize) -> usize {
+        match self {
+            Consistency::Consistent => replicas.div_ceil(2).max(1),
+            Consistency::Degraded | Consistency::Dangerous => 1,
+        }
+    }
+
+    /// How many of `replicas` must hold a write before it is acknowledged. At least one.
+    pub fn write_quorum(self, replicas: usize) -> usize {
+        match self {
+            Consistency::Consistent | Consistency::Degraded => replicas / 2 + 1,
+            Consistency::Dangerous => 1,
+        }
+    }
+
+    /// How many of `replicas` should hold the result of a read, if they are reachable. This is a write quorum, so that
+    /// every later read returns it too. It is one in modes where reads may miss acknowledged writes.
+    pub fn repair_quorum(self, replicas: usize) -> usize {
+        match self {
+            Consistency::Consistent if is_on(Mutation::RepairedOnAReadQuorum) => self.read_quorum(replicas),
+            Consistency::Consistent => self.write_quorum(replicas),
+            Consistency::Degraded | Consistency::Dangerous => 1,
+        }
+    }
+}
+
+/// The parameters that apply to all shards of a layout version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct LayoutParameters {
+    /// Over how many zones the replicas of a shard are spread.
+    pub zone_redundancy: ZoneRedundancy,
+    /// How many replicas each shard has.
+    pub replication_factor: u8,
+    /// How many of them reads and writes need.
+    pub consistency: Consistency,
+}
+
+impl LayoutParameters {
+    /// Parameters with this replication factor, the maximum zone redundancy and the consistent mode.
+    pub fn replicated(replication_factor: u8) -> LayoutParameters {
+        LayoutParameters {
+            zone_redundancy: ZoneRedundancy::Maximum,
+            replication_factor,
+            consistency: Consistency::Consistent,
+        }
+    }
+
+    /// These parameters with some of them changed.
+    #[must_use]
+    pub fn changed(self, changes: ParameterChanges) -> LayoutParameters {
+        LayoutParameters {
+            zone_redundancy: changes.zone_redundancy.unwrap_or(self.zone_redundancy),
+            replication_factor: changes.replication_factor.unwrap_or(self.replication_factor),
+            consistency: changes.consistency.unwrap_or(self.consistency),
+        }
+    }
+
+    /// The least number of replicas that is certain to include a holder of an acknowledged write.
+    fn readers_of_a_write(self) -> usize {
+        let replicas = usize::from(self.replication_factor);
+        replicas + 1 - self.consistency.write_quorum(replicas).min(replicas)
+    }
+
+    /// Whether the replicas that stay may be too few to return every write acknowledged under `before`. They must then
+    /// be compared with all the others before reads use these parameters.
+    ///
+    /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two remaining replicas may
+    /// lack the write, and a read asks only one.
+    pub fn needs_more_of_each_replica(self, before: LayoutParameters) -> bool {
+        self.readers_of_a_write() < before.readers_of_a_write()
+    }
+}
+
+/// Parameter changes for the next version. `None` keeps the current value.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+pub struct ParameterChanges {
+    /// See [`LayoutParameters::zone_redundancy`].
+    pub zone_redundancy: Option<ZoneRedundancy>,
+    /// See [`LayoutParameters::replication_factor`].
+    pub replication_factor: Option<u8>,
+    /// See [`LayoutParameters::consistency`].
+    pub consistency: Option<Consistency>,
+}
+
+impl ParameterChanges {
+    /// Whether nothing changes.
+    pub fn is_empty(self) -> bool {
+        self == ParameterChanges::default()
+    }
+
+    /// These changes and then `later` ones.
+    #[must_use]
+    pub fn then(self, later: ParameterChanges) -> ParameterChanges {
+        ParameterChanges {
+            zone_redundancy: later.zone_redundancy.or(self.zone_redundancy),
+            replication_factor: later.replication_factor.or(self.replication_factor),
+            consistency: later.consistency.or(self.consistency),
+        }
+    }
+
+    /// These changes without those that equal `current`.
+    #[must_use]
+    pub fn beyond(self, current: LayoutParameters) -> ParameterChanges {
+        ParameterChanges {
+            zone_redundancy: self.zone_redundancy.filter(|new| *new != current.zone_redundancy),
+            replication_factor: self.replication_factor.filter(|new| *new != current.replication_factor),
+            consistency: self.consistency.filter(|new| *new != current.consistency),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quorums_intersect_for_every_factor() {
+        let quorums = |replicas| {
+            let mode = Consistency::Consistent;
+            (mode.read_quorum(replicas), mode.write_quorum(replicas), mode.repair_quorum(replicas))
+        };
+        let expected = [(1, 1, 1), (1, 2, 2), (2, 2, 2), (2, 3, 3), (3, 3, 3), (3, 4, 4), (4, 4, 4)];
+        for (replicas, expected) in (1..).zip(expected) {
+            let (read, write, _) = quorums(replicas);
+            assert_eq!(quorums(replicas), expected, "{replicas} replicas");
+            assert!(read + write > replicas && write + write > replicas, "{replicas} replicas");
+            assert_eq!(write, replicas + 1 - read, "{replicas} replicas");
+        }
+    }
+
+    #[test]
+    fn weaker_modes_need_fewer_replicas() {
+        let quorums = |mode: Consistency| (mode.read_quorum(3), mode.write_quorum(3), mode.repair_quorum(3));
+        assert_eq!(quorums(Consistency::Degraded), (1, 2, 1));
+        assert_eq!(quorums(Consistency::Dangerous), (1, 1, 1));
+    }
+
+    #[test]
+    fn replicas_that_stay_are_compared_where_a_read_will_ask_fewer_of_them() {
+        let of = |replication_factor, consistency| LayoutParameters {
+            consistency,
+            ..LayoutParameters::replicated(replication_factor)
+        };
+        let needs = |before, after| {
+            let (before, after): ((u8, Consistency), (u8, Consistency)) = (before, after);
+            of(after.0, after.1).needs_more_of_each_replica(of(before.0, before.1))
+        };
+        use Consistency::{Consistent, Dangerous, Degraded};
+        for (before, after, expected) in
+            [(3, 3, false), (3, 2, true), (4, 3, false), (5, 4, true), (1, 3, false), (3, 1, true)]
+        {
+            assert_eq!(needs((before, Consistent), (after, Consistent)), expected, "{before} to {after}");
+        }
+        // A read of two may miss what one of three acknowledged alone.
+        assert!(needs((3, Dangerous), (3, Consistent)));
+        assert!(!needs((3, Degraded), (3, Consistent)) && !needs((3, Consistent), (3, Dangerous)));
+    }
+
+    #[test]
+    fn changes_keep_what_they_do_not_name() {
+        let factor =
+            |factor| ParameterChanges { replication_factor: Some(factor), ..ParameterChanges::default() };
+        let zones = ParameterChanges {
+            zone_redundancy: Some(ZoneRedundancy::AtLeast(2)),
+            ..ParameterChanges::default()
+        };
+        let current = LayoutParameters::replicated(3);
+        let changed = current.changed(factor(5).then(zones).then(factor(2)));
+        assert_eq!(
+            changed,
+            LayoutParameters {
+                zone_redundancy: ZoneRedundancy::AtLeast(2),
+                ..LayoutParameters::replicated(2)
+            }
+        );
+        assert_eq!(factor(3).then(zones).beyond(current), zones);
+        assert!(factor(3).beyond(current).is_empty());
+    }
+}

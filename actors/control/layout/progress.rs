@@ -1,0 +1,158 @@
+//! The progress of nodes through a layout change.
+
+use super::shard_set::ShardSet;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use troupe_base::ids::{NodeId, ShardIndex};
+
+/// Identifies the content of a node's disks between two data losses. A node whose disk was lost or replaced by an older
+/// image continues under a new incarnation, because its earlier reports no longer describe its data.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct Incarnation(pub u64);
+
+/// The progress that one incarnation of a node reports. Every field only grows.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Tracker {
+    /// None of its writes uses only versions below this one any more.
+    pub acked: u64,
+    /// None of its reads uses versions below this one any more.
+    pub released: u64,
+    /// It knows that all versions below this one have retired.
+    pub retired: u64,
+    /// By version: the shards for which the node holds all data of the replicas in older live versions. Versions up to
+    /// `retired` are no longer needed and are omitted.
+    pub synced: BTreeMap<u64, ShardSet>,
+}
+
+impl Tracker {
+    /// Whether the node holds all data of `shard` for `version`. A comparison for a later version also counts.
+    pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
+        self.synced.range(version..).any(|(_, shards)| shards.contains(shard))
+    }
+
+    /// Merges `other` into this tracker.
+    pub fn join(&mut self, other: &Tracker) {
+        self.acked = self.acked.max(other.acked);
+        self.released = self.released.max(other.released);
+        self.retired = self.retired.max(other.retired);
+        for (version, shards) in &other.synced {
+            self.synced.entry(*version).or_default().extend_with(shards);
+        }
+        let retired = self.retired;
+        self.synced.retain(|version, _| *version > retired);
+    }
+}
+
+/// An operator's decision not to wait for a dead node, up to a version.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Skipped {
+    /// The node counts as having acked and released this version.
+    pub acked: u64,
+    /// The node counts as synced for this version. Data that only it held may be lost.
+    pub synced: u64,
+}
+
+impl Skipped {
+    /// Merges `other` into this decision.
+    pub fn join(&mut self, other: &Skipped) {
+        self.acked = self.acked.max(other.acked);
+        self.synced = self.synced.max(other.synced);
+    }
+}
+
+/// A node's progress: the tracker of its current incarnation, and any decision to skip it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NodeProgress {
+    /// The tracker of the current incarnation.
+    pub tracker: Tracker,
+    /// Set by an operator.
+    pub skipped: Skipped,
+}
+
+impl NodeProgress {
+    /// Whether the node has acked `version` or is skipped.
+    pub fn has_acked(&self, version: u64) -> bool {
+        self.tracker.acked.max(self.skipped.acked) >= version
+    }
+
+    /// Whether the node has released the versions below `version` or is skipped.
+    pub fn has_released(&self, version: u64) -> bool {
+        self.tracker.released.max(self.skipped.acked) >= version
+    }
+
+    /// Whether the node has synced `shard` for `version`, or its data was given up.
+    pub fn has_synced(&self, shard: ShardIndex, version: u64) -> bool {
+        self.skipped.synced >= version || self.tracker.has_synced(shard, version)
+    }
+}
+
+/// The older layouts that a node's requests still use, as the minimum of each version number.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LayoutsInUse {
+    /// The lowest newest version among those layouts.
+    pub newest: u64,
+    /// The lowest version that one of them reads by.
+    pub reads_by: u64,
+}
+
+impl LayoutsInUse {
+    /// No request holds an older layout.
+    pub const NONE: LayoutsInUse = LayoutsInUse { newest: u64::MAX, reads_by: u64::MAX };
+
+    /// Adds a layout.
+    pub fn with(self, newest: u64, reads_by: u64) -> LayoutsInUse {
+        LayoutsInUse { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
+    }
+}
+
+/// The progress of every node, by node.
+pub(super) type ProgressByNode = BTreeMap<NodeId, NodeProgress>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::btree_map;
+    use proptest::prelude::*;
+
+    fn shards() -> impl Strategy<Value = ShardSet> {
+        proptest::collection::vec(0..4_usize, 0..3)
+            .prop_map(|shards| shards.into_iter().filter_map(ShardIndex::new).collect())
+    }
+
+    /// Trackers as they arise: by joining.
+    fn tracker() -> impl Strategy<Value = Tracker> {
+        let numbers = (0..4_u64, 0..4_u64, 0..4_u64);
+        (numbers, btree_map(0..4_u64, shards(), 0..3)).prop_map(|((acked, released, retired), synced)| {
+            let mut tracker = Tracker::default();
+            tracker.join(&Tracker { acked, released, retired, synced });
+            tracker
+        })
+    }
+
+    fn joined(a: &Tracker, b: &Tracker) -> Tracker {
+        let mut both = a.clone();
+        both.join(b);
+        both
+    }
+
+    proptest! {
+        #[test]
+        fn joining_trackers_is_commutative_associative_and_idempotent(
+            a in tracker(), b in tracker(), c in tracker()
+        ) {
+            prop_assert_eq!(joined(&a, &a), a.clone());
+            prop_assert_eq!(joined(&a, &b), joined(&b, &a));
+            prop_assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
+        }
+    }
+
+    #[test]
+    fn an_equal_comparison_for_a_later_version_counts_for_the_earlier_one() {
+        let shard = ShardIndex::new(3).unwrap();
+        let synced = BTreeMap::from([(5, ShardSet::from_iter([shard]))]);
+        let node =
+            NodeProgress { tracker: Tracker { synced, ..Tracker::default() }, ..NodeProgress::default() };
+        assert!(node.has_synced(shard, 4) && node.has_synced(shard, 5) && !node.has_synced(shard, 6));
+        assert!(!node.has_synced(ShardIndex::new(2).unwrap(), 4));
+    }
+}

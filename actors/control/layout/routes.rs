@@ -1,0 +1,374 @@
+//! The layout in the form that routes requests.
+
+use super::live::{ExpandedVersion, LiveVersions, compares_all, nodes_with_roles};
+use super::parameters::Consistency;
+use super::progress::{LayoutsInUse, NodeProgress, ProgressByNode, Skipped, Tracker};
+use super::version::LayoutVersion;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::mutation::{Mutation, is_on};
+
+/// The replicas of a shard in one layout version, and how many of them reads and writes need.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ReplicaSet {
+    /// The replicas, ordered by id.
+    pub nodes: Arc<[NodeId]>,
+    /// This many replicas together hold every acknowledged write. Two read quorums need not intersect.
+    pub read_quorum: usize,
+    /// This many replicas must hold a write before it is acknowledged. They intersect every read quorum.
+    pub write_quorum: usize,
+    /// This many replicas should hold the result of a read, if they are reachable. Every later read then returns it
+    /// too.
+    pub repair_quorum: usize,
+}
+
+impl ReplicaSet {
+    /// These replicas under a consistency mode.
+    pub fn new(nodes: &[NodeId], consistency: Consistency) -> ReplicaSet {
+        let mut nodes = nodes.to_vec();
+        nodes.sort_unstable();
+        ReplicaSet {
+            read_quorum: consistency.read_quorum(nodes.len()),
+            write_quorum: consistency.write_quorum(nodes.len()),
+            repair_quorum: consistency.repair_quorum(nodes.len()),
+            nodes: nodes.into(),
+        }
+    }
+
+    /// Any two sets of this many replicas intersect, whatever the consistency mode is.
+    pub fn majority(&self) -> usize {
+        self.nodes.len() / 2 + 1
+    }
+
+    /// How many of these nodes are replicas of the set.
+    pub fn count(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        self.nodes.iter().filter(|node| nodes.contains(node)).count()
+    }
+}
+
+/// The layout that requests are routed by. Cheap to clone.
+///
+/// Hold it (or its snapshot) while a write or read that was planned by it is in flight. A node acks a newer version,
+/// and releases older ones, only once no request holds an older layout.
+#[derive(Clone, Debug)]
+pub struct Layout {
+    shared: Arc<Routes>,
+}
+
+#[derive(Debug)]
+struct Routes {
+    live: LiveVersions,
+    progress: ProgressByNode,
+    sets: Arc<ReplicaSets>,
+}
+
+/// The replica sets of every shard, derived from the live versions and the version that is read.
+///
+/// Shards with the same replicas share one entry. Most clusters have few different ones, which then stay in the cache.
+#[derive(Debug)]
+struct ReplicaSets {
+    /// By shard: an index into `distinct`.
+    places: Vec<u16>,
+    distinct: Vec<ShardSets>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct ShardSets {
+    writes: Box<[ReplicaSet]>,
+    read: ReplicaSet,
+}
+
+/// A weak reference that detects whether a layout is still held.
+#[derive(Clone, Debug)]
+pub struct LayoutUse {
+    shared: Weak<Routes>,
+    /// The newest version of that layout.
+    pub newest: u64,
+    /// The version that it reads by.
+    pub reads_by: u64,
+}
+
+impl LayoutUse {
+    /// Whether it refers to `layout`.
+    pub fn is_of(&self, layout: &Layout) -> bool {
+        std::ptr::eq(self.shared.as_ptr(), Arc::as_ptr(&layout.shared))
+    }
+
+    /// Whether a request may still be planned by it.
+    pub fn is_held(&self) -> bool {
+        self.shared.strong_count() > 0
+    }
+
+    /// Whether both refer to the same layout.
+    pub fn is_same(&self, other: &LayoutUse) -> bool {
+        Weak::ptr_eq(&self.shared, &other.shared)
+    }
+}
+
+impl Layout {
+    /// A layout with one live version.
+    pub fn new(version: Arc<LayoutVersion>) -> Layout {
+        Layout::of([version], BTreeMap::new(), 0)
+    }
+
+    /// The layout of the live ones among `versions` (ascending), given the nodes' progress. All versions below
+    /// `retired_below` are known to have retired. Without any version the layout is empty.
+    pub fn of(
+        versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
+        progress: BTreeMap<NodeId, NodeProgress>,
+        retired_below: u64,
+    ) -> Layout {
+        Layout::build(None, versions, progress, retired_below)
+    }
+
+    /// Like [`Layout::of`], but shares unchanged parts with `self`. A layout change takes many small steps, and every
+    /// node recomputes its layout at each.
+    pub fn followed_by(
+        &self,
+        versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
+        progress: BTreeMap<NodeId, NodeProgress>,
+        retired_below: u64,
+    ) -> Layout {
+        Layout::build(Some(&self.shared), versions, progress, retired_below)
+    }
+
+    fn build(
+        before: Option<&Routes>,
+        versions: impl IntoIterator<Item = Arc<LayoutVersion>>,
+        progress: BTreeMap<NodeId, NodeProgress>,
+        retired_below: u64,
+    ) -> Layout {
+        let known = before.map_or(&[][..], |before| &before.live.versions);
+        let expand = |version: Arc<LayoutVersion>| {
+            let known = known.iter().find(|known| Arc::ptr_eq(&known.version, &version));
+            known.cloned().unwrap_or_else(|| ExpandedVersion::new(version))
+        };
+        let (mut retired, mut versions): (Vec<_>, Vec<_>) =
+            versions.into_iter().partition(|version| version.number < retired_below);
+        if versions.is_empty() {
+            versions.push(retired.pop().unwrap_or_else(|| Arc::new(LayoutVersion::empty())));
+        }
+        let versions: Vec<ExpandedVersion> = versions.into_iter().map(expand).collect();
+        let live = LiveVersions::of(&versions, &progress, retired_below);
+        let unchanged = before.filter(|before| before.live.has_same_routes(&live));
+        let sets =
+            unchanged.map_or_else(|| Arc::new(ReplicaSets::of(&live)), |before| Arc::clone(&before.sets));
+        Layout { shared: Arc::new(Routes { live, progress, sets }) }
+    }
+
+    /// The replicas of `shard` in the newest version, none as long as nothing has been applied.
+    pub fn replicas(&self, shard: ShardIndex) -> &[NodeId] {
+        self.newest().replicas(shard)
+    }
+
+    /// The replica sets that each need a write quorum before a write to `shard` is acknowledged: one per live version,
+    /// the oldest first, without consecutive duplicates. Empty before the first version.
+    pub fn write_sets(&self, shard: ShardIndex) -> &[ReplicaSet] {
+        &self.shared.sets.of_shard(shard).writes
+    }
+
+    /// The replica set whose read quorum holds every acknowledged write to `shard`. Its quorum is unreachable before
+    /// the first version.
+    pub fn read_set(&self, shard: ShardIndex) -> &ReplicaSet {
+        &self.shared.sets.of_shard(shard).read
+    }
+
+    /// The sets of `shard` other than [`Layout::read_set`]. Read repair also writes to these. An incomplete version has
+    /// the read quorum 0, so that a read succeeds when its replicas are unreachable.
+    pub fn other_sets(&self, shard: ShardIndex) -> Vec<ReplicaSet> {
+        if self.write_sets(shard).len() <= 1 {
+            return Vec::new();
+        }
+        let live = &self.shared.live;
+        let other = |(index, version): (usize, &ExpandedVersion)| {
+            let set = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
+            let read_quorum = if live.is_complete(index) { set.read_quorum } else { 0 };
+            let is_other = !set.nodes.is_empty() && set != *self.read_set(shard);
+            is_other.then_some(ReplicaSet { read_quorum, ..set })
+        };
+        live.versions.iter().enumerate().filter_map(other).collect()
+    }
+
+    /// The number of the version that is read: the newest complete one.
+    pub fn reads_by(&self) -> u64 {
+        self.shared.live.reads_by()
+    }
+
+    /// The live versions that no node reads by yet. Every write that they acknowledged is also in an older version.
+    pub fn never_read(&self) -> BTreeSet<u64> {
+        let released = self.shared.progress.values().map(|node| node.tracker.released);
+        let read = released.fold(self.reads_by(), u64::max);
+        self.live_versions().map(|version| version.number).filter(|number| *number > read).collect()
+    }
+
+    /// Plans the withdrawal of `version`: returns the number of the version that is read, and a copy of it as the next
+    /// version. `None` unless `version` is the newest one and was never read.
+    pub fn withdrawal(&self, version: u64) -> Option<(u64, LayoutVersion)> {
+        let live = &self.shared.live;
+        let (read, newest) = (&live.versions[live.read_by].version, self.version());
+        (newest.number == version && self.never_read().contains(&version)).then(|| {
+            (
+                read.number,
+                LayoutVersion { number: version + 1, parent: newest.id(), ..LayoutVersion::clone(read) },
+            )
+        })
+    }
+
+    /// Every node that a live version gives `shard`, in the order of their ids.
+    pub fn holders(&self, shard: ShardIndex) -> BTreeSet<NodeId> {
+        self.write_sets(shard).iter().flat_map(|set| set.nodes.iter().copied()).collect()
+    }
+
+    /// The newest version.
+    pub fn version(&self) -> &LayoutVersion {
+        &self.newest().version
+    }
+
+    /// The live versions, the oldest first.
+    pub fn live_versions(&self) -> impl Iterator<Item = &Arc<LayoutVersion>> {
+        self.shared.live.versions.iter().map(|live| &live.version)
+    }
+
+    /// The replicas of `shard` in every live version that assigns it, with the version's number, the oldest first.
+    pub fn live_replicas(&self, shard: ShardIndex) -> Vec<(u64, &[NodeId])> {
+        let versions = self.shared.live.versions.iter();
+        let replicas = versions.map(|live| (live.version.number, live.replicas(shard)));
+        replicas.filter(|(_, nodes)| !nodes.is_empty()).collect()
+    }
+
+    /// The live versions for which the replicas that stay are compared too, because reads will ask fewer replicas.
+    pub fn comparing_all(&self) -> BTreeSet<u64> {
+        let versions = self.shared.live.versions.windows(2);
+        let versions = versions.filter(|pair| compares_all(&pair[0].version, &pair[1].version));
+        versions.map(|pair| pair[1].version.number).collect()
+    }
+
+    /// The number of the oldest live version. All below it have retired.
+    pub fn oldest_live(&self) -> u64 {
+        self.shared.live.versions.first().map_or(0, |live| live.version.number)
+    }
+
+    /// Whether shards have owners at all.
+    pub fn is_assigned(&self) -> bool {
+        !self.write_sets(ShardIndex::FIRST).is_empty()
+    }
+
+    /// Every node with a role in a live version.
+    pub fn nodes(&self) -> BTreeSet<NodeId> {
+        nodes_with_roles(&self.shared.live.versions)
+    }
+
+    /// A node's progress through the live versions.
+    pub fn progress(&self, node: NodeId) -> Option<&NodeProgress> {
+        self.shared.progress.get(&node)
+    }
+
+    /// The dead nodes that operators have skipped.
+    pub fn skipped(&self) -> BTreeMap<NodeId, Skipped> {
+        let progress = self.shared.progress.iter().map(|(node, progress)| (*node, progress.skipped));
+        progress.filter(|(_, skipped)| *skipped != Skipped::default()).collect()
+    }
+
+    /// The version that replicas may now be compared for: the newest one that every node with a role has acked. `None`
+    /// while only one version is live, or while writes by older versions may be in flight.
+    pub fn sync_version(&self) -> Option<u64> {
+        let LiveVersions { acked, .. } = self.shared.live;
+        (acked > self.oldest_live()).then_some(acked)
+    }
+
+    /// The shards that `node` has to compare for [`Layout::sync_version`] before reads may move to it, ascending.
+    pub fn to_sync(&self, node: NodeId) -> Vec<ShardIndex> {
+        let Some(version) = self.sync_version() else { return Vec::new() };
+        let index = self.shared.live.versions.iter().position(|live| live.version.number == version);
+        let Some(index) = index else { return Vec::new() };
+        let target = &self.shared.live.versions[index];
+        let has_synced =
+            |shard| self.progress(node).is_some_and(|progress| progress.tracker.has_synced(shard, version));
+        ShardIndex::all()
+            .filter(|shard| !self.shared.live.complete[index].contains(*shard))
+            .filter(|shard| target.replicas(*shard).contains(&node) && !has_synced(*shard))
+            .collect()
+    }
+
+    /// The replicas of `shard` in the live versions below `version`. A new replica compares with all of them.
+    pub fn sources(&self, shard: ShardIndex, version: u64) -> BTreeSet<NodeId> {
+        let older = self.shared.live.versions.iter().take_while(|live| live.version.number < version);
+        older.flat_map(|live| live.replicas(shard).iter().copied()).collect()
+    }
+
+    /// Whether a live version gives `shard` to `node`.
+    pub fn is_holder(&self, node: NodeId, shard: ShardIndex) -> bool {
+        self.write_sets(shard).iter().any(|set| set.nodes.binary_search(&node).is_ok())
+    }
+
+    /// Whether every live version gives `shard` to `node` alone. `false` before a layout is known, as other nodes may
+    /// hold it.
+    pub fn is_sole_holder(&self, node: NodeId, shard: ShardIndex) -> bool {
+        self.is_assigned() && self.write_sets(shard).iter().all(|set| *set.nodes == [node])
+    }
+
+    /// Whether `node` may drop its rows of `shard`: no live version gives it the shard, so no read asks for it. Nodes
+    /// with an outdated layout may still send writes for a moment, and refusing them is safe.
+    pub fn may_drop(&self, node: NodeId, shard: ShardIndex) -> bool {
+        if is_on(Mutation::ShardDroppedBeforeTheVersionRetired) {
+            return self.is_assigned() && !self.replicas(shard).contains(&node);
+        }
+        self.is_assigned() && !self.is_holder(node, shard)
+    }
+
+    /// Whether `node` may plan reads and writes: only nodes with a role are waited for when the layout changes.
+    pub fn has_role(&self, node: NodeId) -> bool {
+        self.shared.live.versions.iter().any(|live| live.version.roles.contains_key(&node))
+    }
+
+    /// The tracker that `node` may report while its requests use the older layouts in `in_use`. Empty before the second
+    /// version, as no change waits for it.
+    pub fn own_tracker(&self, node: NodeId, in_use: LayoutsInUse) -> Tracker {
+        let newest = self.version().number;
+        if newest <= 1 || !self.has_role(node) {
+            return Tracker::default();
+        }
+        let acked =
+            if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) { newest } else { newest.min(in_use.newest) };
+        let released = self.shared.live.reads_by().min(in_use.reads_by);
+        Tracker { acked, released, retired: self.oldest_live(), synced: BTreeMap::new() }
+    }
+
+    /// Returns a weak reference that detects whether this layout is still held.
+    pub fn watch(&self) -> LayoutUse {
+        let shared = Arc::downgrade(&self.shared);
+        LayoutUse { shared, newest: self.version().number, reads_by: self.shared.live.reads_by() }
+    }
+
+    fn newest(&self) -> &ExpandedVersion {
+        let versions = &self.shared.live.versions;
+        &versions[versions.len() - 1]
+    }
+}
+
+impl ReplicaSets {
+    fn of(live: &LiveVersions) -> ReplicaSets {
+        let (version, mut known, mut distinct) = (&live.versions[live.read_by], BTreeMap::new(), Vec::new());
+        let place = |shard: ShardIndex| {
+            let read = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
+            *known.entry(ShardSets { writes: sets_of(live, shard), read }).or_insert_with_key(|sets| {
+                distinct.push(sets.clone());
+                (distinct.len() - 1) as u16
+            })
+        };
+        ReplicaSets { places: ShardIndex::all().map(place).collect(), distinct }
+    }
+
+    fn of_shard(&self, shard: ShardIndex) -> &ShardSets {
+        &self.distinct[usize::from(self.places[shard.index()])]
+    }
+}
+
+fn sets_of(live: &LiveVersions, shard: ShardIndex) -> Box<[ReplicaSet]> {
+    let sets = live.versions.iter().map(|live| (live.replicas(shard), live.version.parameters.consistency));
+    let sets = sets.filter(|(nodes, _)| !nodes.is_empty());
+    let mut sets: Vec<_> = sets.map(|(nodes, consistency)| ReplicaSet::new(nodes, consistency)).collect();
+    sets.dedup();
+    sets.into()
+}

@@ -1,0 +1,15 @@
+mod hand_over;
+// The test kit links another copy of this crate, whose types the unit tests cannot use. They compile its source instead.
+#[expect(unreachable_pub, reason = "public in the test kit")]
+#[path = "../../../../tests/kit/layouts.rs"]
+mod layouts;
+mod routes;
+
+use super::*;
+pub(crate) use layouts::{versions, versions_of};
+use std::sync::Arc;
+use troupe_base::ids::NodeId;
+
+fn node(number: u8) -> NodeId {
+    NodeId([number; 32])
+}

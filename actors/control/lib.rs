@@ -1,0 +1,74 @@
+//! The control plane: buckets, access keys, permissions and the layout. Every node with a role holds a full copy.
+//!
+//! Operators' changes are ordered by Paxos ([`decree`]). The state is a CRDT, so gossip can spread it in any order.
+//! Each entity is persisted as one row.
+//!
+//! ```text
+//! command ──▶ ControlCore ── Persist(rows) ──▶ lane
+//!                  ▲                             │
+//!                  └───────── Persisted ◀────────┘
+//!                  └──▶ Publish(snapshot) ──▶ gateway        only durable state is visible or acknowledged
+//!                  └──▶ Rows ──▶ peers ── Held ──▶ Answer    once a majority of the voters hold it
+//! ```
+//!
+//! Invariants: merging is commutative, associative and idempotent; a deleted entity never comes back; a snapshot
+//! contains only durable state; a command is applied atomically.
+//!
+//! The control plane builds on [`layout`], which says which node holds which shard. Two more actors watch the cluster:
+//! [`membership`] knows which nodes are up, and [`incarnation`] detects that this node lost data.
+
+#[cfg(test)]
+extern crate self as troupe_control;
+
+mod actor;
+mod change;
+mod command;
+mod core;
+mod cors;
+pub mod decree;
+mod digests;
+mod entities;
+mod event;
+mod exchange;
+pub mod incarnation;
+pub mod layout;
+mod layout_signature;
+pub mod membership;
+mod merge;
+mod message;
+mod names;
+mod new_cluster;
+mod newcomers;
+mod options;
+mod position;
+mod published_layouts;
+mod recent_decrees;
+mod rows;
+mod snapshot;
+mod stamps;
+mod state;
+mod status;
+#[cfg(test)]
+mod tests;
+mod trusted;
+
+pub use actor::{Control, OnCluster};
+pub use command::{Command, ControlError};
+pub use core::ControlCore;
+pub use cors::{CorsError, CorsRule, check_cors_rules};
+pub use entities::{
+    AdminTokenState, BucketState, ClusterSecret, ItemPermission, KeyState, PermissionState, Quotas, Secrets,
+};
+pub use event::{Effect, Event, RequestId};
+pub use layout_signature::LayoutSignature;
+pub use merge::{Latest, Lifetime, Merge, Stamp};
+pub use message::{ControlMessage, Envelope};
+pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
+pub use new_cluster::{NewCluster, NewClusterError};
+pub use options::{ControlOptions, StartError};
+pub use published_layouts::PublishedLayouts;
+pub use rows::{Row, RowError};
+pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, Permissions, Prefixes};
+pub use state::ControlState;
+pub use status::{ControlStatus, Readiness};
+pub use trusted::Trusted;

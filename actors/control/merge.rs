@@ -1,0 +1,136 @@
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use troupe_base::ids::NodeId;
+
+/// State that replicas can change independently and then merge.
+///
+/// `merge_with` is commutative, associative and idempotent, so the order and number of exchanges do not matter
+/// (Shapiro, Preguiça, Baquero, Zawirski: "Conflict-free replicated data types", 2011).
+pub trait Merge {
+    /// Merges `other` into `self`.
+    fn merge_with(&mut self, other: &Self);
+}
+
+/// When and where a register was last set. The newer stamp wins, and the node id breaks ties.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Wall clock of the node that set it, moved past every stamp that it had seen.
+    pub time_ms: u64,
+    /// The node that set it.
+    pub node: NodeId,
+}
+
+impl Stamp {
+    /// A stamp below all others. No node has this id and no clock this time.
+    pub const ZERO: Stamp = Stamp { time_ms: 0, node: NodeId([0; 32]) };
+
+    /// A unique encoding of the stamp.
+    pub fn encode(&self) -> [u8; 40] {
+        let mut bytes = [0; 40];
+        bytes[..8].copy_from_slice(&self.time_ms.to_be_bytes());
+        bytes[8..].copy_from_slice(&self.node.0);
+        bytes
+    }
+}
+
+/// A last-writer-wins register.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Latest<T> {
+    stamp: Stamp,
+    value: T,
+}
+
+impl<T: Clone + Ord> Latest<T> {
+    /// `value`, set at `stamp`.
+    pub fn new(stamp: Stamp, value: T) -> Latest<T> {
+        Latest { stamp, value }
+    }
+
+    /// A default value that is older than every value that is set.
+    pub fn unset(value: T) -> Latest<T> {
+        Latest { stamp: Stamp::ZERO, value }
+    }
+
+    /// The current value.
+    pub fn get(&self) -> &T {
+        &self.value
+    }
+
+    /// When it was set.
+    pub fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+
+    /// A register that overwrites `before` with `value`. Its stamp is above that of `before`, even if `stamp` is not.
+    /// An unchanged value is stamped again, because another node may have set a different one meanwhile.
+    pub fn after(before: Option<&Latest<T>>, stamp: Stamp, value: T) -> Latest<T> {
+        // This never saturates: no stamp near the end of 64 bits is created or accepted (`stamps.rs`).
+        let above_ms = before.map_or(0, |before| before.stamp.time_ms.saturating_add(1));
+        Latest { stamp: Stamp { time_ms: stamp.time_ms.max(above_ms), ..stamp }, value }
+    }
+
+    /// Sets `value` at `stamp`.
+    pub fn set(&mut self, stamp: Stamp, value: T) {
+        *self = Latest::after(Some(self), stamp, value);
+    }
+}
+
+impl<T: Clone + Ord> Merge for Latest<T> {
+    fn merge_with(&mut self, other: &Latest<T>) {
+        // A stamp is minted once. Comparing the values too keeps merging commutative after a backup was restored.
+        if (other.stamp, &other.value) > (self.stamp, &self.value) {
+            *self = other.clone();
+        }
+    }
+}
+
+/// An entity whose id is never reused. Deletion wins over every concurrent change.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Lifetime<T> {
+    /// The entity exists.
+    Live(T),
+    /// The entity was deleted. Only this marker is kept.
+    Deleted,
+}
+
+impl<T> Lifetime<T> {
+    /// The entity, if it exists.
+    pub fn live(&self) -> Option<&T> {
+        match self {
+            Lifetime::Live(thing) => Some(thing),
+            Lifetime::Deleted => None,
+        }
+    }
+}
+
+impl<T: Merge> Merge for Lifetime<T> {
+    fn merge_with(&mut self, other: &Lifetime<T>) {
+        match (&mut *self, other) {
+            (Lifetime::Live(mine), Lifetime::Live(theirs)) => mine.merge_with(theirs),
+            (Lifetime::Live(_), Lifetime::Deleted) => *self = Lifetime::Deleted,
+            (Lifetime::Deleted, Lifetime::Live(_) | Lifetime::Deleted) => {}
+        }
+    }
+}
+
+impl<K: Clone + Ord, V: Clone + Merge> Merge for BTreeMap<K, V> {
+    fn merge_with(&mut self, other: &BTreeMap<K, V>) {
+        for (key, theirs) in other {
+            if let Some(mine) = self.get_mut(key) {
+                mine.merge_with(theirs);
+            } else {
+                self.insert(key.clone(), theirs.clone());
+            }
+        }
+    }
+}
+
+impl<T: Clone + Merge> Merge for Option<T> {
+    fn merge_with(&mut self, other: &Option<T>) {
+        match (&mut *self, other) {
+            (_, None) => {}
+            (Some(mine), Some(theirs)) => mine.merge_with(theirs),
+            (None, Some(theirs)) => *self = Some(theirs.clone()),
+        }
+    }
+}

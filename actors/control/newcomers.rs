@@ -1,0 +1,116 @@
+//! Ends a layout change whose new nodes have died, so that writes no longer wait for them.
+//!
+//! It takes two decrees. Each needs a majority of the voters to report that the nodes have been *absent*: without any
+//! contact for [`NEWCOMER_ABSENT_MS`].
+//!
+//! 1. The version is withdrawn. That is always safe, because the next version takes over by the usual steps.
+//! 2. Those steps stop waiting for the absent new nodes. This counts only reports of voters that hold the withdrawal. A
+//!    new node serves only while it has recently agreed with a majority of the voters, and so with one of these. It has
+//!    therefore stopped serving, and learns of the withdrawal before it serves again.
+
+use super::command::Command;
+use crate::layout::{Layout, LayoutVersion, ReplicaSet};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::NEWCOMER_ABSENT_MS;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// What one voter knows of absent nodes.
+#[derive(Debug, Default)]
+pub(super) struct Absences {
+    /// For each node with a role and without a link: this node's uptime since which there was no contact.
+    since_ms: BTreeMap<NodeId, u64>,
+    /// The last report of each other voter: its newest layout version, and the nodes that are absent for it.
+    reports: BTreeMap<NodeId, (u64, BTreeSet<NodeId>)>,
+}
+
+impl Absences {
+    /// Takes the nodes with a role and without a link, and returns those that are absent.
+    pub(super) fn tick(
+        &mut self,
+        uptime_ms: u64,
+        unlinked: impl Iterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let since = |node| (node, self.since_ms.get(&node).copied().unwrap_or(uptime_ms));
+        self.since_ms = unlinked.map(since).collect();
+        let bound_ms = if is_on(Mutation::NewcomerSkippedWhileItServes) { 0 } else { NEWCOMER_ABSENT_MS };
+        let absent = self.since_ms.iter().filter(|(_, since)| uptime_ms.saturating_sub(**since) >= bound_ms);
+        absent.map(|(node, _)| *node).collect()
+    }
+
+    /// A message of `peer` has arrived.
+    pub(super) fn record_contact(&mut self, peer: NodeId) {
+        if self.since_ms.remove(&peer).is_some() {
+            self.reports.clear();
+        }
+    }
+
+    pub(super) fn record_report(&mut self, voter: NodeId, version: u64, absent: BTreeSet<NodeId>) {
+        self.reports.insert(voter, (version, absent));
+    }
+
+    /// Those of `own`, this voter's absent nodes, that a majority of the voters report at this layout version.
+    pub(super) fn agreed(
+        &self,
+        own: &BTreeSet<NodeId>,
+        voters: &BTreeSet<NodeId>,
+        version: u64,
+    ) -> BTreeSet<NodeId> {
+        let reports = voters.iter().filter_map(|voter| self.reports.get(voter));
+        let reports = reports.filter(|(reported_at, _)| *reported_at == version);
+        let others_needed = if is_on(Mutation::NewcomersJudgedByOneVoter) { 0 } else { voters.len() / 2 };
+        let is_agreed = |node: &&NodeId| {
+            reports.clone().filter(|(_, absent)| absent.contains(node)).count() >= others_needed
+        };
+        own.iter().filter(is_agreed).copied().collect()
+    }
+}
+
+/// The next step that lets writes go on without the `absent` nodes, if there is one.
+pub(super) fn next_step(
+    layout: &Layout,
+    voters: &BTreeSet<NodeId>,
+    absent: &BTreeSet<NodeId>,
+) -> Option<Command> {
+    if absent.is_empty() {
+        return None;
+    }
+    let version = layout.version().number;
+    let is_new_since = |number: u64, node: &NodeId| {
+        let mut older = layout.live_versions().filter(|older| older.number <= number);
+        !voters.contains(node) && !older.any(|older| older.roles.contains_key(node))
+    };
+    if let Some(repeated) = repeated_version(layout) {
+        let is_awaited = |node: &NodeId| layout.progress(*node).is_none_or(|at| at.skipped.acked < version);
+        let nodes = absent.iter().filter(|node| is_new_since(repeated, node) && is_awaited(node));
+        let nodes: Vec<NodeId> = nodes.copied().collect();
+        return (!nodes.is_empty()).then_some(Command::SkipDeadNodes {
+            nodes,
+            version,
+            may_miss_data: false,
+        });
+    }
+    let back_to = layout.reads_by();
+    // A withdrawal would wait for an absent node of the older version, and writes with it. Going on without that node
+    // would count it as synced although it may lack acknowledged writes, which only an operator may risk.
+    let would_end = absent.iter().all(|node| is_new_since(back_to, node));
+    // Conditional writes need a majority in every consistency mode.
+    let is_blocked =
+        |set: &ReplicaSet| set.nodes.len() - set.count(absent) < set.write_quorum.max(set.majority());
+    let is_needed = would_end
+        && layout.never_read().contains(&version)
+        && ShardIndex::all().any(|shard| layout.write_sets(shard).iter().any(is_blocked));
+    is_needed.then_some(Command::WithdrawStalledLayout { version, back_to })
+}
+
+/// If the newest version is a withdrawal, the number of the live version that it repeats.
+fn repeated_version(layout: &Layout) -> Option<u64> {
+    let newest = layout.version();
+    let is_repeated = |older: &LayoutVersion| {
+        older.number < newest.number
+            && older.number <= layout.reads_by()
+            && (&older.roles, older.parameters, &older.assignment)
+                == (&newest.roles, newest.parameters, &newest.assignment)
+    };
+    layout.live_versions().filter(|older| is_repeated(older)).map(|older| older.number).last()
+}

@@ -1,0 +1,363 @@
+//! The immutable view of the control plane that every request reads. Lookups do not allocate.
+//!
+//! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
+
+use super::cors::CorsRule;
+use super::entities::Quotas;
+use super::merge::{Lifetime, Stamp};
+use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
+use super::state::ControlState;
+use super::trusted::Trusted;
+use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};
+use foldhash::{HashMap, HashMapExt};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey};
+use troupe_causality::TokenKey;
+
+/// What a key may do with a bucket.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Permissions {
+    /// Read items, list partitions, poll.
+    pub read: bool,
+    /// Insert and delete items.
+    pub write: bool,
+    /// Change the bucket itself.
+    pub owner: bool,
+}
+
+impl Permissions {
+    /// All permissions.
+    pub const ALL: Permissions = Permissions { read: true, write: true, owner: true };
+
+    /// Whether anything is allowed at all.
+    pub fn any(self) -> bool {
+        self.read || self.write || self.owner
+    }
+}
+
+/// The prefixes of partition keys to which a key's permissions on a bucket are restricted. `None` if the permission
+/// covers the whole bucket, or is not granted.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Prefixes {
+    /// The prefix for reading.
+    pub read: Option<PartitionKey>,
+    /// The prefix for writing.
+    pub write: Option<PartitionKey>,
+}
+
+/// A bucket that exists.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    /// Its identity.
+    pub id: BucketId,
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Global aliases of this bucket.
+    pub global_aliases: Vec<Alias>,
+    /// Aliases of this bucket that are valid for one key.
+    pub local_aliases: Vec<(KeyId, Alias)>,
+    /// The keys that have a permission on it.
+    pub keys: Vec<KeyId>,
+    /// Its CORS rules.
+    pub cors_rules: Vec<CorsRule>,
+    /// Its quotas.
+    pub quotas: Quotas,
+    /// When it was closed to writes in preparation for deletion, if it is closed.
+    pub closed: Option<Stamp>,
+}
+
+impl Bucket {
+    /// Its first global alias, or else its id.
+    pub fn name(&self) -> String {
+        self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
+    }
+}
+
+/// An access key that exists. It may have expired.
+#[derive(Clone, Debug)]
+pub struct AccessKey {
+    /// Its public id.
+    pub id: KeyId,
+    /// The secret that signs its requests.
+    pub secret: SecretKey,
+    /// The display name.
+    pub name: FreeText,
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The expiration time, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// Whether it may create buckets.
+    pub may_create_buckets: bool,
+    permissions: HashMap<BucketId, (Permissions, Prefixes)>,
+    local_aliases: HashMap<String, BucketId>,
+}
+
+impl AccessKey {
+    /// Whether the key is refused at `now_ms`.
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires| expires <= now_ms)
+    }
+
+    /// Its permissions on `bucket`, or on a part of it: see [`AccessKey::prefixes`].
+    pub fn permissions(&self, bucket: BucketId) -> Permissions {
+        self.permissions.get(&bucket).map(|(permissions, _)| *permissions).unwrap_or_default()
+    }
+
+    /// The prefixes to which its permissions on `bucket` are restricted.
+    pub fn prefixes(&self, bucket: BucketId) -> &Prefixes {
+        const NONE: &Prefixes = &Prefixes { read: None, write: None };
+        self.grant(bucket).map_or(NONE, |(_, prefixes)| prefixes)
+    }
+
+    /// [`AccessKey::permissions`] and [`AccessKey::prefixes`] in one lookup; `None` without a permission.
+    pub fn grant(&self, bucket: BucketId) -> Option<&(Permissions, Prefixes)> {
+        self.permissions.get(&bucket)
+    }
+
+    /// The buckets on which it has a permission, in no particular order.
+    pub fn buckets(&self) -> impl Iterator<Item = BucketId> {
+        self.permissions.keys().copied()
+    }
+
+    /// The aliases that are valid for this key only, in no particular order.
+    pub fn local_aliases(&self) -> impl Iterator<Item = (&str, BucketId)> {
+        self.local_aliases.iter().map(|(alias, bucket)| (alias.as_str(), *bucket))
+    }
+}
+
+/// A token of the admin API that exists. It may have expired.
+#[derive(Clone, Debug)]
+pub struct AdminToken {
+    /// The part before the dot.
+    pub id: AdminTokenId,
+    /// SHA-256 of the whole token.
+    pub secret_sha256: [u8; 32],
+    /// The display name.
+    pub name: FreeText,
+    /// The creation time, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// The expiration time, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// Endpoints that it may call; `*` for all of them.
+    pub scope: Vec<String>,
+}
+
+impl AdminToken {
+    /// Whether the token is refused at `now_ms`.
+    pub fn is_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires| expires <= now_ms)
+    }
+}
+
+/// The control plane at one moment.
+#[derive(Clone, Debug)]
+pub struct ControlSnapshot {
+    /// The layout that requests are routed by.
+    pub layout: Layout,
+    /// Seals causality tokens and seen markers.
+    pub token_key: TokenKey,
+    /// Role changes that the next version will make.
+    pub staged_roles: BTreeMap<NodeId, StagedRole>,
+    /// Parameters of the next version, if they are to change.
+    pub staged_parameters: ParameterChanges,
+    /// The cluster's identity, once it has a layout.
+    pub cluster: Option<ClusterId>,
+    /// Every layout version that was applied, the oldest first.
+    pub layout_history: Vec<Arc<LayoutVersion>>,
+    /// The version that the nodes withdrew because its new nodes were absent, until an operator applies or reverts a
+    /// change.
+    pub withdrawn_version: Option<u64>,
+    /// The storage nodes that vote on changes of the control plane.
+    pub voters: BTreeSet<NodeId>,
+    /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
+    pub electorate: u64,
+    /// The nodes that may read and write items and make operators' calls.
+    pub trusted: Trusted,
+    buckets: HashMap<BucketId, Bucket>,
+    keys: HashMap<KeyId, AccessKey>,
+    admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
+    global_aliases: HashMap<String, BucketId>,
+}
+
+impl ControlSnapshot {
+    /// Whether there is a layout, and `node` has no role in any version that is still in use.
+    pub fn lacks_role(&self, node: NodeId) -> bool {
+        self.layout.is_assigned() && !self.trusted.contains(node)
+    }
+
+    /// The key with this id, as a request spells it.
+    pub fn key(&self, id: &str) -> Option<&AccessKey> {
+        self.keys.get(&id.parse().ok()?)
+    }
+
+    /// The key with this id.
+    pub fn key_by_id(&self, id: KeyId) -> Option<&AccessKey> {
+        self.keys.get(&id)
+    }
+
+    /// Resolves `name` for `key`: as a local alias, then as a global alias, then as an id in hex.
+    pub fn resolve_bucket(&self, name: &str, key: &AccessKey) -> Option<&Bucket> {
+        let id = key.local_aliases.get(name).or_else(|| self.global_aliases.get(name)).copied();
+        self.buckets.get(&id.or_else(|| name.parse().ok())?)
+    }
+
+    /// Resolves `name` without a key: as a global alias, then as an id in hex.
+    pub fn resolve_global(&self, name: &str) -> Option<&Bucket> {
+        let id = self.global_aliases.get(name).copied();
+        self.buckets.get(&id.or_else(|| name.parse().ok())?)
+    }
+
+    /// The bucket with this id.
+    pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
+        self.buckets.get(&id)
+    }
+
+    /// All buckets, by id.
+    pub fn buckets(&self) -> Vec<&Bucket> {
+        let mut buckets: Vec<_> = self.buckets.values().collect();
+        buckets.sort_unstable_by_key(|bucket| bucket.id);
+        buckets
+    }
+
+    /// All keys, by id.
+    pub fn keys(&self) -> Vec<&AccessKey> {
+        let mut keys: Vec<_> = self.keys.values().collect();
+        keys.sort_unstable_by_key(|key| key.id);
+        keys
+    }
+
+    /// The admin token with this id.
+    pub fn admin_token(&self, id: AdminTokenId) -> Option<&AdminToken> {
+        self.admin_tokens.get(&id)
+    }
+
+    /// All admin tokens, by id.
+    pub fn admin_tokens(&self) -> impl Iterator<Item = &AdminToken> {
+        self.admin_tokens.values()
+    }
+
+    /// The version that the staged changes would produce. `first` are the default parameters of the first version.
+    ///
+    /// # Errors
+    /// [`AssignmentError`] if the roles allow no assignment.
+    pub fn next_layout(&self, first: LayoutParameters) -> Result<LayoutVersion, AssignmentError> {
+        let current = self.layout.version();
+        current.next(&self.staged_roles, current.next_parameters(self.staged_parameters, first))
+    }
+
+    /// The snapshot of a node that has not loaded its rows yet.
+    pub(super) fn empty(spare: &[u8; 32]) -> ControlSnapshot {
+        let state = ControlState::default();
+        ControlSnapshot::of(&state, None, spare, &state.layout(), Trusted::Anyone)
+    }
+
+    /// Builds the snapshot of a state. `spare` is the token key until there is a secret.
+    pub(super) fn of(
+        state: &ControlState,
+        cluster: Option<ClusterId>,
+        spare: &[u8; 32],
+        layout: &Layout,
+        trusted: Trusted,
+    ) -> ControlSnapshot {
+        let sealing = state.secrets.oldest().map_or(spare, |secret| &secret.token_key);
+        let others = state.secrets.iter().skip(1).map(|secret| &secret.token_key);
+        let token_key = TokenKey::new(sealing).opening(others);
+        let layout_history = state.layouts.values().cloned().collect();
+        let staged = state.staged_roles.iter().map(|(node, change)| (*node, change.get().clone()));
+        let mut snapshot = ControlSnapshot {
+            layout: layout.clone(),
+            token_key,
+            staged_roles: staged.filter(|(_, change)| *change != StagedRole::Unchanged).collect(),
+            staged_parameters: state.staged_parameters(),
+            cluster,
+            layout_history,
+            withdrawn_version: state.withdrawn_version(),
+            voters: state.voters(),
+            electorate: state.electorate,
+            trusted,
+            buckets: live_buckets(state),
+            keys: live_keys(state),
+            admin_tokens: live_admin_tokens(state),
+            global_aliases: HashMap::new(),
+        };
+        snapshot.link_aliases(state);
+        snapshot.link_permissions(state);
+        snapshot
+    }
+
+    /// An alias counts as long as its bucket (and its key) exist.
+    fn link_aliases(&mut self, state: &ControlState) {
+        for (alias, target) in &state.global_aliases {
+            if let Some(bucket) = target.get().and_then(|id| self.buckets.get_mut(&id)) {
+                self.global_aliases.insert(alias.as_str().to_owned(), bucket.id);
+                bucket.global_aliases.push(alias.clone());
+            }
+        }
+        for ((key, alias), target) in &state.local_aliases {
+            let bucket = target.get().and_then(|id| self.buckets.get_mut(&id));
+            if let (Some(bucket), Some(owner)) = (bucket, self.keys.get_mut(key)) {
+                owner.local_aliases.insert(alias.as_str().to_owned(), bucket.id);
+                bucket.local_aliases.push((*key, alias.clone()));
+            }
+        }
+    }
+
+    fn link_permissions(&mut self, state: &ControlState) {
+        for ((key, bucket), permission) in &state.permissions {
+            let permissions = permission.get();
+            let (bucket, key) = (self.buckets.get_mut(bucket), self.keys.get_mut(key));
+            if let (Some(bucket), Some(key), true) = (bucket, key, permissions.any()) {
+                key.permissions.insert(bucket.id, (permissions, permission.prefixes()));
+                bucket.keys.push(key.id);
+            }
+        }
+    }
+}
+
+fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
+    let live = state.buckets.iter().filter_map(|(id, bucket)| Some((*id, bucket.live()?)));
+    live.map(|(id, bucket)| {
+        let (created_ms, cors_rules) = (bucket.created_ms, bucket.cors_rules.get().clone());
+        let (global_aliases, local_aliases, keys) = (Vec::new(), Vec::new(), Vec::new());
+        let closed = state.closed_at(id);
+        let quotas = state.quotas.get(&id).map(|quotas| *quotas.get()).unwrap_or_default();
+        (id, Bucket { id, created_ms, global_aliases, local_aliases, keys, cors_rules, quotas, closed })
+    })
+    .collect()
+}
+
+fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
+    let live = state.keys.iter().filter_map(|(id, key)| Some((*id, key.live()?)));
+    live.map(|(id, key)| {
+        let key = AccessKey {
+            id,
+            secret: key.secret.get().clone(),
+            name: key.name.get().clone(),
+            created_ms: key.created_ms,
+            expires_ms: *key.expires_ms.get(),
+            may_create_buckets: *key.may_create_buckets.get(),
+            permissions: HashMap::new(),
+            local_aliases: HashMap::new(),
+        };
+        (id, key)
+    })
+    .collect()
+}
+
+fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken> {
+    let live = state.admin_tokens.iter().filter_map(|(id, token)| Some((*id, Lifetime::live(token)?)));
+    live.map(|(id, token)| {
+        let token = AdminToken {
+            id,
+            secret_sha256: token.secret_sha256,
+            name: token.name.get().clone(),
+            created_ms: token.created_ms,
+            expires_ms: *token.expires_ms.get(),
+            scope: token.scope.get().clone(),
+        };
+        (id, token)
+    })
+    .collect()
+}

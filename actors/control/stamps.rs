@@ -1,0 +1,103 @@
+//! A hybrid logical clock that follows the cluster time, so that every stamp can be exceeded by a later one.
+//!
+//! The *cluster time* is the latest time that the clocks of a majority of the voters have reached. Three rules use it:
+//!
+//! 1. A node whose clock is far from it stamps by the cluster time.
+//! 2. Voters refuse a proposal that is stamped far ahead of it.
+//! 3. No node accepts a stamp above a ceiling that rises with it. The ceiling is beyond every clock, because rows that
+//!    were decided while most clocks were wrong must still reach every node.
+
+use super::decree::Decree;
+use super::merge::Stamp;
+use super::state::ControlState;
+use std::collections::BTreeMap;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{
+    CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS, WALL_MS_MAX,
+};
+use troupe_base::mutation::{Mutation, is_on};
+
+/// One node's source of stamps. In every method `state` is the node's durable state, which names the voters.
+#[derive(Debug)]
+pub(super) struct HybridClock {
+    node: NodeId,
+    /// The time of the newest stamp that was made or seen.
+    clock_ms: u64,
+    /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the node runs.
+    attempt_ms: u64,
+    /// The last reading of each trusted peer's wall clock, while the peer is linked.
+    peer_clocks_ms: BTreeMap<NodeId, u64>,
+}
+
+impl HybridClock {
+    /// A clock that continues after the newest persisted stamp.
+    pub(super) fn new(node: NodeId, newest_ms: u64) -> HybridClock {
+        HybridClock { node, clock_ms: newest_ms, attempt_ms: newest_ms, peer_clocks_ms: BTreeMap::new() }
+    }
+
+    /// Advances the clock to the time of a stamp that became durable.
+    pub(super) fn observe(&mut self, time_ms: u64) {
+        self.clock_ms = self.clock_ms.max(time_ms);
+    }
+
+    pub(super) fn set_peer_clock(&mut self, peer: NodeId, wall_ms: u64) {
+        self.peer_clocks_ms.insert(peer, wall_ms);
+    }
+
+    pub(super) fn remove_peer(&mut self, peer: NodeId) {
+        self.peer_clocks_ms.remove(&peer);
+    }
+
+    /// A stamp above those seen so far, as long as that is near the cluster time. A register that is further ahead is
+    /// still overwritten: see [`Latest::after`](super::Latest::after).
+    pub(super) fn next_stamp(&mut self, now: WallMs, state: &ControlState) -> Stamp {
+        let time_ms = self.time_ms(now, state);
+        self.clock_ms = self.clock_ms.saturating_add(1).clamp(time_ms, time_ms + CLOCK_PULL_MAX_MS);
+        Stamp { time_ms: self.clock_ms, node: self.node }
+    }
+
+    /// The attempt number for a new proposer: the low 32 bits of an ascending time, which repeat after seven weeks.
+    pub(super) fn next_attempt(&mut self, now: WallMs, state: &ControlState) -> u32 {
+        self.attempt_ms = self.attempt_ms.wrapping_add(1).max(self.next_stamp(now, state).time_ms);
+        (self.attempt_ms & u64::from(u32::MAX)) as u32
+    }
+
+    /// Whether `proposer` stamped a decree too far ahead. A decree that another node stamped may have been chosen
+    /// already, so it must not be refused.
+    pub(super) fn is_stamped_ahead(
+        &self,
+        now: WallMs,
+        state: &ControlState,
+        proposer: NodeId,
+        decree: &Decree,
+    ) -> bool {
+        let proposed = ControlState::from_peer(&decree.rows);
+        let own = proposed.stamps().filter(|stamp| stamp.node == proposer);
+        let earliest_ms =
+            own.map(|stamp| stamp.time_ms.saturating_sub(STAMP_AHEAD_MS_MAX)).max().unwrap_or(0);
+        earliest_ms > now.0.max(self.time_ms(now, state)) && earliest_ms > state.newest_ms()
+    }
+
+    /// Whether later changes can be stamped above everything in `offered`.
+    pub(super) fn can_overwrite(&self, now: WallMs, state: &ControlState, offered: &ControlState) -> bool {
+        let newest_ms = offered.newest_ms();
+        newest_ms <= STAMP_CEILING_MS
+            || newest_ms <= STAMP_CEILING_MS + self.time_ms(now, state)
+            || is_on(Mutation::EveryStampTaken)
+    }
+
+    /// This node's clock, or the cluster time if that is known and far from it. At most [`WALL_MS_MAX`].
+    fn time_ms(&self, now: WallMs, state: &ControlState) -> u64 {
+        let voters = state.voters();
+        let clock =
+            |voter: &NodeId| if *voter == self.node { Some(&now.0) } else { self.peer_clocks_ms.get(voter) };
+        let mut clocks_ms: Vec<u64> = voters.iter().filter_map(clock).copied().collect();
+        clocks_ms.sort_unstable();
+        let cluster_ms = clocks_ms.into_iter().nth_back(voters.len() / 2);
+        cluster_ms
+            .filter(|cluster_ms| cluster_ms.abs_diff(now.0) > CLOCK_OFF_MS)
+            .unwrap_or(now.0)
+            .min(WALL_MS_MAX)
+    }
+}

@@ -1,0 +1,259 @@
+use super::entities::{AdminTokenState, BucketState, KeyState, PermissionState, Quotas, Secrets};
+use super::layout_signature::LayoutSignature;
+use super::merge::{Latest, Lifetime, Merge, Stamp};
+use super::names::{AdminTokenId, Alias, KeyId};
+use crate::layout::{
+    Incarnation, Layout, LayoutVersion, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use troupe_base::ids::{BucketId, ClusterId, NodeId};
+
+/// The whole state of the control plane, or a *delta*: a state that holds only the changed entities.
+///
+/// Merging a delta applies the change, whether it is local or came from a peer (Almeida, Shoker, Baquero: "Delta state
+/// replicated data types", 2018).
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ControlState {
+    /// Secrets that nodes generated at their first start.
+    pub secrets: Secrets,
+    /// Buckets, by id.
+    pub buckets: BTreeMap<BucketId, Lifetime<BucketState>>,
+    /// Buckets that are closed to writes in preparation for deletion.
+    pub closing: BTreeMap<BucketId, Latest<bool>>,
+    /// Quotas, by bucket.
+    pub quotas: BTreeMap<BucketId, Latest<Quotas>>,
+    /// Global aliases.
+    pub global_aliases: BTreeMap<Alias, Latest<Option<BucketId>>>,
+    /// Access keys, by id.
+    pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
+    /// Aliases that are valid for one key only.
+    pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
+    /// Permissions, by key and bucket.
+    pub permissions: BTreeMap<(KeyId, BucketId), PermissionState>,
+    /// Tokens of the admin API, by id.
+    pub admin_tokens: BTreeMap<AdminTokenId, Lifetime<AdminTokenState>>,
+    /// Every layout version that was applied, by number.
+    pub layouts: BTreeMap<u64, Arc<LayoutVersion>>,
+    /// The signature of each version but the first, by number.
+    pub layout_signatures: BTreeMap<u64, LayoutSignature>,
+    /// Role changes that the next version will make.
+    pub staged_roles: BTreeMap<NodeId, Latest<StagedRole>>,
+    /// What the next version will change about its parameters.
+    pub staged_parameters: Option<Latest<ParameterChanges>>,
+    /// The current incarnation of each node, as reported by that node.
+    pub incarnations: BTreeMap<NodeId, Latest<Incarnation>>,
+    /// The progress of each incarnation of each node through layout changes.
+    pub trackers: BTreeMap<(NodeId, Incarnation), Tracker>,
+    /// Dead nodes for which a change of the layout does not wait.
+    pub skipped: BTreeMap<NodeId, Skipped>,
+    /// The layout version that the nodes withdrew by themselves, until an operator applies or reverts a change.
+    pub withdrawn: Option<Latest<Option<u64>>>,
+    /// What has been provisioned and is never provisioned again: see [`Command::Provision`](super::Command::Provision).
+    pub provisioned: BTreeSet<String>,
+    /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
+    pub electorate: u64,
+}
+
+impl Merge for Arc<LayoutVersion> {
+    /// Of two versions with the same number, every node chooses the same one.
+    fn merge_with(&mut self, other: &Arc<LayoutVersion>) {
+        if self != other && (other.id(), other) > (self.id(), &*self) {
+            *self = Arc::clone(other);
+        }
+    }
+}
+
+impl Merge for LayoutSignature {
+    fn merge_with(&mut self, other: &LayoutSignature) {
+        if *other > *self {
+            self.clone_from(other);
+        }
+    }
+}
+
+impl Merge for Tracker {
+    fn merge_with(&mut self, other: &Tracker) {
+        self.join(other);
+    }
+}
+
+impl Merge for Skipped {
+    fn merge_with(&mut self, other: &Skipped) {
+        self.join(other);
+    }
+}
+
+impl Merge for ControlState {
+    fn merge_with(&mut self, other: &ControlState) {
+        self.secrets.merge_with(&other.secrets);
+        self.buckets.merge_with(&other.buckets);
+        self.closing.merge_with(&other.closing);
+        self.quotas.merge_with(&other.quotas);
+        self.global_aliases.merge_with(&other.global_aliases);
+        self.keys.merge_with(&other.keys);
+        self.local_aliases.merge_with(&other.local_aliases);
+        self.permissions.merge_with(&other.permissions);
+        self.admin_tokens.merge_with(&other.admin_tokens);
+        self.layouts.merge_with(&other.layouts);
+        self.layout_signatures.merge_with(&other.layout_signatures);
+        self.staged_roles.merge_with(&other.staged_roles);
+        self.staged_parameters.merge_with(&other.staged_parameters);
+        self.incarnations.merge_with(&other.incarnations);
+        self.trackers.merge_with(&other.trackers);
+        self.skipped.merge_with(&other.skipped);
+        self.withdrawn.merge_with(&other.withdrawn);
+        self.provisioned.extend(other.provisioned.iter().cloned());
+        self.electorate = self.electorate.max(other.electorate);
+    }
+}
+
+impl ControlState {
+    /// The versions of `offered` that provably follow this state's newest one, with their signatures. A signer needs a
+    /// role in some version from `oldest_trusted` on.
+    pub(super) fn proven_layouts(
+        &self,
+        cluster: Option<ClusterId>,
+        oldest_trusted: u64,
+        offered: &ControlState,
+    ) -> ControlState {
+        let trusted = self.layouts.range(oldest_trusted..).flat_map(|(_, version)| version.roles.keys());
+        let mut signers: BTreeSet<NodeId> = trusted.copied().collect();
+        let mut proven = ControlState::default();
+        let mut newest = self.layouts.values().next_back();
+        let known = newest.map_or(0, |newest| newest.number);
+        for version in offered.layouts.values().filter(|version| version.number > known) {
+            match (newest, offered.layout_signatures.get(&version.number)) {
+                (None, _) if cluster == Some(ClusterId(version.id().0)) => {}
+                (Some(parent), Some(signature)) if signature.links(parent, version, &signers) => {
+                    proven.layout_signatures.insert(version.number, signature.clone());
+                }
+                _ => break,
+            }
+            proven.layouts.insert(version.number, Arc::clone(version));
+            signers.extend(version.roles.keys());
+            newest = Some(version);
+        }
+        proven
+    }
+
+    /// The entities that merging `other` would change, with their merged values. Their rows are the ones to persist.
+    pub fn gain(&self, other: &ControlState) -> ControlState {
+        let mut secrets = self.secrets.clone();
+        secrets.merge_with(&other.secrets);
+        let mut staged_parameters = other.staged_parameters.clone();
+        staged_parameters.merge_with(&self.staged_parameters);
+        let mut withdrawn = other.withdrawn.clone();
+        withdrawn.merge_with(&self.withdrawn);
+        ControlState {
+            secrets: secrets.without(&self.secrets),
+            buckets: gained(&self.buckets, &other.buckets),
+            closing: gained(&self.closing, &other.closing),
+            quotas: gained(&self.quotas, &other.quotas),
+            global_aliases: gained(&self.global_aliases, &other.global_aliases),
+            keys: gained(&self.keys, &other.keys),
+            local_aliases: gained(&self.local_aliases, &other.local_aliases),
+            permissions: gained(&self.permissions, &other.permissions),
+            admin_tokens: gained(&self.admin_tokens, &other.admin_tokens),
+            layouts: gained(&self.layouts, &other.layouts),
+            layout_signatures: gained(&self.layout_signatures, &other.layout_signatures),
+            staged_roles: gained(&self.staged_roles, &other.staged_roles),
+            staged_parameters: staged_parameters
+                .filter(|merged| Some(merged) != self.staged_parameters.as_ref()),
+            incarnations: gained(&self.incarnations, &other.incarnations),
+            trackers: gained(&self.trackers, &other.trackers),
+            skipped: gained(&self.skipped, &other.skipped),
+            withdrawn: withdrawn.filter(|merged| Some(merged) != self.withdrawn.as_ref()),
+            provisioned: other.provisioned.difference(&self.provisioned).cloned().collect(),
+            electorate: if other.electorate > self.electorate { other.electorate } else { 0 },
+        }
+    }
+
+    /// The layout that requests are routed by: the live versions, according to the nodes' trackers.
+    pub fn layout(&self) -> Layout {
+        Layout::of(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
+    }
+
+    /// Like [`ControlState::layout`], but reuses the unchanged parts of `before`.
+    pub(super) fn layout_after(&self, before: &Layout) -> Layout {
+        before.followed_by(self.layouts.values().cloned(), self.progress_of_all(), self.retired_below())
+    }
+
+    /// The number below which some node knows all versions to be retired.
+    fn retired_below(&self) -> u64 {
+        self.trackers.values().map(|tracker| tracker.retired).max().unwrap_or(0)
+    }
+
+    fn progress_of_all(&self) -> BTreeMap<NodeId, NodeProgress> {
+        let with_a_word = self.incarnations.keys().chain(self.skipped.keys());
+        with_a_word.map(|node| (*node, self.progress(*node))).collect()
+    }
+
+    /// The nodes that vote on decrees: the storage nodes of the electorate's layout version, or none before the first
+    /// version. Nodes that a newer version adds start voting once the older version has retired, and nodes that it
+    /// removes vote until then.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.layouts.get(&self.electorate).map(|version| version.storage_nodes()).unwrap_or_default()
+    }
+
+    /// The cluster's identity: the id of its first layout version. Before that, a node may join any cluster.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.layouts.get(&1).map(|first| ClusterId(first.id().0))
+    }
+
+    fn progress(&self, node: NodeId) -> NodeProgress {
+        let tracker = self.incarnations.get(&node).and_then(|now| self.trackers.get(&(node, *now.get())));
+        let skipped = self.skipped.get(&node).copied().unwrap_or_default();
+        NodeProgress { tracker: tracker.cloned().unwrap_or_default(), skipped }
+    }
+
+    /// The newest time in any stamp.
+    pub fn newest_ms(&self) -> u64 {
+        let created_ms = self.buckets.values().filter_map(Lifetime::live).map(|bucket| bucket.created_ms);
+        self.stamps().map(|stamp| stamp.time_ms).chain(created_ms).max().unwrap_or(0)
+    }
+
+    /// The stamps of all registers.
+    pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
+        let secret = self.secrets.iter().map(|secret| secret.drawn);
+        let buckets = self.buckets.values().filter_map(Lifetime::live);
+        let buckets = buckets.map(|bucket| bucket.cors_rules.stamp());
+        let global = self.global_aliases.values().map(Latest::stamp);
+        let local = self.local_aliases.values().map(Latest::stamp);
+        let keys = self.keys.values().filter_map(Lifetime::live).flat_map(|key| {
+            [key.secret.stamp(), key.name.stamp(), key.expires_ms.stamp(), key.may_create_buckets.stamp()]
+        });
+        let permissions =
+            self.permissions.values().flat_map(|p| [p.read.stamp(), p.write.stamp(), p.owner.stamp()]);
+        let tokens = self
+            .admin_tokens
+            .values()
+            .filter_map(Lifetime::live)
+            .flat_map(|token| [token.name.stamp(), token.expires_ms.stamp(), token.scope.stamp()]);
+        let roles = self.staged_roles.values().map(Latest::stamp);
+        let parameters = self.staged_parameters.iter().map(Latest::stamp);
+        let incarnations = self.incarnations.values().map(Latest::stamp);
+        let closing = self.closing.values().map(Latest::stamp);
+        let quotas = self.quotas.values().map(Latest::stamp);
+        let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
+        let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
+        stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
+    }
+}
+
+fn gained<K: Clone + Ord, V: Clone + Merge + PartialEq>(
+    mine: &BTreeMap<K, V>,
+    theirs: &BTreeMap<K, V>,
+) -> BTreeMap<K, V> {
+    let merged = theirs.iter().map(|(key, theirs)| {
+        let mut merged = theirs.clone();
+        if let Some(mine) = mine.get(key) {
+            merged.merge_with(mine);
+        }
+        (key, merged)
+    });
+    merged
+        .filter(|(key, merged)| mine.get(key) != Some(merged))
+        .map(|(key, merged)| (key.clone(), merged))
+        .collect()
+}

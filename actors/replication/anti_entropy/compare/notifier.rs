@@ -1,0 +1,226 @@
+//! Delivers anti-entropy's results to each shard in order, one batch at a time.
+//!
+//! Concurrent deliveries could overtake each other. A shard that received `CaughtUp` before `Gained` would never vote
+//! again. One that received `CaughtUp` before the round that completed it would vote with a clock that lacks collected
+//! tombstones.
+//!
+//! Updates that arrive during a delivery wait here and replace those that they make obsolete, so a busy shard needs no
+//! more memory than an idle one.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_shard::{RoundEnd, Transition};
+
+/// One batch of updates. The shard receives the rounds first.
+#[derive(Debug, Default)]
+pub(super) struct PendingUpdates {
+    /// The last round with each peer.
+    pub(super) ends: BTreeMap<NodeId, RoundEnd>,
+    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard change its actor id.
+    pub(super) transitions: Vec<Transition>,
+}
+
+/// What the shell must do next for a shard.
+#[derive(Debug)]
+pub(super) enum NotifierAction {
+    /// Deliver these updates, then call [`ShardNotifier::delivered`].
+    Deliver(PendingUpdates),
+    /// Remove the shard's rows.
+    Remove,
+}
+
+/// The shards with a delivery in flight.
+#[derive(Debug, Default)]
+pub(super) struct ShardNotifier {
+    shards: BTreeMap<ShardIndex, InFlightUpdate>,
+}
+
+/// A delivery in flight, and what follows it.
+#[derive(Debug, Default)]
+struct InFlightUpdate {
+    /// The next batch.
+    next: PendingUpdates,
+    /// Whether the shard is to be removed after the last batch.
+    is_leaving: bool,
+}
+
+impl ShardNotifier {
+    /// Queues the result of a round whose merges are durable.
+    pub(super) fn round_ended(&mut self, shard: ShardIndex, end: RoundEnd) -> Option<NotifierAction> {
+        self.enqueue(shard, |next| match next.ends.entry(end.side.peer) {
+            Entry::Vacant(entry) => _ = entry.insert(end),
+            Entry::Occupied(mut earlier) => {
+                let merged = merged(earlier.get(), end);
+                earlier.insert(merged);
+            }
+        })
+    }
+
+    /// Queues a transition.
+    pub(super) fn transition(&mut self, shard: ShardIndex, transition: Transition) -> Option<NotifierAction> {
+        self.enqueue(shard, |next| {
+            next.transitions.retain(|earlier| *earlier == Transition::Gained && transition != *earlier);
+            next.transitions.push(transition);
+        })
+    }
+
+    /// Queues the removal of the shard.
+    pub(super) fn removed(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
+        match self.shards.get_mut(&shard) {
+            Some(in_flight) => {
+                in_flight.is_leaving = true;
+                None
+            }
+            None => Some(NotifierAction::Remove),
+        }
+    }
+
+    /// The shard has received the batch in flight.
+    pub(super) fn delivered(&mut self, shard: ShardIndex) -> Option<NotifierAction> {
+        let in_flight = self.shards.get_mut(&shard)?;
+        if in_flight.next.ends.is_empty() && in_flight.next.transitions.is_empty() {
+            let is_leaving = self.shards.remove(&shard).is_some_and(|in_flight| in_flight.is_leaving);
+            return is_leaving.then_some(NotifierAction::Remove);
+        }
+        Some(in_flight.take_batch())
+    }
+
+    fn enqueue(
+        &mut self,
+        shard: ShardIndex,
+        update: impl FnOnce(&mut PendingUpdates),
+    ) -> Option<NotifierAction> {
+        match self.shards.entry(shard) {
+            Entry::Occupied(mut in_flight) => {
+                update(&mut in_flight.get_mut().next);
+                None
+            }
+            Entry::Vacant(entry) => {
+                let in_flight = entry.insert(InFlightUpdate::default());
+                update(&mut in_flight.next);
+                Some(in_flight.take_batch())
+            }
+        }
+    }
+}
+
+impl InFlightUpdate {
+    fn take_batch(&mut self) -> NotifierAction {
+        NotifierAction::Deliver(std::mem::take(&mut self.next))
+    }
+}
+
+/// Combines two rounds with the same peer. The clocks and the registers are joined. A round that this node initiated is preferred,
+/// because only it can close actors.
+fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
+    let mut clock = later.clock.clone();
+    clock.join(&earlier.clock);
+    let mut register = later.register.clone();
+    register.join(&earlier.register);
+    let others = later.others.clone();
+    let preferred = if earlier.is_answer && !later.is_answer { earlier.clone() } else { later };
+    RoundEnd { clock, register, others, ..preferred }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::ActorId;
+    use troupe_causality::Context;
+    use troupe_shard::{LossCount, Moment, PeerSide};
+
+    const CAUGHT_UP: Transition = Transition::CaughtUp(LossCount(1));
+
+    fn shard() -> ShardIndex {
+        ShardIndex::all().next().unwrap()
+    }
+
+    fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RoundEnd {
+        let side = PeerSide {
+            peer: NodeId([peer; 32]),
+            actor: ActorId(peer.into()),
+            committed,
+            is_complete: true,
+            finished: 0,
+        };
+        let clock = Context::from_ascending(vec![(ActorId(seen), 1)]).unwrap();
+        let (others, under_way) = Default::default();
+        RoundEnd {
+            began: Moment::default(),
+            side,
+            others,
+            under_way,
+            is_answer,
+            clock,
+            register: Default::default(),
+        }
+    }
+
+    fn delivered(next: Option<NotifierAction>) -> PendingUpdates {
+        match next {
+            Some(NotifierAction::Deliver(updates)) => updates,
+            Some(NotifierAction::Remove) | None => panic!("there is something to deliver: {next:?}"),
+        }
+    }
+
+    #[test]
+    fn updates_queue_behind_a_delivery_and_the_last_one_wins() {
+        let mut notifier = ShardNotifier::default();
+        assert_eq!(
+            delivered(notifier.transition(shard(), Transition::Gained)).transitions,
+            [Transition::Gained]
+        );
+        assert!(notifier.transition(shard(), Transition::CaughtUp(LossCount(0))).is_none());
+        assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
+        assert_eq!(delivered(notifier.delivered(shard())).transitions, [CAUGHT_UP]);
+        assert!(notifier.delivered(shard()).is_none());
+        assert_eq!(
+            delivered(notifier.transition(shard(), Transition::Gained)).transitions,
+            [Transition::Gained]
+        );
+    }
+
+    /// Otherwise it would keep its actor id, which other replicas may have closed.
+    #[test]
+    fn a_busy_shard_still_learns_that_it_was_gained() {
+        let mut notifier = ShardNotifier::default();
+        delivered(notifier.round_ended(shard(), end(1, 3, true, 7)));
+        for transition in [Transition::Gained, CAUGHT_UP, Transition::Gained, CAUGHT_UP] {
+            assert!(notifier.transition(shard(), transition).is_none());
+        }
+        assert_eq!(delivered(notifier.delivered(shard())).transitions, [Transition::Gained, CAUGHT_UP]);
+    }
+
+    #[test]
+    fn removal_waits_for_the_delivery_in_flight() {
+        let mut notifier = ShardNotifier::default();
+        assert!(matches!(notifier.removed(shard()), Some(NotifierAction::Remove)), "nothing is under way");
+        delivered(notifier.transition(shard(), CAUGHT_UP));
+        assert!(notifier.removed(shard()).is_none());
+        assert!(matches!(notifier.delivered(shard()), Some(NotifierAction::Remove)));
+        delivered(notifier.transition(shard(), Transition::Gained));
+        assert!(notifier.delivered(shard()).is_none());
+    }
+
+    #[test]
+    fn rounds_that_end_while_a_shard_is_busy_wait_as_one_for_each_replica() {
+        let mut notifier = ShardNotifier::default();
+        assert_eq!(delivered(notifier.round_ended(shard(), end(1, 3, true, 7))).ends.len(), 1);
+        for (committed, is_answer, seen) in [(4, true, 7), (5, false, 8), (6, false, 9)] {
+            assert!(notifier.round_ended(shard(), end(1, committed, is_answer, seen)).is_none());
+            assert!(notifier.round_ended(shard(), end(2, committed, true, seen)).is_none());
+        }
+        assert!(notifier.transition(shard(), CAUGHT_UP).is_none());
+        let updates = delivered(notifier.delivered(shard()));
+        assert_eq!(updates.transitions, [CAUGHT_UP]);
+        let delivered = |peer: u8| {
+            let end = &updates.ends[&NodeId([peer; 32])];
+            let seen: Vec<u64> = end.clock.pairs().iter().map(|(actor, _)| actor.0).collect();
+            (end.side.committed, end.is_answer, seen)
+        };
+        assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "the round that this node initiated is preferred");
+        assert_eq!(delivered(2), (6, true, vec![7, 8, 9]));
+        assert!(notifier.delivered(shard()).is_none());
+    }
+}

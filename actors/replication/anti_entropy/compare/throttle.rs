@@ -1,0 +1,90 @@
+//! The rate limit of anti-entropy: traffic is a debt that is paid off at a fixed rate.
+
+use troupe_base::limits::{ENTROPY_BYTES_PER_S, ENTROPY_ITEMS_PER_S};
+
+/// A rate limit. A rate of zero counts as one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rate {
+    /// Message bytes per second.
+    pub bytes_per_s: u64,
+    /// Items per second.
+    pub items_per_s: u64,
+}
+
+impl Default for Rate {
+    fn default() -> Rate {
+        Rate { bytes_per_s: ENTROPY_BYTES_PER_S, items_per_s: ENTROPY_ITEMS_PER_S }
+    }
+}
+
+/// Decides when the next request may be sent.
+#[derive(Debug)]
+pub(super) struct Throttle {
+    rate: Rate,
+    /// When the debt is paid off, in microseconds of the caller's clock.
+    paid_us: u64,
+}
+
+impl Throttle {
+    pub(super) fn new(rate: Rate) -> Throttle {
+        Throttle { rate, paid_us: 0 }
+    }
+
+    /// Records traffic. The slower of the two rates applies.
+    pub(super) fn spend(&mut self, now_ms: u64, bytes: u64, items: u64) {
+        let time_us = |amount: u64, per_s: u64| amount.saturating_mul(1_000_000) / per_s.max(1);
+        let cost = time_us(bytes, self.rate.bytes_per_s).max(time_us(items, self.rate.items_per_s));
+        self.paid_us = self.paid_us.max(now_ms.saturating_mul(1000)).saturating_add(cost);
+    }
+
+    /// Changes the rate and cancels the debt, which may be hours at the old rate.
+    pub(super) fn set_rate(&mut self, rate: Rate) {
+        *self = Throttle::new(rate);
+    }
+
+    /// Milliseconds until the debt is paid off.
+    pub(super) fn owed_ms(&self, now_ms: u64) -> u64 {
+        self.paid_us.saturating_sub(now_ms.saturating_mul(1000)).div_ceil(1000)
+    }
+
+    /// Whether the debt is paid off.
+    pub(super) fn is_free(&self, now_ms: u64) -> bool {
+        self.paid_us <= now_ms.saturating_mul(1000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slower_of_the_two_rates_applies() {
+        let mut throttle = Throttle::new(Rate { bytes_per_s: 1000, items_per_s: 10 });
+        assert!(throttle.is_free(5));
+        throttle.spend(5, 100, 2);
+        assert!(!throttle.is_free(204) && throttle.is_free(205), "two items take 200 ms, 100 bytes 100 ms");
+        throttle.spend(205, 500, 0);
+        assert!(!throttle.is_free(704) && throttle.is_free(705));
+    }
+
+    #[test]
+    fn a_new_rate_cancels_the_debt() {
+        let mut throttle = Throttle::new(Rate { bytes_per_s: 1, items_per_s: 1000 });
+        throttle.spend(0, 100_000, 0);
+        assert_eq!(throttle.owed_ms(0), 100_000_000);
+        throttle.set_rate(Rate { bytes_per_s: 10, items_per_s: 1000 });
+        assert!(throttle.is_free(0));
+        throttle.spend(100, 1, 0);
+        assert_eq!((throttle.owed_ms(100), throttle.owed_ms(150), throttle.owed_ms(900)), (100, 50, 0));
+        throttle.set_rate(Rate { bytes_per_s: 0, items_per_s: 0 });
+        throttle.spend(1000, 1, 0);
+        assert_eq!(throttle.owed_ms(1000), 1000, "never a division by zero");
+    }
+
+    #[test]
+    fn a_quiet_time_does_not_save_up_for_a_burst() {
+        let mut throttle = Throttle::new(Rate { bytes_per_s: 1000, items_per_s: 1000 });
+        throttle.spend(1_000_000, 1000, 1);
+        assert!(!throttle.is_free(1_000_999) && throttle.is_free(1_001_000));
+    }
+}

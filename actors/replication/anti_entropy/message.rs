@@ -1,0 +1,271 @@
+//! The messages with which replicas find and repair their differences.
+//!
+//! ```text
+//! body     = postcard(EntropyRequest), after the subsystem's byte
+//! response = postcard(EntropyResponse)
+//!
+//! shard  varint     key    (hash[16], len ‖ UTF-8)     clock  [(actor varint, time varint)], ascending by actor
+//! state  (bucket[32], len ‖ partition key, len ‖ sort key, len ‖ Item::encode), stripped by the message's clock
+//! ```
+//!
+//! The order of the variants is the wire format: only append. Decoding checks all bounds, so later code need not.
+
+use super::span::Span;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use troupe_base::ids::{ActorId, ItemKey, ShardIndex};
+use troupe_base::limits::{
+    ENTROPY_KEYS_MAX, ENTROPY_LIST_ROWS, ENTROPY_SCAN_ROWS_MAX, ENTROPY_SPANS_MAX, SHARD_COUNT,
+    SHARD_SEGMENTS,
+};
+use troupe_causality::Context;
+use troupe_shard::{ItemState, Moment, Register, States};
+
+/// One replica's summary of a shard at the start of a comparison.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ComparisonSide {
+    /// Its current actor id. If the id changes, the replica may have lost data.
+    pub actor: ActorId,
+    /// The newest time of `actor` that was committed when the round began.
+    pub committed: u64,
+    /// Whether the replica is complete: it is neither being received nor recovering.
+    pub is_complete: bool,
+    /// The shard's digest, read after `committed`.
+    pub digest: u64,
+    /// The logical time of the replica's shard clock. Returned in [`EntropyRequest::Finish`].
+    pub learned: Moment,
+    /// Actors with values in flight, here or elsewhere, that `digest` does not include.
+    pub under_way: BTreeSet<ActorId>,
+    /// Whether it wants the peer's clock, which covers collected tombstones and the actors of unreachable replicas.
+    pub wants_clock: bool,
+    /// Its clock, read before `digest`, if the peer requested it.
+    pub clock: Option<Context>,
+    /// The conditional writes up to this time were finished before `digest` was read.
+    pub finished: u64,
+    /// Whether it wants the peer's register, because it is catching up.
+    pub wants_register: bool,
+    /// Its register, if the peer requested it and the response has room for it.
+    pub register: Option<Box<Register>>,
+}
+
+/// The start of a round in the responder's logical time. Returned in [`EntropyRequest::Finish`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct RoundStart {
+    /// The run of the responder's process.
+    pub boot: u64,
+    /// The number of events that the responder had handled.
+    pub moment: u64,
+}
+
+/// A request from the initiator of a comparison or round.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum EntropyRequest {
+    /// Exchanges shard summaries. Both replicas learn which shards are equal.
+    Compare(Vec<(ShardIndex, ComparisonSide)>),
+    /// The digests of a shard's segments.
+    Segments(ShardIndex),
+    /// Lists these spans: item by item if they are small, otherwise as digests of runs.
+    List(ShardIndex, Vec<Span>),
+    /// The current digests of these items.
+    Digests(ShardIndex, Vec<ItemKey>),
+    /// The states of these items.
+    Fetch(ShardIndex, Vec<ItemKey>),
+    /// Merges these states. The response follows once they are durable.
+    Push(ShardIndex, States),
+    /// All differences are merged and durable on both sides.
+    Finish {
+        /// The shard.
+        shard: ShardIndex,
+        /// When the round began.
+        began: RoundStart,
+        /// The initiator's side at the start of the round.
+        asker: ComparisonSide,
+        /// The responder's side at the start of the round.
+        asked: ComparisonSide,
+    },
+}
+
+/// The response to a [`EntropyRequest`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum EntropyResponse {
+    /// To [`EntropyRequest::Compare`]: the same shards; `None` for one that this node does not hold.
+    Compared(RoundStart, Vec<Option<ComparisonSide>>),
+    /// To [`EntropyRequest::Segments`].
+    Segments(ActorId, Vec<u64>),
+    /// To [`EntropyRequest::List`]: as many spans as fit, in order, and at least a part of the first.
+    Listed(ActorId, Vec<SpanListing>),
+    /// To [`EntropyRequest::Digests`]; `None` for an item that holds neither a value nor a tombstone.
+    Digests(ActorId, Vec<Option<u64>>),
+    /// To [`EntropyRequest::Fetch`]: as many states as fit, in order, and at least one.
+    Fetched {
+        /// The responder's actor id.
+        actor: ActorId,
+        /// The responder's clock, not newer than the states.
+        clock: Context,
+        /// The states, stripped by `clock`; `None` for an item without a row.
+        states: Vec<Option<ItemState>>,
+    },
+    /// To [`EntropyRequest::Push`].
+    Pushed(ActorId),
+    /// To [`EntropyRequest::Finish`].
+    Finished,
+    /// The shard is not held here or could not be read, or a merge failed. The round ends.
+    Declined,
+    /// To [`EntropyRequest::Push`]: nothing was stored, because the disk is full.
+    DiskFull(ActorId),
+}
+
+/// The contents of a span, or of a prefix of it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SpanListing {
+    /// The items.
+    pub rows: ListedRows,
+    /// The last key covered; `None` if the whole span is.
+    pub through: Option<ItemKey>,
+}
+
+/// The items of a listing.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ListedRows {
+    /// Each item with its digest, ascending.
+    Items(Vec<(ItemKey, u64)>),
+    /// Runs of items: the last key of each and the XOR of its digests, ascending.
+    Runs(Vec<(ItemKey, u64)>),
+}
+
+impl ListedRows {
+    fn keys(&self) -> &[(ItemKey, u64)] {
+        match self {
+            ListedRows::Items(rows) | ListedRows::Runs(rows) => rows,
+        }
+    }
+}
+
+/// A message that cannot be decoded or exceeds its bounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the message is malformed or exceeds its bounds")]
+pub struct MalformedEntropyMessage;
+
+impl EntropyRequest {
+    /// Encodes the request.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
+    }
+
+    /// Reads what [`EntropyRequest::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MalformedEntropyMessage`].
+    pub fn decode(body: &[u8]) -> Result<EntropyRequest, MalformedEntropyMessage> {
+        let (question, rest) =
+            postcard::take_from_bytes::<EntropyRequest>(body).map_err(|_| MalformedEntropyMessage)?;
+        if rest.is_empty() && question.is_within_bounds() {
+            Ok(question)
+        } else {
+            Err(MalformedEntropyMessage)
+        }
+    }
+
+    /// The shard that the request is about; `None` if it covers several.
+    pub fn shard(&self) -> Option<ShardIndex> {
+        match self {
+            EntropyRequest::Compare(_) => None,
+            EntropyRequest::Segments(shard)
+            | EntropyRequest::List(shard, _)
+            | EntropyRequest::Digests(shard, _)
+            | EntropyRequest::Fetch(shard, _)
+            | EntropyRequest::Push(shard, _)
+            | EntropyRequest::Finish { shard, .. } => Some(*shard),
+        }
+    }
+
+    fn is_within_bounds(&self) -> bool {
+        let is_shard = |shard: ShardIndex| shard.index() < SHARD_COUNT;
+        let is_here = |shard: ShardIndex, keys: &[ItemKey]| {
+            is_shard(shard)
+                && (1..=ENTROPY_KEYS_MAX).contains(&keys.len())
+                && keys.iter().all(|key| key.partition.shard() == shard)
+        };
+        match self {
+            EntropyRequest::Compare(sides) => {
+                sides.len() <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
+            }
+            EntropyRequest::Segments(shard) | EntropyRequest::Finish { shard, .. } => is_shard(*shard),
+            EntropyRequest::List(shard, spans) => {
+                is_shard(*shard)
+                    && (1..=ENTROPY_SPANS_MAX).contains(&spans.len())
+                    && spans.iter().all(|span| span.is_well_formed(*shard))
+            }
+            EntropyRequest::Digests(shard, keys) | EntropyRequest::Fetch(shard, keys) => {
+                is_here(*shard, keys)
+            }
+            EntropyRequest::Push(shard, states) => {
+                is_shard(*shard)
+                    && states.items.len() <= ENTROPY_KEYS_MAX
+                    && states.items.iter().all(|state| state.partition.shard() == *shard)
+            }
+        }
+    }
+}
+
+impl EntropyResponse {
+    /// Encodes the response.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
+    }
+
+    /// Reads what [`EntropyResponse::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MalformedEntropyMessage`].
+    pub fn decode(body: &[u8]) -> Result<EntropyResponse, MalformedEntropyMessage> {
+        let (answer, rest) =
+            postcard::take_from_bytes::<EntropyResponse>(body).map_err(|_| MalformedEntropyMessage)?;
+        if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedEntropyMessage) }
+    }
+
+    /// The responder's actor id in the shard, if the response includes it.
+    pub fn actor(&self) -> Option<ActorId> {
+        match self {
+            EntropyResponse::Segments(actor, _)
+            | EntropyResponse::Listed(actor, _)
+            | EntropyResponse::Digests(actor, _)
+            | EntropyResponse::Fetched { actor, .. }
+            | EntropyResponse::Pushed(actor)
+            | EntropyResponse::DiskFull(actor) => Some(*actor),
+            EntropyResponse::Compared(..) | EntropyResponse::Finished | EntropyResponse::Declined => None,
+        }
+    }
+
+    fn is_within_bounds(&self) -> bool {
+        match self {
+            EntropyResponse::Compared(_, sides) => sides.len() <= SHARD_COUNT,
+            EntropyResponse::Segments(_, digests) => digests.len() == SHARD_SEGMENTS,
+            EntropyResponse::Listed(_, parts) => {
+                parts.len() <= ENTROPY_SPANS_MAX && parts.iter().all(SpanListing::is_within_bounds)
+            }
+            EntropyResponse::Digests(_, digests) => digests.len() <= ENTROPY_KEYS_MAX,
+            EntropyResponse::Fetched { states, .. } => states.len() <= ENTROPY_KEYS_MAX,
+            EntropyResponse::Pushed(_)
+            | EntropyResponse::DiskFull(_)
+            | EntropyResponse::Finished
+            | EntropyResponse::Declined => true,
+        }
+    }
+}
+
+impl SpanListing {
+    fn is_within_bounds(&self) -> bool {
+        let rows_max = match self.rows {
+            ListedRows::Items(_) => ENTROPY_LIST_ROWS,
+            ListedRows::Runs(_) => ENTROPY_SCAN_ROWS_MAX / ENTROPY_LIST_ROWS + 1,
+        };
+        let rows = self.rows.keys();
+        rows.len() <= rows_max
+            && rows.is_sorted_by(|a, b| a.0 < b.0)
+            && match (rows.last(), &self.through) {
+                (Some((last, _)), Some(through)) => last <= through,
+                (Some(_) | None, None) | (None, Some(_)) => true,
+            }
+    }
+}

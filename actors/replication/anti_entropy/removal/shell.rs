@@ -1,0 +1,38 @@
+//! The shell: removes batches through the shard until none is left. It runs as a task of the anti-entropy actor.
+
+use super::core::rows_of;
+use std::time::Duration;
+use troupe_base::ids::ShardIndex;
+use troupe_base::limits::ENTROPY_RETRY_MS;
+use troupe_shard::{Removal, Shards, Transition};
+
+/// Removes every row of a shard, in batches, and its clock last.
+pub(crate) async fn remove(shards: Shards, shard: ShardIndex) {
+    let retry = Duration::from_millis(ENTROPY_RETRY_MS);
+    // The shard has stopped. The removal resumes after the next start.
+    if shards.transition(shard, Transition::Dropped).await.is_err() {
+        return std::future::pending().await;
+    }
+    // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
+    while let Err(error) = shards.remove(shard, Removal::Dropped, Vec::new()).await {
+        log::warn!("shard {shard}: cannot remove its rows, retrying: {}", error.with_source());
+        tokio::time::sleep(retry).await;
+    }
+    loop {
+        let page = rows_of(&shards, shard);
+        let outcome = match page {
+            Ok(page) if page.is_empty() => match shards.finish_removal(shard).await {
+                Ok(()) => return,
+                Err(_) => return std::future::pending().await,
+            },
+            Ok(page) => {
+                shards.remove(shard, Removal::Dropped, page).await.map_err(|error| error.with_source())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(error) = outcome {
+            log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
+            tokio::time::sleep(retry).await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The shards of a running node, as anti-entropy reads them.
+
+use super::replica::{FetchedStates, LocalReplica, ShardSummary};
+use super::span::Span;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use troupe_base::ids::{ActorId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::SHARD_SEGMENTS;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
+use troupe_store::digest::item_digest;
+use troupe_store::segments::Segment;
+use troupe_store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
+
+/// A node's shards and their stores.
+pub trait StoredShards {
+    /// The store that holds a shard.
+    fn store(&self, shard: ShardIndex) -> &dyn Store;
+
+    /// A snapshot of a shard with the clock that belongs to it.
+    ///
+    /// # Errors
+    /// [`StoreError`] if no snapshot can be taken.
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
+
+    /// The logical time of the shard clock.
+    fn moment(&self, shard: ShardIndex) -> Moment;
+
+    /// Whether the shard's answers count towards a read's quorum.
+    fn may_vote(&self, shard: ShardIndex) -> bool;
+
+    /// The status that the shard has published.
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus;
+
+    /// The actors with values in flight to or from this replica.
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
+
+    /// The shard's register, with everything that it has promised or accepted.
+    fn register(&self, shard: ShardIndex) -> Register;
+
+    /// A time up to which all conditional writes are known to be finished.
+    fn finished(&self, shard: ShardIndex) -> u64;
+}
+
+impl StoredShards for Shards {
+    fn store(&self, shard: ShardIndex) -> &dyn Store {
+        &**Shards::store(self, shard)
+    }
+
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        Shards::view(self, shard)
+    }
+
+    fn moment(&self, shard: ShardIndex) -> Moment {
+        Shards::moment(self, shard)
+    }
+
+    fn may_vote(&self, shard: ShardIndex) -> bool {
+        Shards::may_vote(self, shard)
+    }
+
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        Shards::status(self, shard)
+    }
+
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+        Shards::under_way(self, shard)
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        Shards::register(self, shard)
+    }
+
+    fn finished(&self, shard: ShardIndex) -> u64 {
+        Shards::finished(self, shard)
+    }
+}
+
+/// The [`LocalReplica`] of a node with real stores.
+pub struct StoredReplica<S> {
+    /// Its shards.
+    pub shards: S,
+}
+
+/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is noticed.
+const DAMAGED: u64 = 1;
+
+/// The digest of a scanned item.
+fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
+    scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
+}
+
+impl<S: StoredShards> StoredReplica<S> {
+    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
+    /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
+    /// which a third replica still holds.
+    fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
+        let differs =
+            self.shards.status(shard).is_clockless() && !is_on(Mutation::ClocklessRowsTakenForEqual);
+        digest.rotate_left(u32::from(differs))
+    }
+}
+
+impl<S: StoredShards> LocalReplica for StoredReplica<S> {
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.shards.status(shard)
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        self.shards.register(shard)
+    }
+
+    fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
+        let (learned, finished) = (self.shards.moment(shard), self.shards.finished(shard));
+        // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
+        // the values of an actor that ended meanwhile.
+        let mut under_way = self.shards.under_way(shard);
+        let view = self.shards.view(shard)?;
+        let (actor, committed) = (view.actor, view.committed);
+        // Read last: a commit updates the digests before the shard learns of it.
+        let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
+        let may_vote = self.shards.may_vote(shard);
+        under_way.append(&mut self.shards.under_way(shard));
+        Ok(ShardSummary { actor, committed, learned, may_vote, digest, under_way, finished })
+    }
+
+    fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
+        let digests: [u64; SHARD_SEGMENTS] = self.shards.store(shard).digests().segments(shard);
+        Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
+    }
+
+    fn scan(
+        &self,
+        shard: ShardIndex,
+        span: &Span,
+        visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let snapshot = self.shards.store(shard).snapshot()?;
+        let segment = Segment { shard, index: span.segment };
+        snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, scanned| {
+            // Stored keys were validated when they were written.
+            let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
+            let key = ItemKey { partition, sort_key };
+            if span.last.as_ref().is_some_and(|last| key > *last) {
+                return ControlFlow::Break(());
+            }
+            // A damaged key moves a row into a partition that never existed. No other replica will ever hold it.
+            let is_stray =
+                scanned.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
+            if is_stray {
+                return ControlFlow::Continue(());
+            }
+            match digest_of(partition, name, &scanned) {
+                0 => ControlFlow::Continue(()),
+                digest => visit(key, self.reported_digest(shard, digest)),
+            }
+        })
+    }
+
+    fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
+        let snapshot = self.shards.store(shard).snapshot()?;
+        let digest = |key: &ItemKey| {
+            let item = snapshot.item(key)?;
+            let digest = item.map_or(0, |item| item_digest(key.partition, key.sort_key.as_str(), &item));
+            Ok((digest != 0).then_some(self.reported_digest(shard, digest)))
+        };
+        keys.iter().map(digest).collect()
+    }
+
+    fn states(
+        &self,
+        shard: ShardIndex,
+        keys: &[ItemKey],
+        bytes_max: usize,
+    ) -> Result<FetchedStates, StoreError> {
+        let view = self.shards.view(shard)?;
+        let mut partition: Option<Partition> = None;
+        let (mut states, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            let Some(item) = view.snapshot.item(key)? else {
+                states.push(None);
+                continue;
+            };
+            if partition.as_ref().is_none_or(|partition| partition.hash != key.partition) {
+                partition = view.snapshot.partition(key.partition)?.map(|stored| stored.partition);
+            }
+            let of = |partition: &Partition| {
+                ItemState::own(partition.clone(), key.sort_key.clone(), item.encode().into())
+            };
+            let state = partition.as_ref().map(of);
+            bytes += state.as_ref().map_or(0, ItemState::bytes);
+            if bytes > bytes_max && !states.is_empty() {
+                break;
+            }
+            states.push(state);
+        }
+        Ok(FetchedStates { clock: view.clock, states })
+    }
+}

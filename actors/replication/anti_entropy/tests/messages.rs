@@ -1,0 +1,157 @@
+//! The bytes of anti-entropy's messages.
+
+use crate::anti_entropy::{
+    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage, RoundStart, Span,
+    SpanListing,
+};
+use proptest::prelude::*;
+use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_causality::{Context, Dot, Item, Value};
+use troupe_shard::{ItemState, Moment, States};
+use troupe_store::segments::Segment;
+
+fn side(seed: u64) -> ComparisonSide {
+    ComparisonSide {
+        actor: ActorId(seed),
+        committed: 300,
+        is_complete: seed.is_multiple_of(2),
+        digest: 5,
+        learned: Moment(6),
+        under_way: [ActorId(4)].into(),
+        wants_clock: seed.is_multiple_of(3),
+        clock: None,
+        finished: 0,
+        wants_register: false,
+        register: None,
+    }
+}
+
+fn partition() -> Partition {
+    Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap())
+}
+
+fn key(sort_key: &str) -> ItemKey {
+    ItemKey { partition: partition().hash, sort_key: SortKey::new(sort_key).unwrap() }
+}
+
+fn state(sort_key: &str) -> ItemState {
+    let mut item = Item::empty();
+    item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+    let sort_key = SortKey::new(sort_key).unwrap();
+    ItemState::new(partition(), sort_key, item.encode().into()).unwrap()
+}
+
+fn shard() -> ShardIndex {
+    partition().shard()
+}
+
+fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
+    let began = RoundStart { boot: number, moment: 2 };
+    let clock = Context::from_ascending(vec![(ActorId(number), 9)]).unwrap();
+    let span = Span { after: Some(key(name)), ..Span::segment(Segment::of(partition().hash).index) };
+    vec![
+        EntropyRequest::Compare(vec![(shard(), side(number))]),
+        EntropyRequest::Segments(shard()),
+        EntropyRequest::List(shard(), vec![span]),
+        EntropyRequest::Digests(shard(), vec![key(name)]),
+        EntropyRequest::Fetch(shard(), vec![key(name)]),
+        EntropyRequest::Push(shard(), States { clock, items: vec![state(name)] }),
+        EntropyRequest::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
+    ]
+}
+
+fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
+    let actor = ActorId(number);
+    let began = RoundStart { boot: 1, moment: number };
+    let clock = Context::from_ascending(vec![(actor, 9)]).unwrap();
+    let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
+    let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
+    vec![
+        EntropyResponse::Compared(began, vec![Some(side(number)), None]),
+        EntropyResponse::Segments(actor, vec![number; 256]),
+        EntropyResponse::Listed(actor, vec![items, runs]),
+        EntropyResponse::Digests(actor, vec![Some(number), None]),
+        EntropyResponse::Fetched { actor, clock, states: vec![Some(state(name)), None] },
+        EntropyResponse::Pushed(actor),
+        EntropyResponse::Finished,
+        EntropyResponse::Declined,
+        EntropyResponse::DiskFull(actor),
+    ]
+}
+
+const QUESTIONS: [&str; 7] = [
+    "00019c0707ac0200050601040000000000",
+    "019c07",
+    "029c07019901PLACE017300",
+    "039c0701PLACE0173",
+    "049c0701PLACE0173",
+    "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f010100000000000000000102010176",
+    "069c07070207ac020005060104000000000003ac0200050601040100000000",
+];
+
+const ANSWERS: [&str; 8] = [
+    "000107020107ac020005060104000000000000",
+    "0207020001PLACE017307000101PLACE01730701PLACE0173",
+    "030702010700",
+    "040701070902010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017600",
+    "0507",
+    "06",
+    "07",
+    "0807",
+];
+
+#[test]
+fn the_bytes_of_entropy_requests_never_change() {
+    let hash_of = hex::encode(partition().hash.0);
+    let bytes = |question: &EntropyRequest| hex::encode(question.encode()).replace(&hash_of, "PLACE");
+    let encoded: Vec<String> = questions("s", 7).iter().map(bytes).collect();
+    assert_eq!(encoded, QUESTIONS);
+}
+
+#[test]
+fn the_bytes_of_entropy_responses_never_change() {
+    let hash_of = hex::encode(partition().hash.0);
+    let answers = answers("s", 7);
+    let bytes = answers.iter().filter(|answer| !matches!(answer, EntropyResponse::Segments(..)));
+    let encoded: Vec<String> =
+        bytes.map(|answer| hex::encode(answer.encode()).replace(&hash_of, "PLACE")).collect();
+    assert_eq!(encoded, ANSWERS);
+}
+
+#[test]
+fn what_lies_outside_of_its_bounds_is_refused() {
+    let elsewhere = ShardIndex::new((shard().index() + 1) % 1024).unwrap();
+    let outside = [
+        EntropyRequest::Fetch(elsewhere, vec![key("s")]),
+        EntropyRequest::Fetch(shard(), Vec::new()),
+        EntropyRequest::List(shard(), vec![Span::segment(0); 65]),
+        EntropyRequest::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
+    ];
+    for question in outside {
+        assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedEntropyMessage), "{question:?}");
+    }
+    let descending = ListedRows::Items(vec![(key("b"), 1), (key("a"), 1)]);
+    let answer = EntropyResponse::Listed(ActorId(1), vec![SpanListing { rows: descending, through: None }]);
+    assert_eq!(EntropyResponse::decode(&answer.encode()), Err(MalformedEntropyMessage));
+    assert_eq!(
+        EntropyResponse::decode(&EntropyResponse::Segments(ActorId(1), vec![1; 255]).encode()),
+        Err(MalformedEntropyMessage)
+    );
+}
+
+proptest! {
+    #[test]
+    fn messages_are_read_as_they_were_written(name in "\\PC{1,40}", number: u64) {
+        for question in questions(&name, number) {
+            prop_assert_eq!(EntropyRequest::decode(&question.encode()), Ok(question));
+        }
+        for answer in answers(&name, number) {
+            prop_assert_eq!(EntropyResponse::decode(&answer.encode()), Ok(answer));
+        }
+    }
+
+    #[test]
+    fn any_bytes_are_a_message_or_refused(bytes: Vec<u8>) {
+        let _ = (EntropyRequest::decode(&bytes), EntropyResponse::decode(&bytes));
+    }
+}

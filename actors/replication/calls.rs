@@ -1,0 +1,104 @@
+//! Requests that one node serves for another node's client: they are withdrawn when the client has gone, and a node that
+//! stops finishes them first.
+
+use super::message::Message;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{RwLock, oneshot};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::DRAIN_TIMEOUT_S;
+use troupe_transport::{Peers, Refusal, Subsystem};
+
+/// The calls of one node, in both directions.
+#[derive(Default)]
+pub(crate) struct Calls {
+    made: AtomicU64,
+    /// The calls that are being served. Dropping a sender withdraws its call.
+    served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
+    /// Each served call holds it for reading. A node that stops takes it for writing, for good.
+    admission: RwLock<()>,
+}
+
+/// A call that another node serves. It is withdrawn if this is dropped before [`OutgoingCall::answered`].
+pub(crate) struct OutgoingCall<'p> {
+    peers: &'p Peers,
+    to: Option<NodeId>,
+    pub(crate) number: u64,
+}
+
+/// Removes a served call from the table, also if its future is dropped.
+struct ServedCall<'c>(&'c Calls, (NodeId, u64));
+
+impl Calls {
+    /// Numbers a call to the node `to`.
+    pub(crate) fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
+        OutgoingCall { peers, to: Some(to), number: self.made.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// Runs `work`, unless this node is stopping. If `call` is withdrawn first, `work` is dropped and `withdrawn` returned.
+    pub(crate) async fn serve<T>(
+        &self,
+        call: Option<(NodeId, u64)>,
+        work: impl Future<Output = T>,
+        withdrawn: impl FnOnce() -> T,
+    ) -> Result<T, Refusal> {
+        let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
+        let Some(call) = call else { return Ok(work.await) };
+        let (sender, is_withdrawn) = oneshot::channel();
+        self.served().insert(call, sender);
+        let _served = ServedCall(self, call);
+        tokio::select! {
+            biased;
+            _ = is_withdrawn => Ok(withdrawn()),
+            outcome = work => Ok(outcome),
+        }
+    }
+
+    pub(crate) fn withdraw(&self, from: NodeId, call: u64) {
+        self.served().remove(&(from, call));
+    }
+
+    /// Withdraws all calls of a node that can no longer receive the answers.
+    pub(crate) fn link_lost(&self, peer: NodeId) {
+        self.served().retain(|(from, _), _| *from != peer);
+    }
+
+    /// Refuses new calls from now on, and waits for those that are being served, at most [`DRAIN_TIMEOUT_S`].
+    pub(crate) async fn drain(&self) {
+        match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), self.admission.write()).await {
+            Ok(exclusive) => std::mem::forget(exclusive),
+            Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
+        }
+    }
+
+    fn served(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<()>>> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl OutgoingCall<'_> {
+    pub(crate) fn answered(mut self) {
+        self.to = None;
+    }
+}
+
+impl Drop for OutgoingCall<'_> {
+    fn drop(&mut self) {
+        if let Some(to) = self.to {
+            // Without a link, the other node has withdrawn the call itself.
+            let _ = self.peers.tell(
+                to,
+                Subsystem::Replication,
+                Message::Withdraw { call: self.number }.encode().into(),
+            );
+        }
+    }
+}
+
+impl Drop for ServedCall<'_> {
+    fn drop(&mut self) {
+        self.0.served().remove(&self.1);
+    }
+}

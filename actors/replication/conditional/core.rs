@@ -1,0 +1,652 @@
+//! The leader's state machine: it decides one group of conditional writes.
+//!
+//! This is CASPaxos (Rystsov: "CASPaxos: Replicated State Machines without logs", 2018), in which the register's value
+//! is the newest change and the state lies in the rows. Four rules go beyond the paper:
+//!
+//! * A proposal is *finished* before the next one is evaluated: chosen, and stored at a majority of each live layout
+//!   version. So the rows of any majority show all earlier conditional writes.
+//! * The leader's own replica is part of every majority. So a replica that loses its disk finds at the leader whatever
+//!   its answers have helped to decide.
+//! * A leader keeps its ballot from one group to the next, unless one of its proposals may be open.
+//! * A leader that is interrupted after it has proposed finds out what became of its proposal, from the [`Lineage`] of
+//!   the newest one. If its own replica fails or stalls, it hands the proposal over to another leader.
+
+use super::group::{ConditionalRequest, Evaluation, Group, LeaderTime, MergedItems, RequestOutcome};
+use std::collections::BTreeMap;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{CONDITIONAL_BALLOTS_MAX, CONDITIONAL_PAUSES_IN_DOUBT_MAX, CONDITIONAL_PAUSES_MS};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::Context;
+use troupe_control::layout::{Layout, ReplicaSet};
+use troupe_shard::{
+    Lineage, Proposal, ProposalId, Register, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest,
+    ShardLimits, States, UnknownCause, Verdict, WriteError,
+};
+
+/// What a leader remembers from one group to the next. It may be forgotten at any time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LeaderTerm {
+    /// The ballot that the last group ended with, if it may be used again.
+    ballot: Option<RegisterBallot>,
+    /// The number in all its ballots, or 0 before the first decision.
+    leader: u64,
+    /// The highest round that the leader has seen.
+    round: u64,
+    /// The newest proposal that it knows to be finished.
+    finished: ProposalId,
+    /// The lineage of that proposal.
+    lineage: Lineage,
+    /// Whether the leader was outbid, or its own replica has failed, since that replica last accepted a value.
+    was_refused: bool,
+}
+
+/// The circumstances in which a group is decided.
+#[derive(Clone, Debug)]
+pub struct DecisionPlan {
+    /// This node. It must be in the shard's read set.
+    pub node: NodeId,
+    /// The shard.
+    pub shard: ShardIndex,
+    /// The layout. It is held until the decision ends, like that of any write.
+    pub layout: Layout,
+    /// The other replicas of all live versions that can be reached, the nearest first.
+    pub peers: Vec<NodeId>,
+    /// A random number other than 0, which makes the ballots of a new term unique.
+    pub leader: u64,
+    /// The limits on items and proposals.
+    pub limits: ShardLimits,
+}
+
+/// Identifies a phase within one decision. A reply to an earlier phase is ignored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct PhaseId(u32);
+
+/// An input of [`Decision::step`].
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The result of [`Effect::Ask`]. Each request needs exactly one, if only an error after a deadline.
+    Replied {
+        /// The phase of the request.
+        phase: PhaseId,
+        /// The replica.
+        node: NodeId,
+        /// Its reply.
+        reply: Result<RegisterReply, WriteError>,
+    },
+    /// The result of [`Effect::Store`].
+    Stored(PhaseId, Result<(), WriteError>),
+    /// The replies take longer than usual. The replicas that were not needed so far are asked too.
+    Late,
+    /// Another replica has lost data, so its replies no longer count. It must arrive before any reply that is handled
+    /// after this node has confirmed the loss to that replica.
+    PeerLostData,
+    /// The client of the request at this place in the group has gone. A request that is proposed already stays so.
+    Abandoned(usize),
+    /// This node's disk has stalled, and other replicas may be able to lead.
+    Stalled,
+    /// The result of [`Effect::HandOver`]; `None` if no other leader could tell.
+    Settled(Option<Verdict>),
+    /// An [`Effect::Pause`] is over. These replicas can be reached now, as in [`DecisionPlan::peers`].
+    Resumed(Vec<NodeId>),
+}
+
+/// An output of [`Decision::step`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send a request to a replica, which may be this node's own.
+    Ask {
+        /// Comes back in [`Event::Replied`].
+        phase: PhaseId,
+        /// The replica.
+        node: NodeId,
+        /// The request.
+        request: RegisterRequest,
+    },
+    /// Have this node's shard merge the states and replicate them to a majority of each live version.
+    Store(PhaseId, States),
+    /// Have another leader [settle](Decision::settle) the open proposal of this register.
+    HandOver(Box<Register>),
+    /// Wait for a random time below this many milliseconds. Pauses of different lengths let one of two leaders finish.
+    Pause(u64),
+    /// Answer the first requests of the group, and queue the others again. This is the last effect.
+    Finish(Vec<RequestOutcome>),
+}
+
+/// The decision of one group. A group without writes only finishes the open proposal, and reports that to all replicas.
+#[derive(Clone, Debug)]
+pub struct Decision {
+    plan: DecisionPlan,
+    term: LeaderTerm,
+    group: Group,
+    ballot: RegisterBallot,
+    ballots_used: u32,
+    pauses_made: usize,
+    phase: Phase,
+    phase_id: PhaseId,
+    /// The replicas that were asked in this phase.
+    votes: BTreeMap<NodeId, Vote>,
+    /// Whether this phase asks all replicas, and not only as many as its quorum needs.
+    asks_all: bool,
+    /// The evaluated group, from the moment when it may take effect.
+    evaluation: Option<Evaluation>,
+    /// A register that holds the proposal whose fate the decision has to find out: the group's, or one to be settled.
+    doubted: Option<Register>,
+    verdict: Option<Verdict>,
+}
+
+#[derive(Clone, Debug)]
+enum Phase {
+    Prepare {
+        items: MergedItems,
+        /// The join of the registers that were reported.
+        newest: Register,
+        newest_time: u64,
+    },
+    /// The register that the replicas are asked to have.
+    Accept(Register),
+    /// The proposal of this register is chosen. Without one, the group's states are stored and no register changes.
+    Store(Option<Register>),
+    /// Another leader is asked, because of this failure.
+    HandOver(WriteError),
+    Pause,
+    Done,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Vote {
+    Asked,
+    /// The replica promised or accepted. `sent_states` is false if it confirmed hashes instead.
+    Granted {
+        is_complete: bool,
+        sent_states: bool,
+    },
+    Failed,
+}
+
+/// The replicas that may lead a shard, in the order in which every node tries them. Shards begin at different replicas,
+/// which spreads the work. Two nodes that disagree about the leader only slow each other down.
+pub fn leaders(layout: &Layout, shard: ShardIndex) -> impl Iterator<Item = NodeId> {
+    let nodes = &layout.read_set(shard).nodes;
+    nodes.iter().copied().cycle().skip(shard.index() % nodes.len().max(1)).take(nodes.len())
+}
+
+impl Decision {
+    /// Begins to decide `requests`. No other decision of this node may be under way for the shard.
+    pub fn start(
+        term: LeaderTerm,
+        plan: DecisionPlan,
+        requests: Vec<ConditionalRequest>,
+    ) -> (Decision, Vec<Effect>) {
+        Decision::begin(term, plan, requests, None)
+    }
+
+    /// Like [`Decision::start`] without requests, but also finds out what became of the open proposal of `register`,
+    /// which another node has sent. If nothing outranks the proposal, it takes effect. See [`Decision::verdict`].
+    pub fn settle(mut term: LeaderTerm, plan: DecisionPlan, register: Register) -> (Decision, Vec<Effect>) {
+        term.ballot = term.ballot.filter(|ballot| *ballot >= register.accepted.ballot);
+        term.round = term.round.max(register.accepted.ballot.round);
+        Decision::begin(term, plan, Vec::new(), Some(register).filter(|register| register.open.is_some()))
+    }
+
+    fn begin(
+        term: LeaderTerm,
+        plan: DecisionPlan,
+        requests: Vec<ConditionalRequest>,
+        doubted: Option<Register>,
+    ) -> (Decision, Vec<Effect>) {
+        let mut decision = Decision {
+            term: LeaderTerm { leader: if term.leader == 0 { plan.leader } else { term.leader }, ..term },
+            plan,
+            group: Group::new(requests),
+            ballot: term.ballot.unwrap_or_default(),
+            ballots_used: 0,
+            pauses_made: 0,
+            phase: Phase::Done,
+            phase_id: PhaseId::default(),
+            votes: BTreeMap::new(),
+            asks_all: false,
+            evaluation: None,
+            doubted,
+            verdict: None,
+        };
+        let mut effects = Vec::new();
+        match term.ballot {
+            Some(_) => decision.prepare(&mut effects),
+            None => decision.retry(&mut effects),
+        }
+        (decision, effects)
+    }
+
+    /// Handles one event.
+    pub fn step(&mut self, now: LeaderTime, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        let is_voting = matches!(self.phase, Phase::Prepare { .. } | Phase::Accept(..));
+        match event {
+            Event::Replied { phase, node, reply } if phase == self.phase_id && is_voting => {
+                self.replied(now, node, reply, &mut effects);
+            }
+            Event::Stored(phase, outcome) if phase == self.phase_id => self.stored(outcome, &mut effects),
+            Event::Late if is_voting => {
+                self.asks_all = true;
+                self.advance(now, &mut effects);
+            }
+            // The shard voids the acknowledgements of a store itself.
+            Event::PeerLostData if is_voting => self.retry(&mut effects),
+            Event::Abandoned(request) => self.group.abandon(request),
+            Event::Stalled
+                if (is_voting || matches!(self.phase, Phase::Store(_) | Phase::Pause))
+                    && !is_on(Mutation::StalledLeaderStays) =>
+            {
+                self.term.was_refused = true;
+                self.fail(WriteError::Overloaded, &mut effects);
+            }
+            Event::Settled(verdict) => self.settled(verdict, &mut effects),
+            Event::Resumed(peers) if matches!(self.phase, Phase::Pause) => {
+                (self.plan.peers, self.ballots_used) = (peers, 0);
+                self.retry(&mut effects);
+            }
+            Event::Replied { .. }
+            | Event::Stored(..)
+            | Event::Late
+            | Event::PeerLostData
+            | Event::Stalled
+            | Event::Resumed(_) => {}
+        }
+        effects
+    }
+
+    /// The outcomes that the group's first requests have if the leader's own proposal is chosen; `None` without one.
+    pub fn proposed(&self) -> Option<&[RequestOutcome]> {
+        Some(&self.evaluation.as_ref()?.outcomes)
+    }
+
+    /// The result of [`Decision::settle`], once the decision has finished. `None` if it could not find out.
+    pub fn verdict(&self) -> Option<Verdict> {
+        self.verdict
+    }
+
+    /// What the next decision starts with, once this one has finished.
+    pub fn term(&self) -> LeaderTerm {
+        self.term
+    }
+
+    /// Starts over with a higher ballot, after a pause if several have failed.
+    fn retry(&mut self, effects: &mut Vec<Effect>) {
+        self.term.ballot = None;
+        if self.ballots_used >= CONDITIONAL_BALLOTS_MAX {
+            return self.pause(WriteError::Contended, effects);
+        }
+        self.ballots_used += 1;
+        self.term.round = self.term.round.saturating_add(1);
+        self.ballot = RegisterBallot { round: self.term.round, leader: self.term.leader };
+        self.prepare(effects);
+    }
+
+    /// Waits before the next ballot, or gives up because of `cause`.
+    fn pause(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
+        let pauses_max =
+            if self.is_in_doubt() { CONDITIONAL_PAUSES_IN_DOUBT_MAX } else { CONDITIONAL_PAUSES_MS.len() };
+        if self.pauses_made >= pauses_max {
+            return self.give_up(cause, effects);
+        }
+        self.enter(Phase::Pause);
+        effects.push(Effect::Pause(
+            CONDITIONAL_PAUSES_MS[self.pauses_made.min(CONDITIONAL_PAUSES_MS.len() - 1)],
+        ));
+        self.pauses_made += 1;
+    }
+
+    /// Whether writes of the group are in a proposal that a replica may have accepted.
+    fn is_in_doubt(&self) -> bool {
+        self.evaluation.is_some() && self.doubted.is_some()
+    }
+
+    /// Whether the open proposal of `register` is the doubted one. A leader proposes many times under one ballot, so the
+    /// ballot alone does not identify it.
+    fn is_doubted(&self, register: &Register) -> bool {
+        register.origin().zip(self.doubted.as_ref().and_then(Register::origin)).is_some_and(|(one, other)| {
+            one.ballot == other.ballot
+                && (one.time == other.time || is_on(Mutation::ProposalKnownByItsBallot))
+        })
+    }
+
+    fn prepare(&mut self, effects: &mut Vec<Effect>) {
+        let LeaderTerm { finished, lineage, .. } = self.term;
+        let mut newest = Register { accepted: finished, lineage, ..Register::default() };
+        // A replica that is not asked may have accepted it. So it is either proposed again, or outranked for good.
+        if let Some(doubted) = self.doubted.as_ref().filter(|_| !is_on(Mutation::UnseenProposalTakenForVoid))
+        {
+            newest.join(doubted);
+        }
+        self.enter(Phase::Prepare { items: MergedItems::default(), newest, newest_time: 0 });
+        self.asks_all = self.group.is_empty();
+        self.ask(self.plan.node, effects);
+    }
+
+    /// Proposes the open proposal of `register` under this leader's ballot.
+    fn propose(&mut self, mut register: Register, effects: &mut Vec<Effect>) {
+        // The replicas that have just answered are the likeliest to answer again.
+        let votes = &self.votes;
+        self.plan.peers.sort_by_key(|peer| !matches!(votes.get(peer), Some(Vote::Granted { .. })));
+        register.accepted.ballot = self.ballot;
+        self.enter(Phase::Accept(register));
+        // Until this proposal is finished, a second one under the same ballot could be outranked by it.
+        self.term.ballot = self.term.ballot.filter(|_| is_on(Mutation::BallotKeptOverAnOpenProposal));
+        self.ask(self.plan.node, effects);
+        self.ask_peers_early(effects);
+    }
+
+    /// Lets the other replicas commit a proposal at the same time as this node's own. If that one then refuses, the
+    /// proposal has to be handed over, so a leader that was refused lately waits for it.
+    fn ask_peers_early(&mut self, effects: &mut Vec<Effect>) {
+        if !self.term.was_refused {
+            let layout = self.plan.layout.clone();
+            layout.write_sets(self.plan.shard).iter().for_each(|set| _ = self.recruit(set, false, effects));
+        }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        (self.phase, self.phase_id, self.asks_all) = (phase, PhaseId(self.phase_id.0 + 1), false);
+        self.votes.clear();
+    }
+
+    fn ask(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
+        let request = match &self.phase {
+            Phase::Prepare { items, .. } => {
+                let items =
+                    if node == self.plan.node { self.group.keys() } else { self.group.keys_of(items) };
+                let LeaderTerm { finished, lineage, .. } = self.term;
+                RegisterRequest::Prepare { ballot: self.ballot, finished, lineage, items }
+            }
+            Phase::Accept(Register { accepted, open: Some(proposal), lineage, .. }) => {
+                RegisterRequest::Accept { id: *accepted, proposal: proposal.clone(), lineage: *lineage }
+            }
+            Phase::Accept(_) | Phase::Store(_) | Phase::HandOver(_) | Phase::Pause | Phase::Done => return,
+        };
+        self.votes.insert(node, Vote::Asked);
+        effects.push(Effect::Ask { phase: self.phase_id, node, request });
+    }
+
+    fn replied(
+        &mut self,
+        now: LeaderTime,
+        node: NodeId,
+        reply: Result<RegisterReply, WriteError>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_own = node == self.plan.node;
+        let did_nothing = match &reply {
+            Ok(reply) => matches!(reply, RegisterReply::Rejected(_)),
+            Err(error) => error.is_certainly_not_stored(),
+        };
+        let is_only_asked = is_own && (self.votes.len() == 1 || is_on(Mutation::SentProposalWithdrawn));
+        let is_new = self.doubted.as_ref().is_some_and(|doubted| doubted.accepted.ballot == self.ballot);
+        if is_only_asked && did_nothing && is_new && self.is_in_doubt() {
+            // No other replica has received the proposal.
+            (self.evaluation, self.doubted) = (None, None);
+        }
+        let vote = match (reply, &self.phase) {
+            (Ok(RegisterReply::Rejected(promised)), _) => {
+                coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
+                    matches!(self.phase, Phase::Accept(..))
+                });
+                (self.term.round, self.term.was_refused) = (self.term.round.max(promised.round), true);
+                if is_on(Mutation::OutbidLeaderGivesUp) && self.is_in_doubt() {
+                    return self.give_up(WriteError::Contended, effects);
+                }
+                return self.retry(effects);
+            }
+            (Err(error), _) if is_own => {
+                self.term.was_refused = true;
+                return self.fail(error, effects);
+            }
+            (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => self.promised(is_own, &promise),
+            (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(register)) => {
+                // A full disk still accepts deletions.
+                let has_value = register.open.as_ref().is_some_and(Proposal::has_value);
+                self.term.was_refused = self.term.was_refused && !(is_own && has_value);
+                Some(Vote::Granted { is_complete, sent_states: true })
+            }
+            (Ok(RegisterReply::Promised(_) | RegisterReply::Accepted { .. }) | Err(_), _) => None,
+        };
+        self.votes.insert(node, vote.unwrap_or(Vote::Failed));
+        self.advance(now, effects);
+    }
+
+    /// Records a promise. `None` if it is malformed.
+    fn promised(&mut self, is_own: bool, promise: &RegisterPromise) -> Option<Vote> {
+        let Phase::Prepare { items, newest, newest_time } = &mut self.phase else { return None };
+        if let Some(newer) = &promise.newer {
+            newer.is_of(self.plan.shard).then(|| newest.join(newer))?;
+        }
+        *newest_time = promise.newest_time.max(*newest_time);
+        match is_own {
+            true => *items = MergedItems::new(promise)?,
+            false if is_on(Mutation::ConditionCheckedAtTheLeaderOnly) => {}
+            false => items.merge(promise)?,
+        }
+        let sent_states = promise.items.iter().all(Option::is_some);
+        Some(Vote::Granted { is_complete: promise.is_complete, sent_states })
+    }
+
+    /// Asks as many replicas as the phase still needs, and ends it once each replica set has a majority.
+    fn advance(&mut self, now: LeaderTime, effects: &mut Vec<Effect>) {
+        match self.votes.get(&self.plan.node) {
+            Some(Vote::Granted { .. }) => {}
+            Some(Vote::Asked) => return,
+            Some(Vote::Failed) | None => return self.fail(WriteError::NoCoordinator, effects),
+        }
+        if matches!(&self.phase, Phase::Prepare { items, .. } if items.differ()) {
+            self.votes.retain(|_, vote| !matches!(vote, Vote::Granted { sent_states: false, .. }));
+        }
+        let layout = self.plan.layout.clone();
+        let mut sets = layout.write_sets(self.plan.shard);
+        if is_on(Mutation::MajorityOfTheNewestVersionOnly) {
+            sets = &sets[sets.len().saturating_sub(1)..];
+        }
+        let mut is_reached = true;
+        for set in sets {
+            let is_read = set.nodes == layout.read_set(self.plan.shard).nodes;
+            let (granted, asked) = self.recruit(set, is_read, effects);
+            if granted + asked < set.majority() {
+                return match self.phase {
+                    // The proposal may be chosen. A new ballot finds out, if the replicas answer it.
+                    Phase::Accept(..) => self.retry(effects),
+                    Phase::Prepare { .. }
+                    | Phase::Store(_)
+                    | Phase::HandOver(_)
+                    | Phase::Pause
+                    | Phase::Done => {
+                        self.fail(WriteError::NoCoordinator, effects);
+                    }
+                };
+            }
+            is_reached &= granted >= set.majority();
+        }
+        match std::mem::replace(&mut self.phase, Phase::Done) {
+            Phase::Prepare { items, newest, newest_time } if is_reached => {
+                self.prepared(now, &items, newest, newest_time, effects);
+            }
+            Phase::Accept(chosen) if is_reached => self.store(Some(chosen), effects),
+            phase => self.phase = phase,
+        }
+    }
+
+    /// Asks further members of `set` if it needs them. Returns how many have granted the request, and how many still may.
+    /// In the set that is read, only complete replicas count.
+    fn recruit(&mut self, set: &ReplicaSet, is_read: bool, effects: &mut Vec<Effect>) -> (usize, usize) {
+        let (mut granted, mut asked) = (0, 0);
+        for vote in set.nodes.iter().filter_map(|node| self.votes.get(node)) {
+            match vote {
+                Vote::Granted { is_complete, .. } => granted += usize::from(*is_complete || !is_read),
+                Vote::Asked => asked += 1,
+                Vote::Failed => {}
+            }
+        }
+        for at in 0..self.plan.peers.len() {
+            let peer = self.plan.peers[at];
+            let is_needed = self.asks_all || granted + asked < set.majority();
+            if is_needed && set.nodes.contains(&peer) && !self.votes.contains_key(&peer) {
+                self.ask(peer, effects);
+                asked += 1;
+            }
+        }
+        (granted, asked)
+    }
+
+    /// A majority of each replica set has promised.
+    fn prepared(
+        &mut self,
+        now: LeaderTime,
+        items: &MergedItems,
+        mut newest: Register,
+        newest_time: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.term.ballot = Some(self.ballot);
+        let is_news = newest.accepted > self.term.finished;
+        if is_on(Mutation::OpenProposalIgnored) {
+            newest.open = None;
+        }
+        if !self.is_doubted(&newest)
+            && let Some(doubted) = &self.doubted
+            && let Some(origin) = doubted.origin()
+        {
+            match newest.lineage.verdict(origin, doubted.finished_time()) {
+                Some(Verdict::Finished) if !is_on(Mutation::LineageIgnored) => {
+                    if self.evaluation.is_some() {
+                        // The other leader may have known fewer layout versions, and had none of the repairs.
+                        return self.store(None, effects);
+                    }
+                    (self.doubted, self.verdict) = (None, Some(Verdict::Finished));
+                }
+                // A proposal that outranks the doubted one makes it void only once it is chosen.
+                Some(_) | None if newest.open.is_some() => {}
+                Some(_) => (self.evaluation, self.doubted, self.verdict) = (None, None, Some(Verdict::Void)),
+                None if self.evaluation.is_some() => return self.give_up(WriteError::Contended, effects),
+                None => self.doubted = None,
+            }
+        }
+        if newest.open.is_some() {
+            coverage::reach_if(Situation::OpenProposalFinishedByAnotherLeader, || !self.is_doubted(&newest));
+            return self.propose(newest, effects);
+        }
+        (self.term.finished, self.term.lineage) = (newest.accepted, newest.lineage);
+        // The replica that knows the proposal to be finished need not have its rows, and the others may have reported
+        // theirs before it was stored. Replies to a new request have them.
+        if is_news && (self.group.is_empty() || !is_on(Mutation::EvaluatedOnRowsBeforeTheFinish)) {
+            return self.prepare(effects);
+        }
+        match self.group.is_empty() {
+            true => self.finish(vec![Ok(Vec::new()); self.group.len()], effects),
+            false => self.evaluate(now, items, newest_time, effects),
+        }
+    }
+
+    fn evaluate(
+        &mut self,
+        now: LeaderTime,
+        items: &MergedItems,
+        newest_time: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let previous = self.term.finished.time;
+        let evaluation = self.group.evaluate(items, newest_time.max(previous), now, &self.plan.limits);
+        if evaluation.written.is_empty() {
+            if evaluation.repairs.is_empty() || is_on(Mutation::RefusedWithoutTheRepair) {
+                return self.finish(evaluation.outcomes, effects);
+            }
+            self.evaluation = Some(evaluation);
+            return self.store(None, effects);
+        }
+        let id = ProposalId { ballot: self.ballot, time: evaluation.time };
+        let open =
+            Some(Proposal { origin: id.ballot, previous, items: evaluation.written.as_slice().into() });
+        let register =
+            Register { promised: id.ballot, accepted: id, open, lineage: self.term.lineage.followed_by(id) };
+        (self.evaluation, self.doubted) = (Some(evaluation), Some(register.clone()));
+        self.propose(register, effects);
+    }
+
+    fn store(&mut self, chosen: Option<Register>, effects: &mut Vec<Effect>) {
+        let is_own = chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
+        let proposal = chosen.as_ref().or(self.doubted.as_ref()).and_then(|register| register.open.as_ref());
+        let mut items = proposal.map_or_else(Vec::new, |proposal| proposal.items.to_vec());
+        let own = self.evaluation.as_ref().filter(|_| is_own);
+        items.extend(own.iter().flat_map(|own| &own.repairs).cloned());
+        let answers_early = own.is_some() && is_on(Mutation::AnsweredBeforeTheStore);
+        self.enter(Phase::Store(chosen));
+        // The contexts are in the states.
+        effects.push(Effect::Store(self.phase_id, States { clock: Context::empty(), items }));
+        if answers_early {
+            self.stored(Ok(()), effects);
+        }
+    }
+
+    fn stored(&mut self, outcome: Result<(), WriteError>, effects: &mut Vec<Effect>) {
+        let Phase::Store(chosen) = &self.phase else { return };
+        if let Err(error) = outcome {
+            return self.fail(error, effects);
+        }
+        let is_own = chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
+        if let Some(Register { accepted, lineage, .. }) = chosen {
+            (self.term.finished, self.term.lineage, self.term.ballot) =
+                (*accepted, *lineage, Some(self.ballot));
+        }
+        match self.evaluation.take_if(|_| is_own) {
+            Some(evaluation) => self.finish(evaluation.outcomes, effects),
+            None => self.prepare(effects),
+        }
+    }
+
+    /// This leader cannot go on. If it has proposed the group's writes, another one may finish them.
+    fn fail(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
+        match self.doubted.clone().filter(|_| self.evaluation.is_some()) {
+            Some(doubted) => {
+                self.term.ballot = None;
+                self.enter(Phase::HandOver(cause));
+                effects.push(Effect::HandOver(Box::new(doubted)));
+            }
+            None => self.give_up(cause, effects),
+        }
+    }
+
+    fn settled(&mut self, verdict: Option<Verdict>, effects: &mut Vec<Effect>) {
+        let Phase::HandOver(cause) = &self.phase else { return };
+        let cause = cause.clone();
+        let Some(verdict) = verdict else { return self.pause(cause, effects) };
+        match self.evaluation.take().filter(|_| verdict == Verdict::Finished) {
+            Some(Evaluation { outcomes, repairs, .. }) => {
+                // A refusal may rest on a repair, which the other leader has not stored.
+                let stands = |outcome: RequestOutcome| {
+                    outcome.map_err(
+                        |refusal| if repairs.is_empty() { refusal } else { WriteError::NoCoordinator },
+                    )
+                };
+                self.finish(outcomes.into_iter().map(stands).collect(), effects);
+            }
+            None => self.give_up(cause, effects),
+        }
+    }
+
+    /// Ends without a decision. Only the writes in a proposal that a replica may have accepted have an unknown outcome.
+    fn give_up(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
+        let (not_applied, unknown) = match cause {
+            WriteError::Unknown(_) => (WriteError::NoCoordinator, cause),
+            _ => (cause, WriteError::Unknown(UnknownCause::Replicas)),
+        };
+        let outcomes = match self.evaluation.take().filter(|_| self.doubted.is_some()) {
+            // A refusal may rest on the writes before it, so it cannot be answered either.
+            Some(evaluation) => evaluation.outcomes.iter().map(Result::is_ok).collect(),
+            None => vec![false; self.group.len()],
+        };
+        let error = |is_proposed| Err(if is_proposed { unknown.clone() } else { not_applied.clone() });
+        self.finish(outcomes.into_iter().map(error).collect(), effects);
+    }
+
+    fn finish(&mut self, outcomes: Vec<RequestOutcome>, effects: &mut Vec<Effect>) {
+        self.enter(Phase::Done);
+        effects.push(Effect::Finish(outcomes));
+    }
+}

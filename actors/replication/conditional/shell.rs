@@ -1,0 +1,443 @@
+//! The leader's shell: a queue for each shard, and a task that decides it group by group.
+
+use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
+use super::group::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
+use crate::message::{Message, RegisterAnswer, decode};
+use crate::router::Router;
+use crate::write::core::write_plan;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::clock::wall_now;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{
+    CONDITIONAL_ITEMS_MAX, CONDITIONAL_QUEUE_MAX, LATE_COMMIT_MS, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX,
+    PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALL_WAIT_S,
+    STALLED_AFTER_MS, WRITE_TIMEOUT_S,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::layout::Layout;
+use troupe_shard::{
+    ItemWrite, ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError, WritePlan,
+};
+use troupe_transport::{Link, Subsystem};
+
+/// The queues of the shards that this node leads. Clones share them.
+#[derive(Clone)]
+pub(crate) struct LeaderQueues(Arc<[Mutex<LeaderQueue>]>);
+
+#[derive(Default)]
+struct LeaderQueue {
+    waiting: VecDeque<Waiting>,
+    /// Proposals that other nodes want settled. They go first.
+    settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
+    /// `None` while a task decides the queue.
+    term: Option<LeaderTerm>,
+}
+
+struct Waiting {
+    /// Without writes, it only asks for the open proposal to be finished.
+    request: ConditionalRequest,
+    /// Whether it stays here if the disk stalls, because no other replica can lead.
+    waits_for_disk: bool,
+    answer: oneshot::Sender<RequestOutcome>,
+}
+
+impl Default for LeaderQueues {
+    fn default() -> LeaderQueues {
+        let queue =
+            |_| Mutex::new(LeaderQueue { term: Some(LeaderTerm::default()), ..LeaderQueue::default() });
+        LeaderQueues(ShardIndex::all().map(queue).collect())
+    }
+}
+
+impl LeaderQueues {
+    fn of(&self, shard: ShardIndex) -> MutexGuard<'_, LeaderQueue> {
+        self.0[shard.index()].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Decides writes of which at least one has a condition, with this node as their leader. If its disk has stalled, it
+/// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`. Dropping the future withdraws writes that are not
+/// proposed yet.
+pub(crate) async fn write(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    writes: Arc<Vec<ItemWrite>>,
+    plan: WritePlan,
+    waits_for_disk: bool,
+) -> RequestOutcome {
+    let is_sole = router.is_sole(&plan.layout, shard);
+    if waits_for_disk {
+        // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
+        // cannot hand it over to another leader, so it does not wait to be sure of the stall.
+        let late = Duration::from_millis(if is_sole { LATE_COMMIT_MS } else { STALLED_AFTER_MS });
+        let answered = router.shards().lane(shard).wait_if_late(late);
+        timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
+    } else if router.shards().is_stalled(shard) && !is_on(Mutation::StalledLeaderStays) {
+        return Err(WriteError::Overloaded);
+    }
+    if !is_sole {
+        return enqueue(router, queues, shard, writes, waits_for_disk).await;
+    }
+    match router.shards().write(shard, Arc::clone(&writes), plan.clone()).await {
+        // A proposal is left from the time when the shard had other replicas.
+        Err(WriteError::Contended) => {
+            enqueue(router, queues, shard, Arc::default(), true).await?;
+            router.shards().write(shard, writes, plan).await
+        }
+        outcome => outcome,
+    }
+}
+
+/// Settles the open proposal of another node's register, with this node as the leader. `None` if it cannot.
+pub(crate) async fn settle(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    register: Register,
+) -> Option<Verdict> {
+    let (answer, answered) = oneshot::channel();
+    submit(router, queues, shard, |queue| queue.settlements.push_back((register, answer))).ok()?;
+    answered.await.ok()
+}
+
+async fn enqueue(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    writes: Arc<Vec<ItemWrite>>,
+    waits_for_disk: bool,
+) -> RequestOutcome {
+    debug_assert!(writes.len() <= CONDITIONAL_ITEMS_MAX, "the gateway and the wire enforce this");
+    let request = ConditionalRequest { quota: router.shards().quota_of(&writes), writes };
+    let (answer, answered) = oneshot::channel();
+    submit(router, queues, shard, |queue| {
+        queue.waiting.push_back(Waiting { request, waits_for_disk, answer });
+    })?;
+    match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+        Ok(Ok(outcome)) => outcome,
+        Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
+        Err(_) => Err(WriteError::Unknown(UnknownCause::Replicas)),
+    }
+}
+
+/// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if its receiver is.
+fn submit(
+    router: &Arc<Router>,
+    queues: &LeaderQueues,
+    shard: ShardIndex,
+    add: impl FnOnce(&mut LeaderQueue),
+) -> Result<(), WriteError> {
+    let mut queue = queues.of(shard);
+    if queue.waiting.len() + queue.settlements.len() >= CONDITIONAL_QUEUE_MAX {
+        return Err(WriteError::Contended);
+    }
+    add(&mut queue);
+    let idle = queue.term.take();
+    drop(queue);
+    if let Some(term) = idle {
+        // Half of a leader's requests go to its own shard, and then wake no other thread.
+        let leader = Leader { router: Arc::clone(router), queues: queues.clone(), shard, term: Some(term) };
+        router.shards().spawn_beside(shard, leader.run());
+    }
+    Ok(())
+}
+
+/// The task that decides the queue of one shard.
+struct Leader {
+    router: Arc<Router>,
+    queues: LeaderQueues,
+    shard: ShardIndex,
+    /// `None` once it is back in the queue.
+    term: Option<LeaderTerm>,
+}
+
+/// What one decision is about.
+enum LeaderWork {
+    Group(Vec<Waiting>),
+    Settlement(Box<Register>, oneshot::Sender<Verdict>),
+}
+
+impl Leader {
+    async fn run(mut self) {
+        while let Some(work) = self.next_work() {
+            match work {
+                LeaderWork::Group(mut group) => {
+                    let outcomes = match self.decide(&group, None).await {
+                        Ok((outcomes, _)) => outcomes,
+                        Err(error) => vec![Err(error); group.len()],
+                    };
+                    let deferred = group.split_off(outcomes.len());
+                    // A client may have hung up.
+                    group
+                        .into_iter()
+                        .zip(outcomes)
+                        .for_each(|(waiting, outcome)| _ = waiting.answer.send(outcome));
+                    for waiting in deferred.into_iter().rev() {
+                        self.queues.of(self.shard).waiting.push_front(waiting);
+                    }
+                }
+                LeaderWork::Settlement(register, answer) => {
+                    if let Ok((_, Some(verdict))) = self.decide(&[], Some(*register)).await {
+                        let _ = answer.send(verdict);
+                    }
+                }
+            }
+            let shards = self.router.shards();
+            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.is_stalled(self.shard)
+            {
+                // A failure leaves the proposal to `finish_idle_proposals`.
+                let _ = self.decide(&[], None).await;
+            }
+        }
+    }
+
+    /// The next work that still has a client. If there is none, the task has to end.
+    fn next_work(&mut self) -> Option<LeaderWork> {
+        self.step_down_if_stalled();
+        let mut queue = self.queues.of(self.shard);
+        queue.settlements.retain(|(_, answer)| !answer.is_closed());
+        if let Some((register, answer)) = queue.settlements.pop_front() {
+            return Some(LeaderWork::Settlement(Box::new(register), answer));
+        }
+        queue.waiting.retain(|waiting| !waiting.answer.is_closed());
+        if queue.waiting.is_empty() {
+            *queue = LeaderQueue { term: self.term.take(), ..LeaderQueue::default() };
+            return None;
+        }
+        let size = group_size(queue.waiting.iter().map(|waiting| &waiting.request));
+        Some(LeaderWork::Group(queue.waiting.drain(..size).collect()))
+    }
+
+    /// If the disk has stalled, refuses the queued work that another replica can do, and returns `true`.
+    fn step_down_if_stalled(&self) -> bool {
+        let is_stalled = self.router.shards().is_stalled(self.shard) && !is_on(Mutation::StalledLeaderStays);
+        if is_stalled {
+            let mut queue = self.queues.of(self.shard);
+            queue.settlements.clear();
+            for waiting in std::mem::take(&mut queue.waiting) {
+                match waiting.waits_for_disk {
+                    true => queue.waiting.push_back(waiting),
+                    false => _ = waiting.answer.send(Err(WriteError::Overloaded)),
+                }
+            }
+        }
+        is_stalled
+    }
+
+    fn plan(&self, layout: &Layout) -> Result<DecisionPlan, WriteError> {
+        let (node, shard, shards) = (self.router.node(), self.shard, self.router.shards());
+        write_plan(layout, node, shard)?;
+        let (peers, leader) = (peers(&self.router, layout, shard), shards.random().max(1));
+        Ok(DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits: shards.limits() })
+    }
+
+    async fn decide(
+        &mut self,
+        group: &[Waiting],
+        settled: Option<Register>,
+    ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
+        let (router, shard, term) = (&*self.router, self.shard, self.term.unwrap_or_default());
+        let (layout, shards) = (router.layout(), router.shards());
+        let plan = self.plan(&layout)?;
+        // Most replies that are timed need no commit, so a leader waits longer than a read does.
+        let hedge_delay = 3 * router.hedge_delay(&plan.peers);
+        let mut losses = shards.peer_losses(shard);
+        let (mut decision, mut effects) = match settled {
+            Some(register) => Decision::settle(term, plan, register),
+            None => {
+                Decision::start(term, plan, group.iter().map(|waiting| waiting.request.clone()).collect())
+            }
+        };
+        let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
+        let (mut hedge, mut hedges) = (pin!(sleep(hedge_delay)), false);
+        let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
+        // A decision steps down once. If no other leader settles its proposal, the proposal waits for the disk.
+        let mut may_step_down = !group.iter().any(|waiting| waiting.waits_for_disk);
+        loop {
+            for effect in std::mem::take(&mut effects) {
+                hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
+                if hedges {
+                    hedge.as_mut().reset(Instant::now() + hedge_delay);
+                }
+                if let Effect::Finish(outcomes) = effect {
+                    self.term = Some(decision.term());
+                    return Ok((outcomes, decision.verdict()));
+                }
+                pending.extend(carry_out(router, &layout, shard, effect));
+            }
+            let event = tokio::select! {
+                biased;
+                Some(event) = pending.next() => event,
+                () = &mut hedge, if hedges => {
+                    hedges = false;
+                    Event::Late
+                }
+                () = &mut stall_check => {
+                    stall_check.as_mut().reset(Instant::now() + Duration::from_millis(STALL_CHECK_MS));
+                    if !(self.step_down_if_stalled() && std::mem::take(&mut may_step_down)) {
+                        continue;
+                    }
+                    Event::Stalled
+                }
+            };
+            let now = LeaderTime { wall: wall_now(), cluster: shards.time().now() };
+            let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
+            let abandoned = (0..group.len()).filter(|at| group[*at].answer.is_closed()).map(Event::Abandoned);
+            for event in abandoned.chain(has_lost.then_some(Event::PeerLostData)).chain([event]) {
+                effects.extend(decision.step(now, event));
+            }
+        }
+    }
+}
+
+/// The other replicas of all live layout versions that can be reached, the nearest first.
+fn peers(router: &Router, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
+    let others: Vec<NodeId> =
+        layout.holders(shard).into_iter().filter(|node| *node != router.node()).collect();
+    router.nearest(&others)
+}
+
+/// Starts an effect, and returns the event that it will lead to.
+fn carry_out<'r>(
+    router: &'r Router,
+    layout: &'r Layout,
+    shard: ShardIndex,
+    effect: Effect,
+) -> Option<BoxFuture<'r, Event>> {
+    Some(match effect {
+        Effect::Ask { phase, node, request } => ask(router, layout, shard, phase, node, request),
+        Effect::Store(phase, states) => {
+            let stored = router.shards().store_decided(shard, states, layout.clone());
+            Box::pin(async move { Event::Stored(phase, stored.await) })
+        }
+        Effect::HandOver(register) => Box::pin(async move {
+            let others = router.leaders(layout, shard).into_iter().filter(|node| *node != router.node());
+            for node in others {
+                if let Some(verdict) =
+                    settle_at(router, node, layout.version().number, shard, &register).await
+                {
+                    return Event::Settled(Some(verdict));
+                }
+            }
+            Event::Settled(None)
+        }),
+        Effect::Pause(pause_ms) => Box::pin(async move {
+            sleep(Duration::from_millis(router.shards().random() % pause_ms)).await;
+            Event::Resumed(peers(router, layout, shard))
+        }),
+        Effect::Finish(_) => return None,
+    })
+}
+
+/// Asks another node to [`settle`] a proposal. The request is on its way when this returns.
+fn settle_at(
+    router: &Router,
+    node: NodeId,
+    version: u64,
+    shard: ShardIndex,
+    register: &Register,
+) -> impl Future<Output = Option<Verdict>> + use<> {
+    let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
+    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S);
+    let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
+    async move { decode(&answer.await.ok()?).ok()? }
+}
+
+/// A task that is dropped with its thread leaves the queue to the next one, which begins with a new ballot.
+impl Drop for Leader {
+    fn drop(&mut self) {
+        if self.term.is_some() {
+            let mut queue = self.queues.of(self.shard);
+            queue.waiting.drain(..).for_each(|waiting| _ = waiting.answer.send(Err(WriteError::Stopping)));
+            queue.settlements.clear();
+            queue.term = Some(LeaderTerm::default());
+        }
+    }
+}
+
+/// Sends a request to a replica. One to another node is on its way when this returns.
+fn ask<'r>(
+    router: &'r Router,
+    layout: &Layout,
+    shard: ShardIndex,
+    phase: PhaseId,
+    node: NodeId,
+    request: RegisterRequest,
+) -> BoxFuture<'r, Event> {
+    if node == router.node() {
+        let replied = router.shards().ask_register(shard, request);
+        return Box::pin(async move { Event::Replied { phase, node, reply: replied.await } });
+    }
+    let body = Message::Register { version: layout.version().number, shard, request }.encode();
+    let deadline = Duration::from_secs(REGISTER_TIMEOUT_S);
+    let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
+    Box::pin(async move {
+        let answer = answer.await.ok().and_then(|body| RegisterAnswer::decode(&body).ok());
+        let reply = answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0);
+        Event::Replied { phase, node, reply }
+    })
+}
+
+/// Finishes the proposals that stay open at this node: those of a leader that has failed, and each last one before a
+/// shard falls idle. The task sleeps while there is none, and ends with the router.
+pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQueues, accepted: Arc<Notify>) {
+    let mut open = BTreeMap::<ShardIndex, (ProposalId, u32)>::new();
+    loop {
+        sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
+        let Some(router) = router.upgrade() else { return };
+        let (layout, before) = (router.layout(), std::mem::take(&mut open));
+        for shard in ShardIndex::all() {
+            let register = router.shards().register(shard);
+            if register.open.is_none() {
+                continue;
+            }
+            let unchanged = before.get(&shard).filter(|(id, _)| *id == register.accepted);
+            let ticks = unchanged.map_or(0, |(_, ticks)| ticks + 1);
+            // Only the leader runs a ballot. Another replica that did would interrupt it.
+            let leader = router.leaders(&layout, shard).first().copied();
+            let is_leader = leader == Some(router.node());
+            let is_due = ticks > if is_leader { 0 } else { PROPOSAL_REMINDER_TICKS };
+            open.insert(shard, (register.accepted, if is_due { 0 } else { ticks }));
+            // A failure leaves the proposal open, and it is tried again.
+            match leader.filter(|_| is_due && queues.of(shard).term.is_some()) {
+                Some(_) if is_leader => {
+                    let (router, queues) = (Arc::clone(&router), queues.clone());
+                    tokio::spawn(
+                        async move { enqueue(&router, &queues, shard, Arc::default(), false).await },
+                    );
+                }
+                Some(leader) => {
+                    tokio::spawn(remind(Arc::clone(&router), queues.clone(), leader, shard, register));
+                }
+                None => {}
+            }
+        }
+        drop((router, layout));
+        if open.is_empty() {
+            accepted.notified().await;
+        }
+    }
+}
+
+/// Has the leader settle a proposal that stays open here, or settles it here if the leader cannot.
+async fn remind(
+    router: Arc<Router>,
+    queues: LeaderQueues,
+    leader: NodeId,
+    shard: ShardIndex,
+    register: Register,
+) {
+    let version = router.layout().version().number;
+    if settle_at(&router, leader, version, shard, &register).await.is_none() {
+        settle(&router, &queues, shard, register).await;
+    }
+}

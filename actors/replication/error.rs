@@ -1,0 +1,22 @@
+//! The one error of reads and polls.
+
+use troupe_shard::PollError;
+use troupe_store::StoreError;
+
+/// A read or a poll failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// Fewer replicas answered than a read quorum needs.
+    #[error("too few replicas can be reached: try again")]
+    Unavailable,
+    /// The item, or the first item of a page, has this many bytes, which exceeds the caller's limit. The caller may reserve
+    /// the memory and repeat the call: a reader continues at that item.
+    #[error("there is no memory for an item of {0} bytes: try again")]
+    TooLarge(usize),
+    /// A shard refused the poll.
+    #[error(transparent)]
+    Poll(#[from] PollError),
+    /// This node is the only replica and cannot read its store.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}

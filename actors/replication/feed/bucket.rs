@@ -1,0 +1,270 @@
+//! The feed of a whole bucket: the items that the change logs name, and after a reset a listing of all others.
+//!
+//! The two take turns, so that the logs do not run away from a client while it receives a large bucket. Both read the
+//! present state of an item, so their order does not matter.
+
+use super::{EmitEvent, Feed, FeedEvent};
+use crate::bucket_watch::shell::{BucketWatch, LoggedItems, WatchStep};
+use crate::index::shell::IndexEntry;
+use crate::range_poll::shell::{RangeChange, RangeChanges};
+use crate::{ReadError, Replicas};
+use std::collections::{BTreeMap, VecDeque};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::limits::{CHANGE_BYTES_FIXED, WATCH_INDEX_BYTES_MAX};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::SeenMarker;
+use troupe_shard::{LogPosition, PollError};
+use troupe_store::range::KeyRange;
+
+/// What a client has received of a bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BucketPosition {
+    /// A cursor in the change log of each node.
+    pub logs: Vec<LogPosition>,
+    /// While the bucket is being listed: the last partition that was sent whole, or nothing before the first.
+    pub listed_upto: Option<String>,
+}
+
+/// The changes of the partitions of a bucket whose keys begin with a prefix. Each replica logs a write at its own time, so
+/// the feed may emit the same state of an item once for each.
+pub struct BucketFeed {
+    replicas: Replicas,
+    bucket: BucketId,
+    prefix: String,
+    watch: BucketWatch,
+    /// The rest of the last [`WatchStep::Changed`].
+    changed: Option<ChangedItems>,
+    listing: Option<BucketListing>,
+    is_listings_turn: bool,
+    owes_ready: bool,
+    emitted: Option<BucketPosition>,
+}
+
+struct ChangedItems {
+    keys: BTreeMap<Partition, LoggedItems>,
+    /// The read of the first partition, and how many items it has returned.
+    reading: Option<(RangeChanges, usize)>,
+}
+
+#[derive(Default)]
+struct BucketListing {
+    /// The last partition that was sent whole; empty before the first.
+    after: String,
+    next: VecDeque<Partition>,
+    /// The read of the first of `next`.
+    reading: Option<RangeChanges>,
+}
+
+impl BucketFeed {
+    /// Continues from `position`. If that is not possible, the first event is a reset.
+    pub fn new(replicas: Replicas, bucket: BucketId, prefix: String, position: BucketPosition) -> BucketFeed {
+        let is_inside = |after: &String| after.is_empty() || after.starts_with(&prefix);
+        let is_usable = position.listed_upto.as_ref().is_none_or(is_inside);
+        let BucketPosition { logs, listed_upto } =
+            if is_usable { position } else { BucketPosition::default() };
+        BucketFeed {
+            watch: replicas.watch_bucket(bucket, prefix.clone(), &logs),
+            replicas,
+            bucket,
+            prefix,
+            changed: None,
+            listing: listed_upto
+                .filter(|_| !is_on(Mutation::ListingNotResumed))
+                .map(|after| BucketListing { after, ..BucketListing::default() }),
+            is_listings_turn: false,
+            owes_ready: true,
+            emitted: None,
+        }
+    }
+
+    async fn step(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<bool, ReadError> {
+        if self.changed.is_none() && !(self.is_listings_turn && self.listing.is_some()) {
+            let step = self.watch.next_step().await?;
+            if self.listing.is_none() && self.watch.is_caught_up() && std::mem::take(&mut self.owes_ready) {
+                emit(FeedEvent::Ready);
+                self.emitted = None;
+                self.emit_position(emit);
+            }
+            match step {
+                WatchStep::Reset => {
+                    emit(FeedEvent::Reset(None, &BucketPosition::default()));
+                    (self.listing, self.owes_ready, self.emitted) =
+                        (Some(BucketListing::default()), true, None);
+                    return Ok(false);
+                }
+                WatchStep::Changed(keys) => {
+                    let keys =
+                        keys.into_iter().filter_map(|(key, items)| Some((self.partition(key)?, items)));
+                    self.changed = Some(ChangedItems { keys: keys.collect(), reading: None });
+                    if is_on(Mutation::PositionSentBeforeItsItems) {
+                        self.watch.delivered();
+                        self.emit_position(emit);
+                    }
+                }
+                WatchStep::Idle if self.listing.is_some() => self.is_listings_turn = true,
+                WatchStep::Idle => {
+                    self.emit_position(emit);
+                    return Ok(true);
+                }
+            }
+        }
+        match self.changed {
+            Some(_) => self.emit_changed(item_bytes_max, emit).await?,
+            None => self.emit_listed(item_bytes_max, emit).await?,
+        }
+        Ok(false)
+    }
+
+    /// Emits one page of the changed items.
+    async fn emit_changed(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let Some(changed) = &mut self.changed else { return Ok(()) };
+        if let Some((partition, logged)) = changed.keys.first_key_value() {
+            let (mut changes, mut found) = match changed.reading.take() {
+                Some(reading) => reading,
+                None => (self.replicas.changed_items(partition, &logged.sort_keys)?, 0),
+            };
+            let mut on_change = |change: RangeChange<'_>| match change {
+                RangeChange::Item(sort_key, item) if item.sibling_count() > 0 => {
+                    found += 1;
+                    emit(FeedEvent::Item(partition, sort_key, item));
+                }
+                RangeChange::Item(..) | RangeChange::Marker(_) => {}
+            };
+            let is_one_gone = match changes.next_page(item_bytes_max, &mut on_change).await {
+                Ok(true) => found < logged.sort_keys.len(),
+                Err(ReadError::Poll(PollError::MarkerExpired)) => true,
+                unfinished @ (Ok(false) | Err(ReadError::TooLarge(_))) => {
+                    changed.reading = Some((changes, found));
+                    return unfinished.map(drop);
+                }
+                Err(error) => return Err(error),
+            };
+            if !self.watch.confirm_readers(partition.shard(), logged, &changes.readers()) {
+                (self.changed, self.is_listings_turn) = (None, true);
+                return Ok(());
+            }
+            if is_one_gone {
+                return Err(PollError::MarkerExpired.into());
+            }
+            changed.keys.pop_first();
+        }
+        if changed.keys.is_empty() {
+            self.watch.delivered();
+            (self.changed, self.is_listings_turn) = (None, true);
+            self.emit_position(emit);
+        }
+        Ok(())
+    }
+
+    /// Emits one page of the listing. It may skip deletions and be repeated after an error, because the logs name
+    /// whatever has changed since the reset.
+    async fn emit_listed(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<(), ReadError> {
+        let next = match &self.listing {
+            Some(listing) if listing.next.is_empty() => self.partitions_after(&listing.after).await?,
+            Some(_) | None => Vec::new(),
+        };
+        let Some(listing) = &mut self.listing else { return Ok(()) };
+        listing.next.extend(next);
+        let Some(partition) = listing.next.front().cloned() else {
+            (self.listing, self.is_listings_turn) = (None, false);
+            return Ok(());
+        };
+        let mut changes = match listing.reading.take() {
+            Some(changes) => changes,
+            None => self.replicas.changes(&partition, KeyRange::all(), SeenMarker::default()).await?,
+        };
+        let mut on_change = |change: RangeChange<'_>| match change {
+            RangeChange::Item(sort_key, item) if item.sibling_count() > 0 && !item.is_tombstone() => {
+                emit(FeedEvent::Item(&partition, sort_key, item));
+            }
+            RangeChange::Item(..) | RangeChange::Marker(_) => {}
+        };
+        let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
+        if matches!(is_last, Ok(false) | Err(ReadError::TooLarge(_))) {
+            listing.reading = Some(changes);
+        }
+        if is_last? {
+            partition.key.as_str().clone_into(&mut listing.after);
+            listing.next.pop_front();
+            self.emit_position(emit);
+        }
+        self.is_listings_turn = false;
+        Ok(())
+    }
+
+    /// The next partitions of the index; none at its end.
+    async fn partitions_after(&self, after: &str) -> Result<Vec<Partition>, ReadError> {
+        let mut range = KeyRange::prefix(&self.prefix);
+        if !after.is_empty() {
+            range.pass(after);
+        }
+        let (mut index, mut keys, mut bytes) = (self.replicas.index(self.bucket, range, None), Vec::new(), 0);
+        while bytes < WATCH_INDEX_BYTES_MAX
+            && let IndexEntry::Partition(key, _) = index.next().await?
+        {
+            bytes += CHANGE_BYTES_FIXED + key.len();
+            keys.extend(PartitionKey::new(&key).ok().and_then(|key| self.partition(key)));
+        }
+        Ok(keys)
+    }
+
+    /// `None` outside the prefix, which may be all that the client is permitted to read.
+    fn partition(&self, key: PartitionKey) -> Option<Partition> {
+        key.as_str().starts_with(&self.prefix).then(|| Partition::new(self.bucket, key))
+    }
+
+    fn emit_position(&mut self, emit: EmitEvent<'_, BucketPosition>) {
+        let listed_upto = self.listing.as_ref().map(|listing| listing.after.clone());
+        let position = BucketPosition { logs: self.watch.positions(), listed_upto };
+        if self.emitted.as_ref() != Some(&position) {
+            emit(FeedEvent::Position(&position));
+            self.emitted = Some(position);
+        }
+    }
+}
+
+impl Feed for BucketFeed {
+    type Position = BucketPosition;
+
+    async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, BucketPosition>,
+    ) -> Result<bool, ReadError> {
+        match self.step(item_bytes_max, emit).await {
+            // An item of a log is gone: its tombstone was collected before the client received it.
+            Err(ReadError::Poll(PollError::MarkerExpired)) => {
+                self.watch = self.replicas.watch_bucket(self.bucket, self.prefix.clone(), &[]);
+                (self.changed, self.listing) = (None, None);
+                Ok(false)
+            }
+            is_last => is_last,
+        }
+    }
+
+    async fn changed(&mut self) {
+        self.watch.changed().await;
+    }
+
+    fn pending_bytes(&self) -> usize {
+        let changed = self.changed.iter().flat_map(|changed| &changed.keys);
+        let changed = changed.flat_map(|(partition, logged)| {
+            logged.sort_keys.iter().map(SortKey::as_str).chain([partition.key.as_str()])
+        });
+        let listed =
+            self.listing.iter().flat_map(|listing| &listing.next).map(|partition| partition.key.as_str());
+        changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).sum()
+    }
+}

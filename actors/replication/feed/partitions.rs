@@ -1,0 +1,248 @@
+//! The feed of a list of partitions: one range poll for each, which never ends.
+
+use super::{EmitEvent, Feed, FeedEvent};
+use crate::poll::core::Event;
+use crate::poll::read_set::ReadSetSubscription;
+use crate::range_poll::shell::{RangeChange, RangeChanges};
+use crate::{ReadError, Replicas};
+use futures_util::future::join_all;
+use std::cell::Cell;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use troupe_base::clock::{WallMs, monotonic_now};
+use troupe_base::ids::{NodeId, Partition, PartitionHash};
+use troupe_base::limits::WATCH_MARKER_RENEWAL_S;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::SeenMarker;
+use troupe_shard::{PollError, Watched};
+use troupe_store::range::KeyRange;
+
+/// A seen marker for each partition of which the client has a whole copy.
+pub type PartitionMarkers = Vec<(PartitionHash, SeenMarker)>;
+
+/// The changes of some partitions.
+pub struct PartitionsFeed {
+    replicas: Replicas,
+    layout_changes: watch::Receiver<()>,
+    partitions: Vec<WatchedPartition>,
+    /// The read of the first partition that is due.
+    reading: Option<Box<Reading>>,
+    /// Whether the feed has yet to begin with a reset of everything.
+    owes_reset: bool,
+    owes_ready: bool,
+    /// Whether the client gets a position when the feed has caught up, even if no item changed.
+    owes_position: bool,
+    /// When all markers are replaced. That of a quiet partition would expire when a tombstone of another one in its shard
+    /// is collected.
+    renews_at: Instant,
+}
+
+struct WatchedPartition {
+    partition: Partition,
+    copy: ClientCopy,
+    subscribed: Option<ReadSetSubscription>,
+    /// The replicas of its last read.
+    readers: Vec<NodeId>,
+    /// Whether it is read before the feed waits again.
+    is_due: bool,
+}
+
+/// What the client holds of a partition.
+#[derive(PartialEq, Eq)]
+enum ClientCopy {
+    /// Anything, so it must drop that.
+    Unknown,
+    Empty,
+    Seen(SeenMarker),
+}
+
+struct Reading {
+    changes: RangeChanges,
+    began: WallMs,
+    marker: SeenMarker,
+    has_items: bool,
+}
+
+impl PartitionsFeed {
+    /// Continues each partition from its marker, and resets those without one. `layout_changes` signals each new layout.
+    pub fn new(
+        replicas: Replicas,
+        layout_changes: watch::Receiver<()>,
+        partitions: impl IntoIterator<Item = (Partition, Option<SeenMarker>)>,
+    ) -> PartitionsFeed {
+        let watched = |(partition, marker): (Partition, Option<SeenMarker>)| {
+            let copy = marker.map_or(ClientCopy::Unknown, ClientCopy::Seen);
+            let is_due = copy == ClientCopy::Unknown || !is_on(Mutation::ReadyBeforeTheResumedPartitions);
+            WatchedPartition { partition, copy, subscribed: None, readers: Vec::new(), is_due }
+        };
+        let partitions: Vec<WatchedPartition> = partitions.into_iter().map(watched).collect();
+        PartitionsFeed {
+            owes_reset: partitions.iter().all(|watched| watched.copy == ClientCopy::Unknown),
+            renews_at: next_renewal(&replicas),
+            replicas,
+            layout_changes,
+            partitions,
+            reading: None,
+            owes_ready: true,
+            owes_position: true,
+        }
+    }
+
+    /// Subscribes if necessary, and only then asks what changed.
+    async fn begin(
+        &mut self,
+        at: usize,
+        emit: EmitEvent<'_, PartitionMarkers>,
+    ) -> Result<Box<Reading>, ReadError> {
+        if self.partitions[at].copy == ClientCopy::Unknown {
+            emit(FeedEvent::Reset(Some(&self.partitions[at].partition.key), &self.position()));
+            (self.owes_ready, self.owes_position) = (true, true);
+        }
+        let WatchedPartition { partition, copy, subscribed, .. } = &mut self.partitions[at];
+        let seen = match copy {
+            ClientCopy::Seen(marker) => marker.clone(),
+            ClientCopy::Unknown | ClientCopy::Empty => {
+                *copy = ClientCopy::Empty;
+                SeenMarker::default()
+            }
+        };
+        if subscribed.is_none() {
+            let watched = Watched::Range(partition.hash, KeyRange::all());
+            let layout_changes = self.layout_changes.clone();
+            *subscribed = Some(ReadSetSubscription::new(&self.replicas, layout_changes, &watched).await?);
+        }
+        let began = self.replicas.time().now().hides_upto;
+        let changes = self.replicas.changes(partition, KeyRange::all(), seen).await?;
+        Ok(Box::new(Reading { changes, began, marker: SeenMarker::default(), has_items: false }))
+    }
+
+    /// Reads one page of a partition. After an error other than [`ReadError::TooLarge`], its read begins again.
+    async fn read(
+        &mut self,
+        at: usize,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, PartitionMarkers>,
+    ) -> Result<(), ReadError> {
+        let mut reading = match self.reading.take() {
+            Some(reading) => reading,
+            None => self.begin(at, emit).await?,
+        };
+        let Reading { changes, began, marker, has_items } = &mut *reading;
+        let WatchedPartition { partition, copy, readers, is_due, .. } = &mut self.partitions[at];
+        let is_listing = !matches!(copy, ClientCopy::Seen(_));
+        let mut on_change = |change: RangeChange<'_>| match change {
+            RangeChange::Marker(next) => *marker = next.issued_at(*began),
+            RangeChange::Item(_, item) if is_listing && item.is_tombstone() => {}
+            RangeChange::Item(sort_key, item) => {
+                *has_items = true;
+                emit(FeedEvent::Item(partition, sort_key, item));
+            }
+        };
+        let is_last = changes.next_page(item_bytes_max, &mut on_change).await;
+        if is_listing && reading.has_items {
+            // If the listing has to begin again, the items so far may have been deleted meanwhile.
+            *copy = ClientCopy::Unknown;
+        }
+        match is_last {
+            Ok(true) => {
+                *readers = reading.changes.readers();
+                (*copy, *is_due) = (ClientCopy::Seen(reading.marker), false);
+                if reading.has_items {
+                    emit(FeedEvent::Position(&self.position()));
+                }
+            }
+            Ok(false) | Err(ReadError::TooLarge(_)) => self.reading = Some(reading),
+            Err(_) => {}
+        }
+        is_last.map(drop)
+    }
+
+    fn position(&self) -> PartitionMarkers {
+        let markers = self.partitions.iter().filter_map(|watched| match &watched.copy {
+            ClientCopy::Seen(marker) => Some((watched.partition.hash, marker.clone())),
+            ClientCopy::Unknown | ClientCopy::Empty => None,
+        });
+        markers.collect()
+    }
+
+    fn first_due(&self) -> Option<usize> {
+        self.partitions.iter().position(|watched| watched.is_due)
+    }
+
+    /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot starve the others.
+    async fn signalled(&mut self) {
+        let (replicas, is_woken) = (&self.replicas, Cell::new(false));
+        let waits = self.partitions.iter_mut().map(async |watched| {
+            let range = Watched::Range(watched.partition.hash, KeyRange::all());
+            if let Some(subscribed) = &mut watched.subscribed
+                && subscribed.next_event(replicas, &range, &watched.readers).await == Event::Lost
+            {
+                watched.subscribed = None;
+            }
+            watched.is_due = true;
+            is_woken.set(true);
+        });
+        let mut waits = pin!(join_all(waits));
+        std::future::poll_fn(|context| {
+            let _ = waits.as_mut().poll(context);
+            if is_woken.get() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+impl Feed for PartitionsFeed {
+    type Position = PartitionMarkers;
+
+    async fn next_page(
+        &mut self,
+        item_bytes_max: usize,
+        emit: EmitEvent<'_, PartitionMarkers>,
+    ) -> Result<bool, ReadError> {
+        if std::mem::take(&mut self.owes_reset) {
+            emit(FeedEvent::Reset(None, &Vec::new()));
+            self.partitions.iter_mut().for_each(|watched| watched.copy = ClientCopy::Empty);
+        }
+        if let Some(at) = self.first_due() {
+            match self.read(at, item_bytes_max, emit).await {
+                Err(ReadError::Poll(PollError::MarkerExpired)) => {
+                    self.partitions[at].copy = ClientCopy::Unknown;
+                }
+                read => read?,
+            }
+        }
+        if self.first_due().is_some() {
+            return Ok(false);
+        }
+        if std::mem::take(&mut self.owes_ready) {
+            emit(FeedEvent::Ready);
+        }
+        if std::mem::take(&mut self.owes_position) {
+            emit(FeedEvent::Position(&self.position()));
+        }
+        Ok(true)
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! {
+            biased;
+            () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {
+                self.partitions.iter_mut().for_each(|watched| watched.is_due = true);
+                (self.renews_at, self.owes_position) = (next_renewal(&self.replicas), true);
+            }
+            () = self.signalled() => {}
+        }
+    }
+
+    fn pending_bytes(&self) -> usize {
+        0
+    }
+}
+
+fn next_renewal(replicas: &Replicas) -> Instant {
+    let [shortest, longest] = WATCH_MARKER_RENEWAL_S.map(Duration::from_secs);
+    Instant::from_std(monotonic_now()) + replicas.marker_renewal().clamp(shortest, longest)
+}

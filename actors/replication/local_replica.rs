@@ -1,0 +1,355 @@
+//! Reads of this node's own replica. The shells of this node call these functions directly; `actor.rs` calls the same ones
+//! for other nodes and encodes the result.
+
+use super::error::ReadError;
+use super::index::core::{CountedPartition, PartitionsPage};
+use super::index::lanes::{IndexPage, LaneIndexReader, LaneStep};
+use super::index::outline::outline;
+use super::message::PageForm;
+use super::range_poll::marker::ChangedKeys;
+use super::range_read::core::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
+use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
+use super::range_read::merge::HashPage;
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+use troupe_base::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_causality::{Context, Item, SeenMarker};
+use troupe_shard::{Shards, Unseen, View};
+use troupe_store::range::KeyRange;
+use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoredItem};
+
+/// One replica's reply to a read.
+pub(super) struct Vote<T> {
+    /// Whether the reply counts towards a quorum. It is read after the snapshot was taken: a replica that loses rows gives
+    /// up its vote first.
+    pub(super) counts: bool,
+    pub(super) reply: T,
+}
+
+impl<T> Vote<T> {
+    fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
+        Vote { counts: shards.may_vote(shard), reply }
+    }
+
+    /// The reply, if it counts towards a quorum.
+    pub(super) fn counted(self) -> Option<T> {
+        self.counts.then_some(self.reply)
+    }
+}
+
+/// A request for a page of each of several queries, from one snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct PageRequest<'r> {
+    pub(super) partition: PartitionHash,
+    pub(super) queries: &'r [PageQuery<'r>],
+    /// The queries share the limits on bytes, and may scan [`PAGE_ITEMS_MAX`] rows together.
+    pub(super) limits: PageLimits,
+}
+
+/// One replica's reply to a [`PageRequest`].
+pub(super) struct PageReply<'a> {
+    pub(super) pages: Pages<'a>,
+    /// The sum of the state hashes of the tombstones that were read and left out. `None` if the queries exceed the limits.
+    pub(super) omitted: Option<u64>,
+}
+
+/// A page for each query, as far as the limits allow.
+pub(super) enum Pages<'a> {
+    /// States or outlines, and the clock that they were stripped by.
+    States(Context, Vec<SourcePage<'a>>),
+    Hashes(Vec<HashPage>),
+    /// The first item has this many bytes, which exceeds the request's limit.
+    TooLarge(usize),
+}
+
+impl PageReply<'_> {
+    pub(super) fn into_owned(self) -> PageReply<'static> {
+        let owned = |key: Cow<'_, str>| Cow::Owned(key.into_owned());
+        let owned_page = |page: SourcePage<'_>| {
+            let items = page.items.into_iter().map(|(key, item)| (owned(key), item.into_owned()));
+            SourcePage { items: items.collect(), upto: page.upto.map(owned) }
+        };
+        let pages = match self.pages {
+            Pages::States(clock, pages) => Pages::States(clock, pages.into_iter().map(owned_page).collect()),
+            Pages::Hashes(pages) => Pages::Hashes(pages),
+            Pages::TooLarge(bytes) => Pages::TooLarge(bytes),
+        };
+        PageReply { pages, omitted: self.omitted }
+    }
+}
+
+/// `None` if this replica failed, so that a quorum read uses the others.
+pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
+    let log = |error: &StoreError| {
+        // After a start, this is expected.
+        let awaits_row_check = matches!(error, StoreError::Unreadable(failure) if matches!(failure.cause(), FailureCause::RowsNotVerified));
+        if !awaits_row_check {
+            log::error!("reading from other replicas instead: {error}");
+        }
+    };
+    reply.inspect_err(log).ok()
+}
+
+/// The state hash of an item; `None` if it has no row.
+pub(super) fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+    let shard = key.partition.shard();
+    let hash = shards.rows(shard)?.item(key)?.map(|item| item.state_hash());
+    Ok(Vote::of(shards, shard, hash))
+}
+
+/// Passes an item's stripped state and the shard clock to `take`, as [`item_within`] returns the state.
+pub(super) fn item_state<T>(
+    shards: &Shards,
+    key: &ItemKey,
+    bytes_max: usize,
+    take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
+) -> Result<T, StoreError> {
+    let shard = key.partition.shard();
+    let View { snapshot, clock, .. } = shards.view(shard)?;
+    let item = item_within(&snapshot, key, bytes_max)?;
+    Ok(take(Vote::of(shards, shard, (item, clock))))
+}
+
+/// The item, which is empty if it has no row; or its size, if its values have more than `bytes_max` bytes.
+pub(super) fn item_within<'s>(
+    snapshot: &'s impl Snapshot,
+    key: &ItemKey,
+    bytes_max: usize,
+) -> Result<Result<Item<'s>, usize>, StoreError> {
+    let item = snapshot.item(key)?.unwrap_or_default();
+    let bytes = weight("", &item);
+    Ok(if bytes > bytes_max { Err(bytes) } else { Ok(item) })
+}
+
+/// Passes the pages of one snapshot to `take`. States borrow from the snapshot.
+pub(super) fn pages<T>(
+    shards: &Shards,
+    request: PageRequest<'_>,
+    form: PageForm,
+    take: impl FnOnce(Vote<PageReply<'_>>) -> T,
+) -> Result<T, StoreError> {
+    let PageRequest { partition, queries, limits } = request;
+    let View { snapshot, clock, .. } = shards.view(partition.shard())?;
+    // A query limits the items that are listed. Omitted tombstones count only against a full page.
+    let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
+    let (mut pages, mut omitted) = (Vec::new(), 0_u64);
+    for query in queries {
+        let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
+        let page = scan_page(&snapshot, partition, *query, &mut budget, &mut on_omitted)?;
+        page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+        pages.push(page);
+        if budget.is_spent() {
+            break;
+        }
+    }
+    let omitted = (!budget.is_spent()).then_some(omitted);
+    let pages = match form {
+        PageForm::StatesIfAllFit if omitted.is_none() => Pages::States(clock, Vec::new()),
+        PageForm::States | PageForm::StatesIfAllFit => {
+            // A larger item spends the budget, so only the last page can have one.
+            match pages.pop().map(|last| last.within(limits.item_bytes_max)) {
+                Some(Err(bytes)) if pages.is_empty() => Pages::TooLarge(bytes),
+                last => {
+                    pages.extend(last.and_then(Result::ok));
+                    Pages::States(clock, pages)
+                }
+            }
+        }
+        PageForm::Hashes => Pages::Hashes(pages.iter().map(HashPage::of).collect()),
+        PageForm::Outlines => {
+            pages.iter_mut().flat_map(|page| &mut page.items).for_each(|(_, item)| *item = outline(item));
+            Pages::States(clock, pages)
+        }
+    };
+    Ok(take(Vote::of(shards, partition.shard(), PageReply { pages, omitted })))
+}
+
+/// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all keys.
+pub(super) async fn changed_keys(
+    shards: &Shards,
+    partition: PartitionHash,
+    selection: &Selection,
+    seen: Vec<(ActorId, u64)>,
+) -> Result<ChangedKeys, ReadError> {
+    let limits = PageLimits::default();
+    let mut unseen = None;
+    if !seen.is_empty() {
+        let range = match selection {
+            Selection::Range(range) => range.clone(),
+            Selection::Keys(_) => KeyRange::all(),
+        };
+        unseen = shards.changes(partition, range, SeenMarker { seen }).await?.unseen;
+    }
+    // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
+    let snapshot = shards.rows(partition.shard())?;
+    let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
+    let page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
+    let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
+    Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
+}
+
+/// At most `rows_max` partitions of a bucket, from all lanes.
+pub(super) fn partitions(
+    shards: &Shards,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<PartitionsPage, StoreError> {
+    let voteless = ShardIndex::all().filter(|shard| !shards.may_vote(*shard)).collect();
+    let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
+    let mut reader = LaneIndexReader::new(shards.stores().len(), range, Some(rows_max as u64));
+    loop {
+        match reader.proceed() {
+            LaneStep::Ask { source, range } => {
+                reader.page(source, lane_page(shards, source, bucket, &range, rows_max)?);
+            }
+            LaneStep::Emit(key, state) => {
+                page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
+            }
+            LaneStep::End(next) => {
+                page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
+                return Ok(page);
+            }
+        }
+    }
+}
+
+/// At most `rows_max` partitions of a bucket, from a new snapshot of one lane.
+pub(super) fn lane_page(
+    shards: &Shards,
+    lane: usize,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+) -> Result<IndexPage, StoreError> {
+    let snapshot = shards.stores()[lane].snapshot()?;
+    let mut page =
+        index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))?;
+    page.expire(&snapshot, bucket, shards.time().now().hides_upto)?;
+    Ok(page)
+}
+
+/// Advances a reader over one snapshot, until the budget is spent or the selection ends.
+///
+/// # Errors
+/// [`StoreError`] if the snapshot cannot be read.
+pub fn read_items<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    reader: &mut ItemsReader,
+    budget: &mut PageBudget,
+    emit: &mut dyn FnMut(&str, &Item<'_>),
+) -> Result<ReadProgress, StoreError> {
+    while let Some(query) = reader.query(budget) {
+        let page = items_page(snapshot, partition, query, budget)?;
+        let progress = reader.step(page, budget, emit);
+        if progress != ReadProgress::More || budget.is_spent() {
+            return Ok(progress);
+        }
+    }
+    Ok(ReadProgress::End)
+}
+
+/// Reads a page of items. It borrows from the snapshot, so no value is copied. Skipped items are charged to the budget here;
+/// the reader charges the returned ones.
+///
+/// # Errors
+/// [`StoreError`] if the snapshot cannot be read.
+pub fn items_page<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    query: PageQuery<'_>,
+    budget: &mut PageBudget,
+) -> Result<SourcePage<'s>, StoreError> {
+    scan_page(snapshot, partition, query, budget, &mut |_| ())
+}
+
+/// Like [`items_page`], and passes the items that it reads and skips to `on_omitted`.
+fn scan_page<'s>(
+    snapshot: &'s impl Snapshot,
+    partition: PartitionHash,
+    query: PageQuery<'_>,
+    budget: &mut PageBudget,
+    on_omitted: &mut dyn FnMut(&Item<'_>),
+) -> Result<SourcePage<'s>, StoreError> {
+    let mut page = SourcePage { items: Vec::new(), upto: None };
+    let mut left = budget.clone();
+    let mut visit = |items: &mut Vec<ItemEntry<'s>>, key: Cow<'s, str>, stored: StoredItem<'s>| {
+        left.take_item(&key, &stored.item);
+        let is_unseen = |unseen: Unseen| unseen.is_unseen(stored.changed) && stored.item.sibling_count() > 0;
+        if query.unseen.is_none_or(is_unseen) && (query.with_tombstones || !stored.item.is_tombstone()) {
+            items.push((key, stored.item));
+        } else {
+            budget.take_item(&key, &stored.item);
+            on_omitted(&stored.item);
+        }
+        left.is_spent()
+    };
+    match query.selection {
+        Selection::Range(range) => {
+            let mut damaged = None;
+            let mut visit_row = |sort_key: &'s str, row: ScannedItem<'s>| {
+                let stored = match row {
+                    Ok(stored) => stored,
+                    Err(error) => {
+                        damaged = Some(error);
+                        return ControlFlow::Break(());
+                    }
+                };
+                let is_spent = visit(&mut page.items, Cow::Borrowed(sort_key), stored);
+                if is_spent || page.items.len() >= query.items_max {
+                    page.upto = Some(Cow::Borrowed(sort_key));
+                    return ControlFlow::Break(());
+                }
+                ControlFlow::Continue(())
+            };
+            if query.with_tombstones {
+                snapshot.scan_items(partition, range, &mut visit_row)?;
+            } else {
+                snapshot.scan_items_skipping_runs(partition, range, &mut visit_row)?;
+            }
+            if let Some(error) = damaged {
+                return Err(error);
+            }
+        }
+        Selection::Keys(keys) => {
+            let mut is_spent = false;
+            for (at, sort_key) in keys.iter().enumerate() {
+                if at > 0 && (is_spent || at >= query.items_max) {
+                    page.upto = Some(Cow::Owned(keys[at - 1].as_str().to_owned()));
+                    break;
+                }
+                let key = ItemKey { partition, sort_key: sort_key.clone() };
+                if let Some(stored) = snapshot.stored_item(&key)? {
+                    is_spent = visit(&mut page.items, Cow::Owned(sort_key.as_str().to_owned()), stored);
+                }
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Reads at most `rows_max` partitions, within the budget.
+///
+/// # Errors
+/// [`StoreError`] if the snapshot cannot be read.
+pub fn index_page(
+    snapshot: &impl Snapshot,
+    bucket: BucketId,
+    range: &KeyRange,
+    rows_max: usize,
+    budget: &mut PageBudget,
+) -> Result<IndexPage, StoreError> {
+    let mut page = IndexPage::default();
+    snapshot.scan_partitions(bucket, range, &mut |key, state| {
+        budget.take(key.len());
+        page.rows.push((key.to_owned(), state));
+        if page.rows.len() >= rows_max || budget.is_spent() {
+            page.upto = Some(key.to_owned());
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(page)
+}

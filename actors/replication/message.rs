@@ -1,0 +1,370 @@
+//! The requests that nodes send to the replicas of a shard, and their answers.
+//!
+//! ```text
+//! body    = postcard(Message)               the subsystem's byte precedes it
+//! answer  = postcard(the answer's struct)   which one follows from the question
+//!
+//! actor   varint          partition  hash[16]         key    len ‖ UTF-8
+//! clock   [(actor, time varint)], ascending by actor, once for each message
+//! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
+//! ```
+//!
+//! The order of variants is part of the wire format: only append. Decoded messages are checked against the same limits
+//! as client requests.
+
+mod answer;
+mod range;
+mod take;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub use answer::{
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer,
+    StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
+};
+pub use range::{WireQuery, WireRange, WireSelection};
+pub use take::{TakeAnswer, WireTake};
+pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
+
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use troupe_base::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{
+    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
+    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
+};
+use troupe_control::layout::ShardSet;
+use troupe_shard::{LogPosition, Register, RegisterRequest, Watched};
+
+/// A request about replicated data.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message<'a> {
+    /// Coordinate these writes of one shard in one transaction: answered by a [`WriteAnswer`].
+    Coordinate {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The writes, in the client's order.
+        #[serde(borrow)]
+        writes: Vec<WireWrite<'a>>,
+        /// Whether the answer is to carry receipts.
+        wants_receipts: bool,
+        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
+        waits_for_disk: bool,
+        /// Names the request in [`Message::Withdraw`]. Only conditional writes have a number.
+        call: Option<u64>,
+    },
+    /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
+    Check {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The writes, in the client's order.
+        #[serde(borrow)]
+        writes: Vec<WireWrite<'a>>,
+    },
+    /// Requests an item's state hash. Answered by a [`DigestAnswer`].
+    ItemDigest {
+        /// The item's partition.
+        partition: [u8; 16],
+        /// The item's sort key.
+        sort_key: &'a str,
+    },
+    /// Requests an item's state. Answered by a [`StateAnswer`].
+    ItemState {
+        /// The item's partition.
+        partition: [u8; 16],
+        /// The item's sort key.
+        sort_key: &'a str,
+        /// The largest state that the sender accepts, in bytes of values.
+        bytes_max: u64,
+    },
+    /// A page for each of several queries of a partition, from one snapshot: answered by a [`PageAnswer`].
+    ItemsPage {
+        /// The partition.
+        partition: [u8; 16],
+        /// At least one. They share the limits of one page, and are read in this order.
+        #[serde(borrow)]
+        queries: Vec<WireQuery<'a>>,
+        /// Bytes of keys and values at most. The item that exceeds it is the last one.
+        bytes_max: u32,
+        /// The largest item that the sender accepts as a state. The answer ends before a larger one.
+        item_bytes_max: u64,
+        /// In which form.
+        form: PageForm,
+    },
+    /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
+    PartitionsPage {
+        /// The bucket.
+        bucket: BucketId,
+        /// Which partition keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        /// Partitions at most, at least one.
+        rows_max: u32,
+    },
+    /// Signal every commit from now on, until [`Message::Unsubscribe`] or the end of the link: answered by a
+    /// [`SubscribeAnswer`].
+    Subscribe {
+        /// Names the subscription: unique for the sender as long as it runs.
+        poll: u64,
+        /// The item or range.
+        #[serde(borrow)]
+        watched: WireWatched<'a>,
+    },
+    /// One-way: ends a subscription.
+    Unsubscribe {
+        /// Which subscription.
+        poll: u64,
+    },
+    /// One-way: a commit touched what the receiver subscribed to.
+    Signal {
+        /// Which subscription.
+        poll: u64,
+    },
+    /// What changed in a range since a seen marker: answered by a [`ChangesAnswer`].
+    Changes {
+        /// The partition.
+        partition: [u8; 16],
+        /// Which sort keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        /// The marker's pairs.
+        marker: Vec<(ActorId, u64)>,
+    },
+    /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
+    ChangedKeys {
+        /// The partition.
+        partition: [u8; 16],
+        /// Which keys.
+        #[serde(borrow)]
+        selection: WireSelection<'a>,
+        /// The marker's pairs. Without any, all keys count as changed.
+        marker: Vec<(ActorId, u64)>,
+    },
+    /// A leader's request to the register of a shard. Answered by a [`RegisterAnswer`].
+    Register {
+        /// The newest layout version that the leader knows.
+        version: u64,
+        /// The shard.
+        shard: ShardIndex,
+        /// The request.
+        request: RegisterRequest,
+    },
+    /// Run a take. The number names it in [`Message::Withdraw`]. Answered by a [`TakeAnswer`].
+    Take(u64, #[serde(borrow)] WireTake<'a>),
+    /// Requests a page of a bucket's change log. Answered by a [`troupe_shard::LogPage`].
+    ChangeLog {
+        /// The bucket, whose log the sender has subscribed to.
+        bucket: BucketId,
+        /// Where the page begins. Without a position, the answer names the end of the log.
+        from: Option<LogPosition>,
+        /// Only partitions whose keys begin with it.
+        prefix: &'a str,
+        /// Bytes of changes at most. The change that exceeds it is the last one.
+        bytes_max: u32,
+    },
+    /// Find out, as the shard's leader, what becomes of a proposal. Answered by an optional [`troupe_shard::Verdict`].
+    Settle {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// The shard.
+        shard: ShardIndex,
+        /// A register in which the proposal is open.
+        register: Box<Register>,
+    },
+    /// One-way: the client of a request has gone, so nothing more is to be begun for it.
+    Withdraw {
+        /// The number of the request, unique for the sender as long as it runs.
+        call: u64,
+    },
+    /// Requests the totals of buckets. Answered by a [`super::CollectedTotals`].
+    BucketTotals {
+        /// The buckets.
+        buckets: Vec<BucketId>,
+        /// The shards to count. Each shard is counted at one node only.
+        shards: Box<ShardSet>,
+    },
+}
+
+/// The form of a page's items.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PageForm {
+    /// Whole, stripped by the page's clock.
+    States,
+    /// Only the state hash.
+    Hashes,
+    /// Stripped by the page's clock, with an outline of each value in its place.
+    Outlines,
+    /// As [`PageForm::States`], but no page at all if the queries exceed the limits.
+    StatesIfAllFit,
+}
+
+/// What a subscription is about.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum WireWatched<'a> {
+    /// One item.
+    Item {
+        /// The item's partition.
+        partition: [u8; 16],
+        /// The item's sort key.
+        sort_key: Cow<'a, str>,
+    },
+    /// A range of a partition.
+    Range {
+        /// The partition.
+        partition: [u8; 16],
+        /// Which sort keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+    },
+    /// The change log of a bucket.
+    Bucket {
+        /// The bucket.
+        bucket: BucketId,
+    },
+}
+
+impl WireWatched<'_> {
+    /// The wire form of `watched`.
+    pub fn of(watched: &Watched) -> WireWatched<'static> {
+        match watched {
+            Watched::Item(key) => WireWatched::Item {
+                partition: key.partition.0,
+                sort_key: Cow::Owned(key.sort_key.as_str().to_owned()),
+            },
+            Watched::Range(partition, range) => {
+                WireWatched::Range { partition: partition.0, range: WireRange::owned(range) }
+            }
+        }
+    }
+
+    /// Decodes it.
+    ///
+    /// # Errors
+    /// [`MessageError`] if a key or a bound is invalid, or if it names a bucket, which no single shard serves.
+    pub fn open(self) -> Result<Watched, MessageError> {
+        match self {
+            WireWatched::Item { partition, sort_key } => {
+                let sort_key = SortKey::new(&sort_key).map_err(|_| MessageError::Malformed)?;
+                Ok(Watched::Item(ItemKey { partition: PartitionHash(partition), sort_key }))
+            }
+            WireWatched::Range { partition, range } => {
+                Ok(Watched::Range(PartitionHash(partition), range.open()?))
+            }
+            WireWatched::Bucket { .. } => Err(MessageError::Malformed),
+        }
+    }
+}
+
+/// A message cannot be decoded, or exceeds a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// Not what any node of this wire version sends.
+    #[error("the message is malformed")]
+    Malformed,
+    /// More than one message may ask for or hold.
+    #[error("the message exceeds the bound of {0}")]
+    Bound(&'static str),
+}
+
+impl<'a> Message<'a> {
+    /// The bytes that are sent.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads what [`Message::encode`] wrote, and checks its bounds.
+    ///
+    /// # Errors
+    /// [`MessageError`].
+    pub fn decode(body: &'a [u8]) -> Result<Message<'a>, MessageError> {
+        let message: Message<'a> = decode(body)?;
+        message.check()?;
+        Ok(message)
+    }
+
+    /// The shard whose rows the request reads, if any.
+    pub(super) fn shard_of_rows(&self) -> Option<ShardIndex> {
+        match self {
+            Message::ItemDigest { partition, .. }
+            | Message::ItemState { partition, .. }
+            | Message::ItemsPage { partition, .. }
+            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition).shard()),
+            Message::Register { shard, .. } | Message::Settle { shard, .. } => Some(*shard),
+            Message::Coordinate { .. }
+            | Message::Check { .. }
+            | Message::Take(..)
+            | Message::Withdraw { .. }
+            | Message::PartitionsPage { .. }
+            | Message::Subscribe { .. }
+            | Message::Unsubscribe { .. }
+            | Message::Signal { .. }
+            | Message::ChangeLog { .. }
+            | Message::BucketTotals { .. }
+            | Message::Changes { .. } => None,
+        }
+    }
+
+    fn check(&self) -> Result<(), MessageError> {
+        let within = |is_within: bool, what| if is_within { Ok(()) } else { Err(MessageError::Bound(what)) };
+        let lookups = |selection: &WireSelection<'_>| match selection {
+            WireSelection::Range(_) => 1,
+            WireSelection::Keys(keys) => keys.len(),
+        };
+        match self {
+            Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
+                let is_conditional = writes.iter().any(WireWrite::has_condition);
+                let writes_max =
+                    if is_conditional { CONDITIONAL_ITEMS_MAX } else { REPLICATION_BATCH_ITEMS_MAX };
+                within((1..=writes_max).contains(&writes.len()), "writes")
+            }
+            Message::Register { shard, request, .. } => {
+                within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
+            }
+            Message::Settle { shard, register, .. } => {
+                let items = register.open.as_ref().map_or(0, |open| open.items.len());
+                let is_of_shard = shard.index() < SHARD_COUNT && register.is_of(*shard);
+                within(is_of_shard && items <= CONDITIONAL_ITEMS_MAX, "one shard's items")
+            }
+            Message::ItemsPage { queries, bytes_max, .. } => {
+                within((1..=PAGE_ITEMS_MAX).contains(&queries.len()), "queries")?;
+                let is_page = |query: &WireQuery<'_>| (1..=PAGE_ITEMS_MAX as u32).contains(&query.items_max);
+                within(queries.iter().all(is_page), "items")?;
+                within(*bytes_max <= PAGE_BYTES_MAX as u32, "bytes")?;
+                let keys: usize = queries.iter().map(|query| lookups(&query.selection)).sum();
+                within(keys <= PAGE_ITEMS_MAX, "keys")
+            }
+            Message::ChangedKeys { selection, marker, .. } => {
+                within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker")?;
+                within(lookups(selection) <= PAGE_ITEMS_MAX, "keys")
+            }
+            Message::PartitionsPage { rows_max, .. } => {
+                within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")
+            }
+            Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
+            Message::ChangeLog { bytes_max, .. } => {
+                within(*bytes_max <= CHANGE_PAGE_BYTES_MAX as u32, "bytes")
+            }
+            Message::ItemDigest { .. }
+            | Message::ItemState { .. }
+            | Message::Take(..)
+            | Message::Withdraw { .. }
+            | Message::Subscribe { .. }
+            | Message::Unsubscribe { .. }
+            | Message::BucketTotals { .. }
+            | Message::Signal { .. } => Ok(()),
+        }
+    }
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(message).expect("sequences know their lengths, and a vector grows")
+}
+
+/// Reads one whole message.
+pub(super) fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, MessageError> {
+    match postcard::take_from_bytes(body) {
+        Ok((message, [])) => Ok(message),
+        Ok(_) | Err(_) => Err(MessageError::Malformed),
+    }
+}

@@ -1,0 +1,119 @@
+//! A client's write on its way to the replica that coordinates it.
+//!
+//! ```text
+//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(actor, time)] ‖ 0 | 1 len bytes ‖ condition
+//! condition  0 | 1 ‖ (0 absent | 1 exists | 2 ‖ etag[8])
+//! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
+//! ```
+
+use super::{MessageError, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::TOKEN_ACTORS_MAX;
+use troupe_causality::{Context, Value};
+use troupe_shard::{Condition, ItemWrite, Receipt, RegisterReply, WriteError};
+use troupe_store::totals::Growth;
+
+/// The wire form of an [`ItemWrite`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WireWrite<'a> {
+    bucket: BucketId,
+    partition_key: Cow<'a, str>,
+    sort_key: Cow<'a, str>,
+    context: Vec<(ActorId, u64)>,
+    #[serde(borrow)]
+    value: Value<'a>,
+    condition: Option<Condition>,
+}
+
+impl<'a> WireWrite<'a> {
+    pub(super) fn has_condition(&self) -> bool {
+        self.condition.is_some()
+    }
+
+    /// Borrows a write for sending.
+    pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
+        WireWrite {
+            bucket: write.partition.bucket,
+            partition_key: Cow::Borrowed(write.partition.key.as_str()),
+            sort_key: Cow::Borrowed(write.sort_key.as_str()),
+            context: write.context.pairs().to_vec(),
+            value: write.value.borrowed(),
+            condition: write.condition,
+        }
+    }
+
+    fn open(self) -> Result<ItemWrite, MessageError> {
+        if self.context.len() > TOKEN_ACTORS_MAX {
+            return Err(MessageError::Bound("actors of a token"));
+        }
+        let key = PartitionKey::new(&self.partition_key).map_err(|_| MessageError::Malformed)?;
+        Ok(ItemWrite {
+            partition: Partition::new(self.bucket, key),
+            sort_key: SortKey::new(&self.sort_key).map_err(|_| MessageError::Malformed)?,
+            context: Context::from_ascending(self.context).ok_or(MessageError::Malformed)?,
+            value: self.value.into_owned(),
+            condition: self.condition,
+        })
+    }
+
+    /// Validates the writes of one message, and returns them with their shard.
+    ///
+    /// # Errors
+    /// [`MessageError`] if there are no writes, one is invalid, or they belong to several shards.
+    pub fn open_all(writes: Vec<WireWrite<'a>>) -> Result<(ShardIndex, Vec<ItemWrite>), MessageError> {
+        let writes = writes.into_iter().map(WireWrite::open).collect::<Result<Vec<_>, _>>()?;
+        let shard = writes.first().ok_or(MessageError::Malformed)?.partition.shard();
+        let is_one_shard = writes.iter().all(|write| write.partition.shard() == shard);
+        if is_one_shard { Ok((shard, writes)) } else { Err(MessageError::Malformed) }
+    }
+}
+
+/// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
+/// they would be accepted.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WriteAnswer(pub Result<Written, WriteError>);
+
+/// A replica's answer to the leader of a conditional write.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);
+
+impl RegisterAnswer {
+    /// The bytes that are sent.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads what [`RegisterAnswer::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MessageError`].
+    pub fn decode(body: &[u8]) -> Result<RegisterAnswer, MessageError> {
+        decode(body)
+    }
+}
+
+/// What a coordinator reports about writes that it has not refused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Written {
+    /// How much of the bucket's quota they need. Zero unless it was a dry run.
+    pub growth: Growth,
+    /// One for each write, in their order, if they were asked for.
+    pub receipts: Vec<Receipt>,
+}
+
+impl WriteAnswer {
+    /// Encodes the answer.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Decodes what [`WriteAnswer::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MessageError::Malformed`].
+    pub fn decode(body: &[u8]) -> Result<WriteAnswer, MessageError> {
+        decode(body)
+    }
+}

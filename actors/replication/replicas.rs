@@ -1,0 +1,286 @@
+//! The entry point for all reads and writes.
+
+use super::bucket_watch::shell::BucketWatch;
+use super::conditional::shell::finish_idle_proposals;
+use super::error::ReadError;
+use super::index::shell::IndexPages;
+use super::operations::Operations;
+use super::poll::shell::QuorumSubscription;
+use super::range_poll::shell::RangeChanges;
+use super::range_read::core::{ItemsReader, ReadProgress};
+use super::range_read::cursor::{PageBudget, PageLimits};
+use super::repair::damaged_row::{self, ReplaceRowError};
+use super::repair::read_repair::RepairTime;
+use super::router::Router;
+use super::service::ReplicaService;
+use super::stats::ReplicaCounts;
+use super::take::{self, TakeQuery, Taken};
+use super::totals::{self, CollectedTotals};
+use super::{item_read, range_read};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_causality::{Item, SeenMarker};
+use troupe_control::layout::{CurrentLayout, Layout};
+use troupe_shard::{BatchPart, ItemWrite, LogPosition, Receipt, Shards, Watched, WriteError};
+use troupe_store::range::KeyRange;
+use troupe_transport::Peers;
+
+/// The replicas of all shards, as one node reaches them. Cheap to clone. Every wait for another node has a deadline.
+#[derive(Clone)]
+pub struct Replicas {
+    operations: Arc<Operations>,
+    repair_time: RepairTime,
+}
+
+impl Replicas {
+    /// Returns the handle for this node's requests, and the service that answers other nodes. Background tasks run on the
+    /// current Tokio runtime.
+    ///
+    /// # Panics
+    /// Outside of a Tokio runtime.
+    pub fn new(
+        node: NodeId,
+        shards: Shards,
+        peers: Peers,
+        layouts: CurrentLayout,
+    ) -> (Replicas, ReplicaService) {
+        let router = Arc::new(Router::new(node, shards, peers, layouts));
+        let operations = Arc::new(Operations::new(Arc::clone(&router)));
+        let (queues, accepted) = (operations.leader_queues.clone(), router.shards().proposal_accepted());
+        router.spawn(finish_idle_proposals(Arc::downgrade(&router), queues, accepted));
+        let service = ReplicaService::new(Arc::clone(&operations));
+        (Replicas { operations, repair_time: RepairTime::BeforeAnswer }, service)
+    }
+
+    /// A handle whose reads of items and ranges do not wait for their repairs. They include every acknowledged write, but a
+    /// later read may lack any other write that they return.
+    #[must_use]
+    pub fn non_monotonic(&self) -> Replicas {
+        Replicas { repair_time: RepairTime::Background, ..self.clone() }
+    }
+
+    /// The current layout. A layout change waits until older values are dropped, so take a new one for each page of a long
+    /// response.
+    pub fn layout(&self) -> Layout {
+        self.router().layout()
+    }
+
+    /// The cluster's time, by which values expire.
+    pub fn time(&self) -> &ClusterClock {
+        self.router().shards().time()
+    }
+
+    /// The age at which a follower's seen marker is replaced: half of the time for which every replica accepts it.
+    pub fn marker_renewal(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.router().shards().limits().tombstone_delay_ms / 4)
+    }
+
+    /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
+    /// receipt for each write, in their order. If one write has a condition that does not hold, none takes effect.
+    ///
+    /// # Errors
+    /// [`WriteError`] says whether the write may have been stored.
+    pub async fn write(
+        &self,
+        layout: &Layout,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+    ) -> Result<Vec<Receipt>, WriteError> {
+        let is_conditional = writes.iter().any(|write| write.condition.is_some());
+        let outcome = self.operations.writer().write(layout, shard, writes).await;
+        if is_conditional {
+            self.router().counts().written_conditionally(outcome.as_ref().err());
+        }
+        outcome
+    }
+
+    /// Writes each part of a batch without conditions as [`Replicas::write`] does. Returns the outcomes in the order of the
+    /// parts, with receipts only if `wants_receipts`.
+    pub async fn write_all(
+        &self,
+        layout: &Layout,
+        parts: Vec<BatchPart>,
+        wants_receipts: bool,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        self.operations.writer().write_all(layout, parts, wants_receipts).await
+    }
+
+    /// Checks, without writing, that no part of a batch would be refused now and that the whole fits the bucket's quota.
+    ///
+    /// # Errors
+    /// The error that [`Replicas::write`] would return.
+    pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
+        self.operations.writer().check_all(layout, parts).await
+    }
+
+    /// Reads the first items of a range and deletes them, so that no other take returns the same values.
+    ///
+    /// # Errors
+    /// [`WriteError`] says whether items may have been deleted.
+    pub async fn take(&self, query: &TakeQuery) -> Result<Taken, WriteError> {
+        take::shell::take(self.router(), self.operations.writer(), &self.operations.claims, query).await
+    }
+
+    /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does
+    /// not exist. `key` lies in `partition`. Also returns the replicas that were read, for
+    /// [`Replicas::subscribe_at_readers`].
+    ///
+    /// # Errors
+    /// [`ReadError::TooLarge`] if one replica's state has more than `bytes_max` bytes of values. A merge of several states
+    /// may exceed the limit.
+    pub async fn read_item<T>(
+        &self,
+        partition: &Partition,
+        key: &ItemKey,
+        bytes_max: usize,
+        render: impl FnOnce(&Item<'_>) -> T,
+    ) -> Result<(T, Vec<NodeId>), ReadError> {
+        item_read::shell::read(self.router(), partition, key, bytes_max, self.repair_time, render).await
+    }
+
+    /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.
+    ///
+    /// # Errors
+    /// [`ReadError::TooLarge`] if the next item would come from another node and exceeds `limits.item_bytes_max`.
+    pub async fn read_range(
+        &self,
+        partition: &Partition,
+        reader: &mut ItemsReader,
+        limits: PageLimits,
+        budget: &mut PageBudget,
+        emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+    ) -> Result<ReadProgress, ReadError> {
+        let (router, repair_time) = (self.router(), self.repair_time);
+        range_read::shell::read_one(router, partition, reader, limits, repair_time, budget, emit).await
+    }
+
+    /// Advances `readers` one after the other as [`Replicas::read_range`] does, and passes each item to `emit` with its
+    /// reader's position. Returns the progress of the first readers, of at least one. Only the last of them may have more.
+    ///
+    /// With a whole budget and at most [`troupe_base::limits::PAGE_ITEMS_MAX`] readers whose rows, tombstones included, fit into
+    /// one page together, all items come from one snapshot of each replica.
+    ///
+    /// # Errors
+    /// As [`Replicas::read_range`]. After [`ReadError::TooLarge`], no reader but the first has advanced.
+    pub async fn read_ranges(
+        &self,
+        partition: &Partition,
+        readers: &mut [ItemsReader],
+        limits: PageLimits,
+        budget: &mut PageBudget,
+        emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
+    ) -> Result<Vec<ReadProgress>, ReadError> {
+        range_read::shell::read(self.router(), partition, readers, limits, self.repair_time, budget, emit)
+            .await
+    }
+
+    /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget. A loop over it yields
+    /// once for each budget, however little it finds.
+    ///
+    /// # Errors
+    /// As [`Replicas::read_range`].
+    pub async fn read_page(
+        &self,
+        partition: &Partition,
+        reader: &mut ItemsReader,
+        limits: PageLimits,
+        emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+    ) -> Result<ReadProgress, ReadError> {
+        tokio::task::yield_now().await;
+        self.read_range(partition, reader, limits, &mut PageBudget::new(limits), emit).await
+    }
+
+    /// Lists at most `limit` partitions of a bucket.
+    pub fn index(&self, bucket: BucketId, range: KeyRange, limit: Option<u64>) -> IndexPages {
+        IndexPages::new(Arc::clone(self.router()), bucket, range, limit)
+    }
+
+    /// The totals of buckets in the whole cluster, as far as a complete replica of each shard responds.
+    pub async fn bucket_totals(&self, buckets: &[BucketId]) -> CollectedTotals {
+        totals::collect(self.router(), buckets).await
+    }
+
+    /// Subscribes at a read quorum. Every write that is acknowledged after this returns wakes the subscription.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if this node's shard refuses.
+    pub async fn subscribe(&self, watched: Watched) -> Result<QuorumSubscription, ReadError> {
+        QuorumSubscription::new(self.router(), watched).await
+    }
+
+    /// A poller calls this before it waits, with the replicas of its last read. It adds subscriptions until a read quorum
+    /// of those is subscribed. [`QuorumSubscription::wait`] reports the outcome. If this is cancelled, call it again.
+    pub async fn subscribe_at_readers(
+        &self,
+        subscription: &mut QuorumSubscription,
+        watched: &Watched,
+        readers: &[NodeId],
+    ) {
+        subscription.extend(self.router(), watched, readers).await;
+    }
+
+    /// Starts to read what changed in a range since `seen`.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`], or [`ReadError::Poll`] if the marker has expired.
+    pub async fn changes(
+        &self,
+        partition: &Partition,
+        range: KeyRange,
+        seen: SeenMarker,
+    ) -> Result<RangeChanges, ReadError> {
+        RangeChanges::new(Arc::clone(self.router()), partition.clone(), range, seen).await
+    }
+
+    /// Watches the partitions of a bucket that begin with `prefix`, from the `positions` of an earlier watch.
+    pub(super) fn watch_bucket(
+        &self,
+        bucket: BucketId,
+        prefix: String,
+        positions: &[LogPosition],
+    ) -> BucketWatch {
+        BucketWatch::new(self.router(), &self.operations.watched_buckets, bucket, prefix, positions)
+    }
+
+    /// Starts to read items that a [`BucketWatch`] has named. They are read at every reachable replica, because a quorum
+    /// may still lack the commit that one of them has logged. The read's marker is empty.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`].
+    pub(super) fn changed_items(
+        &self,
+        partition: &Partition,
+        keys: &BTreeSet<SortKey>,
+    ) -> Result<RangeChanges, ReadError> {
+        RangeChanges::of_keys(Arc::clone(self.router()), partition.clone(), keys)
+    }
+
+    /// Replaces this node's row of an item, if it is damaged, by the merged states of all other replicas.
+    ///
+    /// # Errors
+    /// [`ReplaceRowError`]: the row stays damaged.
+    pub async fn replace_damaged_row(
+        &self,
+        partition: &Partition,
+        sort_key: &SortKey,
+    ) -> Result<(), ReplaceRowError> {
+        damaged_row::replace(self.router(), partition, sort_key).await
+    }
+
+    /// Sends other nodes' writes and takes to other replicas from now on, and waits for those that have begun here. A
+    /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
+    pub async fn drain(&self) {
+        self.router().calls().drain().await;
+    }
+
+    /// Counters since the node started.
+    pub fn counts(&self) -> ReplicaCounts {
+        self.router().counts().now()
+    }
+
+    fn router(&self) -> &Arc<Router> {
+        &self.operations.router
+    }
+}

@@ -1,0 +1,366 @@
+//! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
+
+use super::bucket_watch::shell::subscribe_to_log;
+use super::conditional;
+use super::error::ReadError;
+use super::index::core::PartitionsPage;
+use super::local_replica::{self, PageReply, PageRequest, Pages, Vote};
+use super::message::{
+    ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
+    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, TakeAnswer, WireClock,
+    WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
+};
+use super::operations::Operations;
+use super::range_read::core::PageQuery;
+use super::range_read::cursor::PageLimits;
+use super::router::Router;
+use super::take::shell::take_here;
+use super::totals;
+use super::write::shell::WriteMode;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::task::AbortHandle;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
+use troupe_base::limits::SIGNAL_RETRY_MS;
+use troupe_causality::SeenMarker;
+use troupe_shard::{BatchPart, Changes, PollError, Since, UnknownCause, Watched, WriteError};
+use troupe_store::StoreError;
+use troupe_store::range::KeyRange;
+use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
+
+/// The outcome of a withdrawn request, which may have been proposed already.
+const WITHDRAWN: WriteError = WriteError::Unknown(UnknownCause::Remote);
+
+/// The service that other nodes send their replication requests to.
+pub struct ReplicaService {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    router: Arc<Router>,
+    operations: Arc<Operations>,
+    /// The tasks that signal commits to other nodes, by node and subscription number.
+    subscribers: Mutex<BTreeMap<(NodeId, u64), AbortHandle>>,
+}
+
+impl ReplicaService {
+    pub(super) fn new(operations: Arc<Operations>) -> ReplicaService {
+        let router = Arc::clone(&operations.router);
+        ReplicaService { inner: Arc::new(Inner { router, operations, subscribers: Mutex::default() }) }
+    }
+}
+
+impl PeerService for ReplicaService {
+    fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let inner = Arc::clone(&self.inner);
+        Box::pin(async move { inner.answer(from, &body).await.map(Bytes::from) })
+    }
+
+    fn on_tell(&self, from: NodeId, body: Bytes) {
+        match Message::decode(&body) {
+            Ok(Message::Signal { poll }) => self.inner.router.subscriptions().signalled(from, poll),
+            Ok(Message::Unsubscribe { poll }) => {
+                self.inner.subscribers().remove(&(from, poll)).as_ref().map(AbortHandle::abort);
+            }
+            Ok(Message::Withdraw { call }) => self.inner.router.calls().withdraw(from, call),
+            Ok(message) => log::debug!("{from} sent a request as a one-way message: {message:?}"),
+            Err(error) => log::debug!("cannot decode a one-way message from {from}: {error}"),
+        }
+    }
+
+    fn link(&self, peer: NodeId, is_up: bool) {
+        if !is_up {
+            self.inner.router.subscriptions().link_lost(peer);
+            self.inner.router.calls().link_lost(peer);
+            let mut subscribers = self.inner.subscribers();
+            let of_peer = subscribers.extract_if((peer, 0)..=(peer, u64::MAX), |_, _| true);
+            of_peer.for_each(|(_, task)| task.abort());
+        }
+    }
+}
+
+impl Inner {
+    async fn answer(&self, from: NodeId, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let malformed = |error| malformed(from, error);
+        let failed = |error| failed(from, &error);
+        let message = Message::decode(body).map_err(malformed)?;
+        let shards = self.router.shards();
+        if let Some(shard) = message.shard_of_rows()
+            && !shards.is_soon_verified(shard).await
+        {
+            return Err(Refusal::Busy);
+        }
+        match message {
+            Message::Coordinate { version, writes, wants_receipts, waits_for_disk, call } => {
+                let written =
+                    self.write(from, version, writes, WriteMode::Commit { wants_receipts, waits_for_disk });
+                let withdrawn = || Ok(WriteAnswer(Err(WITHDRAWN)).encode());
+                self.router.calls().serve(call.map(|call| (from, call)), written, withdrawn).await?
+            }
+            Message::Settle { version, shard, register } => {
+                let layout = self.router.layout();
+                // The proposal of a former replica may outrank the registers of those that were made without it.
+                let is_current = (layout.oldest_live()..=layout.version().number).contains(&version);
+                if !is_current || !layout.is_holder(from, shard) {
+                    return Err(Refusal::NotServed);
+                }
+                drop(layout);
+                let settled = conditional::shell::settle(
+                    &self.router,
+                    &self.operations.leader_queues,
+                    shard,
+                    *register,
+                );
+                Ok(encode(&self.router.calls().serve(None, settled, || None).await?))
+            }
+            Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
+            Message::Register { version, shard, request } => {
+                let layout = self.router.layout();
+                // A leader that knows only retired versions was skipped as dead, and its majorities mean nothing.
+                let is_served =
+                    layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
+                drop(layout);
+                let reply = if is_served {
+                    shards.ask_register(shard, request).await
+                } else {
+                    Err(WriteError::NotHere)
+                };
+                Ok(RegisterAnswer(reply).encode())
+            }
+            Message::ItemDigest { partition, sort_key } => {
+                let key = item_key(partition, sort_key).map_err(malformed)?;
+                let vote = local_replica::item_hash(shards, &key).map_err(failed)?;
+                Ok(DigestAnswer { may_vote: vote.counts, hash: vote.reply.map(WireHash) }.encode())
+            }
+            Message::ItemState { partition, sort_key, bytes_max } => {
+                let key = item_key(partition, sort_key).map_err(malformed)?;
+                let answer = local_replica::item_state(shards, &key, saturated(bytes_max), |vote| {
+                    let (item, clock) = (WireState::of(&vote.reply.0), WireClock::of(&vote.reply.1));
+                    StateAnswer { may_vote: vote.counts, clock, item }.encode()
+                });
+                answer.map_err(failed)
+            }
+            Message::ItemsPage { partition, queries, bytes_max, item_bytes_max, form } => {
+                let (bytes_max, item_bytes_max) = (bytes_max as usize, saturated(item_bytes_max));
+                let limits = PageLimits { bytes_max, item_bytes_max, ..PageLimits::default() };
+                let open = |query: &WireQuery<'_>| query.selection.clone().open().map_err(malformed);
+                let selections = queries.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+                let queries = queries.iter().zip(&selections).map(|(query, selection)| {
+                    PageQuery::new(selection, query.items_max as usize, query.with_tombstones)
+                });
+                let (partition, queries) = (PartitionHash(partition), &queries.collect::<Vec<_>>());
+                let request = PageRequest { partition, queries, limits };
+                local_replica::pages(shards, request, form, |vote| encode_pages(&vote)).map_err(failed)
+            }
+            Message::PartitionsPage { bucket, range, rows_max } => {
+                let range = range.open().map_err(malformed)?;
+                let page = local_replica::partitions(shards, bucket, &range, rows_max as usize);
+                page.map(encode_partitions).map_err(failed)
+            }
+            Message::Subscribe { poll, watched } => {
+                self.subscribe(from, poll, watched).await.map_err(malformed)
+            }
+            Message::ChangeLog { bucket, from, prefix, bytes_max } => {
+                let page = shards.change_logs().read(bucket, from, prefix, bytes_max as usize);
+                page.map(|page| encode(&page)).ok_or(Refusal::NotServed)
+            }
+            Message::Changes { partition, range, marker } => {
+                let range = range.open().map_err(malformed)?;
+                self.changes(PartitionHash(partition), range, SeenMarker { seen: marker }).await
+            }
+            Message::ChangedKeys { partition, selection, marker } => {
+                let selection = selection.open().map_err(malformed)?;
+                match local_replica::changed_keys(shards, PartitionHash(partition), &selection, marker).await
+                {
+                    Ok(page) => {
+                        let keys = page.keys.iter().map(String::as_str).collect();
+                        Ok(ChangedKeysAnswer { upto: page.upto.as_deref(), keys }.encode())
+                    }
+                    Err(ReadError::Store(error)) => Err(failed(error)),
+                    Err(_) => Err(Refusal::Stopping),
+                }
+            }
+            Message::BucketTotals { buckets, shards } => {
+                Ok(encode(&totals::own(&self.router, &buckets, &shards)))
+            }
+            Message::Take(call, take) => {
+                let query = take.open().map_err(malformed)?;
+                let taken =
+                    take_here(&self.router, self.operations.writer(), &self.operations.claims, &query);
+                Ok(TakeAnswer::encode(
+                    self.router.calls().serve(Some((from, call)), taken, || Err(WITHDRAWN)).await?,
+                ))
+            }
+            Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
+                Err(Refusal::NotServed)
+            }
+        }
+    }
+
+    /// Coordinates writes of another node's client, by this node's own layout.
+    async fn write(
+        &self,
+        from: NodeId,
+        version: u64,
+        writes: Vec<WireWrite<'_>>,
+        mode: WriteMode,
+    ) -> Result<Vec<u8>, Refusal> {
+        let (shard, writes) = WireWrite::open_all(writes).map_err(|error| malformed(from, error))?;
+        let part = BatchPart { shard, writes: Arc::new(writes) };
+        let layout = self.router.layout();
+        let outcome = match layout.version().number >= version {
+            true => self.operations.writer().write_here(&layout, part, mode).await,
+            false => Err(WriteError::NoCoordinator),
+        };
+        if let Err(error @ WriteError::Unreadable(_)) = &outcome {
+            log::error!("a write of {from} was refused: {}", error.with_source());
+        }
+        Ok(WriteAnswer(outcome).encode())
+    }
+
+    async fn changes(
+        &self,
+        partition: PartitionHash,
+        range: KeyRange,
+        marker: SeenMarker,
+    ) -> Result<Vec<u8>, Refusal> {
+        let shards = self.router.shards();
+        let changes = shards.changes(partition, range, marker).await;
+        let may_vote = shards.may_vote(partition.shard());
+        let Changes { marker, since, .. } = match changes {
+            Ok(changes) => changes,
+            Err(PollError::MarkerExpired) => {
+                return Ok(ChangesAnswer { may_vote, reach: None, since: WireSince::Expired }.encode());
+            }
+            Err(PollError::TooMany | PollError::Stopping) => return Err(Refusal::Stopping),
+        };
+        let since = match &since {
+            Since::Everything => WireSince::Everything,
+            Since::Recent(keys) => WireSince::Recent(keys.iter().map(|key| key.as_str().into()).collect()),
+            Since::Unseen => WireSince::Unseen,
+        };
+        Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since }.encode())
+    }
+
+    async fn subscribe(
+        &self,
+        from: NodeId,
+        poll: u64,
+        watched: WireWatched<'_>,
+    ) -> Result<Vec<u8>, MessageError> {
+        let answer = match watched {
+            WireWatched::Bucket { bucket } => self.subscribe_to_bucket(from, poll, bucket),
+            WireWatched::Item { .. } | WireWatched::Range { .. } => {
+                self.subscribe_at_shard(from, poll, watched.open()?).await
+            }
+        };
+        Ok(answer.encode())
+    }
+
+    /// A change log has every commit since it began, so it counts even if a replica has lost earlier data.
+    fn subscribe_to_bucket(&self, from: NodeId, poll: u64, bucket: BucketId) -> SubscribeAnswer {
+        let (router, appended) = (Arc::clone(&self.router), subscribe_to_log(&self.router, bucket));
+        self.keep_signalling(from, poll, async move {
+            loop {
+                appended.notified().await;
+                signal(&router, from, poll).await;
+            }
+        });
+        SubscribeAnswer::Subscribed { may_vote: true }
+    }
+
+    /// Runs `signals` until the subscription ends.
+    fn keep_signalling(&self, to: NodeId, poll: u64, signals: impl Future<Output = ()> + Send + 'static) {
+        let earlier = self.subscribers().insert((to, poll), self.router.spawn(signals).abort_handle());
+        earlier.as_ref().map(AbortHandle::abort);
+    }
+
+    async fn subscribe_at_shard(&self, from: NodeId, poll: u64, watched: Watched) -> SubscribeAnswer {
+        let (shards, shard) = (self.router.shards(), watched.shard());
+        match shards.subscribe(watched).await {
+            Ok(subscription) => {
+                let router = Arc::clone(&self.router);
+                self.keep_signalling(from, poll, async move {
+                    loop {
+                        subscription.changed().await;
+                        signal(&router, from, poll).await;
+                    }
+                });
+                SubscribeAnswer::Subscribed { may_vote: shards.may_vote(shard) }
+            }
+            Err(PollError::TooMany) => SubscribeAnswer::TooMany,
+            Err(PollError::Stopping | PollError::MarkerExpired) => SubscribeAnswer::Stopping,
+        }
+    }
+
+    fn subscribers(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), AbortHandle>> {
+        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Signals a commit to the node `to`. If the link's queue is full, one later signal stands for all commits until then.
+/// If the link is down, the other node notices that itself.
+async fn signal(router: &Router, to: NodeId, poll: u64) {
+    let body = Bytes::from(Message::Signal { poll }.encode());
+    while let Err(error) = router.peers().tell(to, Subsystem::Replication, body.clone()) {
+        match error {
+            NotSent::QueueFull => tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await,
+            NotSent::NoLink | NotSent::TooLong | NotSent::Stopping => break,
+        }
+    }
+}
+
+fn encode_pages(vote: &Vote<PageReply<'_>>) -> Vec<u8> {
+    let (clock, rows) = match &vote.reply.pages {
+        Pages::States(clock, pages) => {
+            let pages = pages.iter().map(|page| {
+                let rows = page.items.iter().map(|(key, item)| (key.as_ref(), WireItem::of(item)));
+                (page.upto.as_deref(), rows.collect())
+            });
+            (WireClock::of(clock), PageRows::States(pages.collect()))
+        }
+        Pages::Hashes(pages) => {
+            let pages = pages.iter().map(|page| {
+                let rows = page.rows.iter().map(|(key, hash)| (key.as_str(), WireHash(*hash)));
+                (page.upto.as_deref(), rows.collect())
+            });
+            (WireClock::default(), PageRows::Hashes(pages.collect()))
+        }
+        Pages::TooLarge(bytes) => (WireClock::default(), PageRows::TooLarge(*bytes as u64)),
+    };
+    PageAnswer { may_vote: vote.counts, clock, omitted: vote.reply.omitted.map(WireHash), rows }.encode()
+}
+
+fn encode_partitions(page: PartitionsPage) -> Vec<u8> {
+    let voteless = page.voteless.iter().filter_map(|shard| u16::try_from(shard.index()).ok()).collect();
+    let rows = page.rows.into_iter();
+    let rows = rows.map(|row| PartitionRow {
+        key: row.key.into(),
+        counters: row.counters,
+        digest: WireHash(row.digest),
+    });
+    PartitionsAnswer { voteless, upto: page.upto.map(Cow::Owned), rows: rows.collect() }.encode()
+}
+
+fn item_key(partition: [u8; 16], sort_key: &str) -> Result<ItemKey, MessageError> {
+    let sort_key = SortKey::new(sort_key).map_err(|_| MessageError::Malformed)?;
+    Ok(ItemKey { partition: PartitionHash(partition), sort_key })
+}
+
+fn saturated(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+fn malformed(from: NodeId, error: MessageError) -> Refusal {
+    log::debug!("cannot decode a request from {from}: {error}");
+    Refusal::Malformed
+}
+
+fn failed(from: NodeId, error: &StoreError) -> Refusal {
+    log::error!("cannot serve a read of {from}: {error}");
+    Refusal::Failed
+}

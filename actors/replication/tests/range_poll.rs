@@ -1,0 +1,144 @@
+use crate::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums};
+use crate::range_poll::marker::{ChangedKeys, ReplicaChanges, RowsSince};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::{ActorId, NodeId, SortKey};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_causality::{Context, Dot, Item, SeenMarker, Value};
+use troupe_control::layout::{Consistency, ReplicaSet};
+use troupe_store::range::KeyRange;
+
+const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
+
+fn written() -> Item<'static> {
+    let mut item = Item::empty();
+    item.write(Dot { actor: ActorId(1), time: 5 }, &Context::empty(), Value::Bytes(b"v".to_vec().into()));
+    item
+}
+
+/// Of three replicas, the first has committed and reported an item that the others lack.
+fn read() -> ChangesRead {
+    let replica = |(at, node): (usize, &NodeId)| {
+        let keys = if at == 0 { BTreeSet::from(["k".to_owned()]) } else { BTreeSet::new() };
+        ReplicaChanges {
+            node: *node,
+            reach: Some((ActorId(at as u64 + 1), 10)),
+            since: RowsSince::Recent(keys),
+        }
+    };
+    let replicas = NODES.iter().enumerate().map(replica).collect();
+    let seen = SeenMarker { seen: (1..=3).map(|actor| (ActorId(actor), 4)).collect() };
+    ChangesRead::new(
+        KeyRange::all(),
+        seen,
+        replicas,
+        PollQuorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() },
+    )
+}
+
+fn key() -> SortKey {
+    SortKey::new("k").unwrap()
+}
+
+/// The replies of replicas that hold the item, and of those that do not.
+fn returned(holders: &[NodeId]) -> Event {
+    let held = BTreeMap::from([("k".to_owned(), written().state_hash())]);
+    let hashes = |node: &NodeId| if holders.contains(node) { held.clone() } else { BTreeMap::new() };
+    let row = vec![("k".into(), written())];
+    Event::Read(Ok(ItemsRead {
+        items: row.clone(),
+        upto: None,
+        differing: if holders.len() < 3 { row } else { Vec::new() },
+        clock: Context::empty(),
+        hashes: NODES.iter().map(|node| (*node, hashes(node))).collect(),
+    }))
+}
+
+/// The replicas received the item between their list of changes and the read. They report it when asked again.
+fn step_with_doubt(read: &mut ChangesRead, returned: Event) -> Vec<Effect> {
+    assert!(matches!(read.step(returned).as_slice(), [Effect::List(_, asked)] if asked.len() == 3));
+    let changed = ChangedKeys { keys: BTreeSet::from(["k".to_owned()]), upto: None };
+    read.step(Event::Listed(vec![Some(changed); 3]))
+}
+
+fn page() -> Effect {
+    Effect::Emit(ChangedPage { items: vec![("k".into(), written())], is_last: true })
+}
+
+#[test]
+fn items_are_read_at_every_replica_that_the_marker_covers() {
+    let mut read = read();
+    assert_eq!(read.next_page(), [Effect::Read(NODES.to_vec(), vec![key()])]);
+    assert_eq!(step_with_doubt(&mut read, returned(&NODES)), [page()]);
+    assert_eq!(read.marker().seen, [(ActorId(1), 10), (ActorId(2), 10), (ActorId(3), 10)]);
+}
+
+#[test]
+fn a_change_on_too_few_replicas_is_repaired_before_it_is_emitted() {
+    let lacking = || {
+        let mut read = read();
+        read.next_page();
+        let repair = |node: NodeId| (node, vec![(key(), written())]);
+        assert_eq!(
+            read.step(returned(&NODES[..1])),
+            [Effect::Repair(vec![repair(NODES[1]), repair(NODES[2])])]
+        );
+        read
+    };
+    assert_eq!(lacking().step(Event::Repaired(BTreeSet::from([NODES[2]]))), [page()]);
+    assert_eq!(lacking().step(Event::Repaired(BTreeSet::new())), [Effect::Unavailable]);
+}
+
+#[test]
+fn the_mutations_of_range_polls_are_caught() {
+    turn_on(Some(Mutation::MarkerOfReplicasNotRead));
+    let asked = read().next_page();
+    turn_on(Some(Mutation::ChangesReturnedBeforeTheRepair));
+    let mut hasty = read();
+    hasty.next_page();
+    let effects = hasty.step(returned(&NODES[..1]));
+    turn_on(None);
+    assert_eq!(asked, [Effect::Read(NODES[..2].to_vec(), vec![key()])], "the marker covers a third one");
+    assert!(effects.contains(&page()), "only one replica holds it");
+}
+
+#[test]
+fn a_repair_is_not_waited_for_where_a_quorum_holds_the_items() {
+    let mut read = read();
+    read.next_page();
+    let later = Effect::RepairLater(vec![(NODES[2], vec![(key(), written())])]);
+    assert_eq!(step_with_doubt(&mut read, returned(&NODES[..2])), [later, page()]);
+}
+
+#[test]
+fn a_replica_that_is_lost_before_the_first_page_is_not_covered_by_the_marker() {
+    let mut read = read();
+    read.next_page();
+    let others = NODES[..2].to_vec();
+    assert_eq!(read.step(Event::Read(Err(NODES[2]))), [Effect::Read(others, vec![key()])]);
+    assert_eq!(read.marker().seen, [(ActorId(1), 10), (ActorId(2), 10), (ActorId(3), 4)]);
+    assert_eq!(read.step(Event::Read(Err(NODES[1]))), [Effect::Unavailable]);
+}
+
+#[test]
+fn a_tombstone_collected_before_it_is_read_expires_the_marker() {
+    let mut read = read();
+    read.next_page();
+    let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();
+    let (items, differing) = (Vec::new(), Vec::new());
+    let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
+    assert_eq!(read.step(Event::Read(Ok(gone))), [Effect::Expired]);
+}
+
+#[test]
+fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
+    let new = [NODES[0], NodeId([4; 32]), NodeId([5; 32])];
+    let mut read = read();
+    read.move_to(PollQuorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    let everything = [(new[1], Vec::new()), (new[2], Vec::new())];
+    assert!(matches!(read.next_page().as_slice(), [Effect::List(_, asked)] if *asked == everything));
+    // One of the new replicas is enough.
+    read.step(Event::Listed(vec![Some(ChangedKeys::default()), None]));
+    let effects = read.step(Event::Listed(vec![Some(ChangedKeys::default())]));
+    assert_eq!(effects, [Effect::Read(new[..2].to_vec(), vec![key()])]);
+    assert_eq!(read.marker().seen, [(ActorId(1), 10)]);
+}

@@ -1,0 +1,299 @@
+//! A shard's part in Paxos: the requests of a leader, and the rules by which its [`Register`] follows them.
+
+use super::BatchId;
+use super::register::{Lineage, Proposal, ProposalId, Register, RegisterBallot};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::{ItemKey, ShardIndex};
+use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Item};
+use troupe_store::StoreError;
+
+/// A request of a leader. The order of the variants is the wire format.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RegisterRequest {
+    /// Promise the ballot, and return the register and the items. It costs no commit if the ballot is promised already.
+    Prepare {
+        /// The leader's ballot.
+        ballot: RegisterBallot,
+        /// The newest proposal that the leader knows to be finished. A request without items stores this fact.
+        finished: ProposalId,
+        /// The lineage of that proposal.
+        lineage: Lineage,
+        /// The items to read, each with the state hash that the leader expects, if it expects one.
+        items: Vec<(ItemKey, Option<u64>)>,
+    },
+    /// Accept a proposal.
+    Accept {
+        /// Its id, with the leader's ballot.
+        id: ProposalId,
+        /// The proposal.
+        proposal: Proposal,
+        /// Its lineage.
+        lineage: Lineage,
+    },
+}
+
+/// The reply to a [`RegisterRequest`]. It is sent only when all that it states is durable.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RegisterReply {
+    /// The replica has promised this higher ballot, and did nothing.
+    Rejected(RegisterBallot),
+    /// The replica has promised the ballot.
+    Promised(Box<RegisterPromise>),
+    /// The replica has accepted the proposal.
+    Accepted {
+        /// Whether the replica is complete.
+        is_complete: bool,
+    },
+}
+
+/// What a replica reports with its promise.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RegisterPromise {
+    /// Whether the replica is complete.
+    pub is_complete: bool,
+    /// Its register, if that has a newer proposal than the finished one that the leader named.
+    pub newer: Option<Register>,
+    /// The newest time that the replica knows to be used. The leader mints above it.
+    pub newest_time: u64,
+    /// The first items of the request, as many as fit into [`super::ShardLimits::proposal_bytes_max`] and at least one.
+    /// Each is encoded and stripped by `clock`, or `None` if it has the expected hash.
+    pub items: Vec<Option<ByteBuf>>,
+    /// The replica's shard clock; empty if no item needs it.
+    pub clock: Context,
+}
+
+impl RegisterPromise {
+    /// The promise of a complete replica to a leader that knows `finished`. The replica itself knows that the proposals
+    /// up to `finished_time` are.
+    pub(super) fn new(
+        register: Register,
+        finished: ProposalId,
+        finished_time: u64,
+        items: Vec<Option<ByteBuf>>,
+        clock: Context,
+    ) -> RegisterPromise {
+        RegisterPromise {
+            is_complete: true,
+            newest_time: register.accepted.time.max(finished_time),
+            newer: (register.accepted > finished).then_some(register),
+            clock: if items.iter().any(Option::is_some) { clock } else { Context::empty() },
+            items,
+        }
+    }
+}
+
+/// Reads [`RegisterPromise::items`]. `read` applies [`unless_expected`] to an item.
+pub(super) fn read_for_leader(
+    keys: &[(ItemKey, Option<u64>)],
+    bytes_max: usize,
+    mut read: impl FnMut(&ItemKey, Option<u64>) -> Result<Option<ByteBuf>, StoreError>,
+) -> Result<Vec<Option<ByteBuf>>, StoreError> {
+    let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+    for (key, expected) in keys {
+        let item = read(key, *expected)?;
+        bytes += item.as_ref().map_or(0, |encoded| encoded.len());
+        if bytes > bytes_max && !items.is_empty() {
+            break;
+        }
+        items.push(item);
+    }
+    Ok(items)
+}
+
+/// The encoded item, unless it has the state hash that the leader expects.
+pub(super) fn unless_expected(item: &Item<'_>, expected: Option<u64>) -> Option<ByteBuf> {
+    (expected != Some(item.state_hash())).then(|| item.encode().into())
+}
+
+impl RegisterRequest {
+    /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
+    pub fn is_of(&self, shard: ShardIndex) -> bool {
+        match self {
+            RegisterRequest::Prepare { items, .. } => {
+                items.len() <= CONDITIONAL_ITEMS_MAX
+                    && items.iter().all(|(key, _)| key.partition.shard() == shard)
+            }
+            RegisterRequest::Accept { proposal, .. } => {
+                proposal.items.len() <= CONDITIONAL_ITEMS_MAX && proposal.is_of(shard)
+            }
+        }
+    }
+
+    /// Whether a full disk must refuse it. Deletions continue there, conditional ones too.
+    pub(super) fn grows(&self) -> bool {
+        match self {
+            RegisterRequest::Prepare { .. } => false,
+            RegisterRequest::Accept { proposal, .. } => proposal.has_value(),
+        }
+    }
+}
+
+/// The register of one replica, and its changes that are not durable yet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ShardAcceptor {
+    /// Everything that was answered, and what was copied from other replicas.
+    kept: Register,
+    /// The registers in batches that are not committed yet, oldest first. A refused batch takes its change with it, so a
+    /// full disk is not asked again and again to store a proposal.
+    pending: Vec<(BatchId, Register)>,
+    /// Whether `kept` has something that no stored or pending register has.
+    is_dirty: bool,
+    /// The promise in the stored register.
+    stored_promise: RegisterBallot,
+    /// Changes whenever `kept` or `stored_promise` does.
+    revision: u64,
+}
+
+impl ShardAcceptor {
+    pub(super) fn new(stored: Register) -> ShardAcceptor {
+        ShardAcceptor { stored_promise: stored.promised, kept: stored, ..ShardAcceptor::default() }
+    }
+
+    pub(super) fn kept(&self) -> &Register {
+        &self.kept
+    }
+
+    /// Whether the promise of [`ShardAcceptor::kept`] is durable. One that was copied may not be yet.
+    pub(super) fn is_promise_stored(&self) -> bool {
+        self.kept.promised == self.stored_promise
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The register that the next request builds on.
+    pub(super) fn current(&self) -> Register {
+        let mut current = self.kept.clone();
+        self.pending.last().into_iter().for_each(|(_, pending)| current.join(pending));
+        current
+    }
+
+    /// The register after `request`, or the higher promise that forbids the request.
+    pub(super) fn after(&self, request: &RegisterRequest) -> Result<Register, RegisterBallot> {
+        let mut register = self.current();
+        let promised = register.promised;
+        match request {
+            RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
+            // The next proposal will record the end of this one, so a leader that goes on causes no commit here.
+            RegisterRequest::Prepare { ballot, items, .. } if *ballot == promised && !items.is_empty() => {}
+            RegisterRequest::Prepare { ballot, finished, lineage, .. } => {
+                register.join(&Register {
+                    promised: *ballot,
+                    accepted: *finished,
+                    open: None,
+                    lineage: *lineage,
+                });
+            }
+            RegisterRequest::Accept { id, .. }
+                if id.ballot < promised && !is_on(Mutation::AcceptedBelowThePromise) =>
+            {
+                return Err(promised);
+            }
+            RegisterRequest::Accept { id, proposal, lineage } => {
+                let open = Some(proposal.clone());
+                register.join(&Register { promised: id.ballot, accepted: *id, open, lineage: *lineage });
+            }
+        }
+        Ok(register)
+    }
+
+    /// Adds the register of another replica.
+    pub(super) fn copy(&mut self, other: &Register) {
+        let before = self.kept.clone();
+        self.kept.join(other);
+        coverage::reach_if(Situation::OpenProposalCopied, || {
+            self.kept.open.is_some() && self.kept.open != before.open
+        });
+        self.is_dirty |= self.kept != before;
+        self.revision += u64::from(self.kept != before);
+    }
+
+    /// Revokes the promise to the present leader, because a sole replica is about to decide a write without it. The
+    /// register then outranks that leader's proposals, one of which a former replica may bring back. Returns `false` if
+    /// a proposal is open here: that one has to be finished first.
+    pub(super) fn depose_leader(&mut self) -> bool {
+        let Register { promised, accepted, open, lineage } = self.current();
+        if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
+            let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
+            self.copy(&Register {
+                promised,
+                accepted: ProposalId { ballot: promised, ..accepted },
+                open: None,
+                lineage,
+            });
+        }
+        open.is_none() || is_on(Mutation::SoleReplicaIgnoresTheProposal)
+    }
+
+    /// Empties the register, because the shard has moved to other nodes.
+    pub(super) fn clear(&mut self) {
+        let is_dirty = self.is_dirty || self.current() != Register::default();
+        *self = ShardAcceptor { is_dirty, revision: self.revision + 1, ..ShardAcceptor::default() };
+    }
+
+    /// Whether the next batch has to store the register.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    /// Has the next batch store the register, because its row is damaged.
+    pub(super) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
+    }
+
+    /// The newest uncommitted batch that stores the register.
+    pub(super) fn pending_batch(&self) -> Option<BatchId> {
+        self.pending.last().map(|(batch, _)| *batch)
+    }
+
+    /// Records that `batch` stores `register`, which includes the current one.
+    pub(super) fn begin(&mut self, batch: BatchId, register: Register) {
+        self.pending.push((batch, register));
+        self.is_dirty = false;
+    }
+
+    /// Returns whether the batch has stored the register.
+    pub(super) fn committed(&mut self, batch: BatchId) -> bool {
+        if self.pending.first().is_none_or(|(first, _)| *first != batch) {
+            return false;
+        }
+        let (_, stored) = self.pending.remove(0);
+        self.kept.join(&stored);
+        (self.stored_promise, self.revision) = (stored.promised, self.revision + 1);
+        true
+    }
+
+    /// All uncommitted batches are refused.
+    pub(super) fn refused(&mut self) {
+        self.is_dirty |= !self.pending.is_empty();
+        self.pending.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proposal_that_only_a_former_replica_accepted_is_void_once_a_sole_replica_has_decided() {
+        let ballot = RegisterBallot { round: 3, leader: 9 };
+        let finished = ProposalId { ballot, time: 10 };
+        let mut sole =
+            ShardAcceptor::new(Register { promised: ballot, accepted: finished, ..Register::default() });
+        assert!(sole.depose_leader());
+        let open = Some(Proposal { origin: ballot, previous: finished.time, items: [].into() });
+        sole.copy(&Register {
+            promised: ballot,
+            accepted: ProposalId { ballot, time: 11 },
+            open,
+            ..Register::default()
+        });
+        assert_eq!(sole.kept().open, None);
+        assert_eq!(sole.kept().finished_time(), finished.time);
+    }
+}

@@ -1,0 +1,203 @@
+//! Sends the output of all shards of one thread: batches to the lanes, merges to other nodes, and answers.
+//!
+//! A client's batch over many partitions produces one of each for every shard that it touches. Those that are produced
+//! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
+//! all of them, at both ends.
+
+use super::mailbox::{Mailbox, PeerAnswered};
+use super::message::{MergeAnswer, MergeRequest};
+use super::reply::{ReplyTo, WriteOutcome};
+use super::short_clock::Omitted;
+use super::{BatchId, States, short_clock};
+use bytes::Bytes;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use troupe_base::ids::{ActorId, NodeId, ShardIndex};
+use troupe_base::limits::{
+    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_ACTORS_MERGES_MAX,
+    WRITE_TIMEOUT_S,
+};
+use troupe_causality::Context;
+use troupe_store::lane::{Batch, LaneHandle};
+use troupe_transport::{Link, OnOutcome, Peers, Subsystem};
+
+/// Collects what the shards of one thread send, until the next flush.
+pub(super) struct BatchSender {
+    sender: Arc<MergeSender>,
+    peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
+    /// A node has few lanes.
+    batches: RefCell<Vec<(LaneHandle, Vec<Batch>)>>,
+    replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
+}
+
+/// The next message to one node.
+#[derive(Default)]
+struct PeerBatch {
+    body: Vec<u8>,
+    merges: Vec<PendingMerge>,
+}
+
+/// A merge that awaits its answer. Dropping it reports the outcome to its shard.
+struct PendingMerge {
+    batch: BatchId,
+    peer: NodeId,
+    is_durable: bool,
+    shard: Arc<Mailbox>,
+    /// What to send again if the peer cannot restore a shortened clock.
+    whole: Option<(ShardIndex, Arc<States>)>,
+}
+
+impl Drop for PendingMerge {
+    fn drop(&mut self) {
+        let PendingMerge { batch, peer, is_durable: durable, .. } = *self;
+        self.shard.answered(PeerAnswered { batch, peer, durable });
+    }
+}
+
+impl BatchSender {
+    pub(super) fn new(peers: Peers) -> BatchSender {
+        let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
+        BatchSender {
+            sender,
+            peer_batches: RefCell::default(),
+            batches: RefCell::default(),
+            replies: RefCell::default(),
+        }
+    }
+
+    /// Queues a batch for a lane.
+    pub(super) fn persist(&self, lane: &LaneHandle, batch: Batch) {
+        let mut batches = self.batches.borrow_mut();
+        match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
+            Some((_, batches)) => batches.push(batch),
+            None => batches.push((lane.clone(), vec![batch])),
+        }
+    }
+
+    /// Queues an answer. A thread that was woken for the first one would send it on alone.
+    pub(super) fn answer(&self, to: ReplyTo, outcome: WriteOutcome) {
+        self.replies.borrow_mut().push((to, outcome));
+    }
+
+    /// Sends what is queued.
+    pub(super) fn flush(&self) {
+        for (peer, peer_batch) in self.peer_batches.take() {
+            self.send_now(peer, peer_batch.body.into(), peer_batch.merges);
+        }
+        self.flush_lanes();
+        self.replies.take().into_iter().for_each(|(to, outcome)| to.send(outcome));
+    }
+
+    fn flush_lanes(&self) {
+        for (lane, batches) in &mut *self.batches.borrow_mut() {
+            if !batches.is_empty() {
+                lane.send_all(std::mem::take(batches));
+            }
+        }
+    }
+
+    /// Queues a merge for the other replicas of a shard.
+    pub(super) fn send(
+        &self,
+        shard: ShardIndex,
+        states: States,
+        batch: BatchId,
+        to: Vec<NodeId>,
+        mailbox: &Arc<Mailbox>,
+    ) {
+        let states = Arc::new(states);
+        // Peers that get the same clock share the bytes.
+        let (mut body, mut encoded) = (Bytes::new(), None);
+        for peer in to {
+            let short = self.sender.shorten(peer, shard, &states.clock);
+            let whole = short.is_some().then(|| (shard, Arc::clone(&states)));
+            if encoded.as_ref() != Some(&short) {
+                body = MergeRequest::encode_short(shard, &states, short.clone()).into();
+                encoded = Some(short);
+            }
+            let merge = PendingMerge { batch, peer, is_durable: false, shard: Arc::clone(mailbox), whole };
+            if body.len() > PIECE_BYTES_MAX {
+                self.send_now(peer, body.clone(), vec![merge]);
+            } else {
+                self.enqueue(peer, &body, merge);
+            }
+        }
+    }
+
+    fn enqueue(&self, peer: NodeId, body: &[u8], merge: PendingMerge) {
+        let mut peer_batches = self.peer_batches.borrow_mut();
+        let peer_batch = peer_batches.entry(peer).or_default();
+        let is_full = peer_batch.body.len() + body.len() > PIECE_BYTES_MAX
+            || peer_batch.merges.len() >= MERGES_PER_MESSAGE_MAX;
+        let full = if is_full { std::mem::take(peer_batch) } else { PeerBatch::default() };
+        peer_batch.body.extend_from_slice(body);
+        peer_batch.merges.push(merge);
+        drop(peer_batches);
+        if is_full {
+            self.send_now(peer, full.body.into(), full.merges);
+        }
+    }
+
+    fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
+        // Whatever other nodes receive must already be on its way to this node's disk, even if this thread stops now.
+        self.flush_lanes();
+        self.sender.send(peer, body, merges);
+    }
+}
+
+/// Sends merges, and repeats those whose shortened clock the peer cannot restore.
+struct MergeSender {
+    peers: Peers,
+    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedActors>>,
+}
+
+/// The actors of a shard that only one of this node and a peer had closed when the peer last listed its own.
+struct UnsharedActors {
+    actors: BTreeSet<ActorId>,
+    merges_left: u32,
+}
+
+impl MergeSender {
+    fn shorten(&self, peer: NodeId, shard: ShardIndex, clock: &Context) -> Option<(Context, Omitted)> {
+        let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(unshared) = all.get_mut(&(peer, shard)) else {
+            return short_clock::shorten(clock, &BTreeSet::new());
+        };
+        let short = short_clock::shorten(clock, &unshared.actors);
+        unshared.merges_left -= 1;
+        if unshared.merges_left == 0 {
+            all.remove(&(peer, shard));
+        }
+        short
+    }
+
+    fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
+        let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
+        let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
+        let (sender, runtime) = (Arc::clone(self), Handle::current());
+        let on_outcome: OnOutcome = Box::new(move |outcome| {
+            let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
+            for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
+                merge.is_durable = answer == MergeAnswer::Stored;
+                if let MergeAnswer::OtherClosedActors(theirs) = answer {
+                    let sender = Arc::clone(&sender);
+                    runtime.spawn(async move { sender.repeat(merge, theirs) });
+                }
+            }
+        });
+        // Merges that cannot be sent are dropped, which reports them to their shards as not durable.
+        let _ = self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome);
+    }
+
+    /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
+    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<ActorId>) {
+        let Some((shard, states)) = merge.whole.take() else { return };
+        let actors = short_clock::unshared(&states.clock, theirs);
+        let unshared = UnsharedActors { actors, merges_left: UNSHARED_ACTORS_MERGES_MAX };
+        self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
+        self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
+    }
+}

@@ -1,0 +1,310 @@
+//! The change logs of this node: for each bucket that is watched, the items that were committed here, in order.
+//!
+//! A log lives in memory and holds only keys. It begins when the first node subscribes to it, and its id is never used
+//! again. So a [`LogPosition`] either names everything that was committed here since, or is recognised as unusable. A
+//! bucket without a log costs a commit one lookup.
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use tokio::sync::Notify;
+use troupe_base::ids::{BucketId, PartitionKey, SortKey};
+use troupe_base::limits::{
+    CHANGE_BYTES_FIXED, CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX,
+};
+use troupe_store::Write;
+
+/// Identifies one log of one bucket on one node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct LogId(pub u64);
+
+/// A place in a change log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// Which log.
+    pub log: LogId,
+    /// The number of changes before this place.
+    pub offset: u64,
+}
+
+/// A part of a change log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogPage {
+    /// Whether the page begins at the requested position. If not, it is empty and `reached` is the end of the log.
+    pub is_continuous: bool,
+    /// The items that changed. An item may be listed more than once.
+    pub changes: Vec<(PartitionKey, SortKey)>,
+    /// Where the next page begins.
+    pub reached: LogPosition,
+    /// Whether `reached` was the end of the log.
+    pub is_end: bool,
+}
+
+/// All change logs of a node.
+#[derive(Debug, Default)]
+pub struct ChangeLogs {
+    table: RwLock<LogTable>,
+}
+
+#[derive(Debug, Default)]
+struct LogTable {
+    logs: BTreeMap<BucketId, Mutex<ChangeLog>>,
+    next_id: u64,
+}
+
+#[derive(Debug)]
+struct ChangeLog {
+    id: LogId,
+    /// The offset of the first of `changes`.
+    first: u64,
+    changes: VecDeque<(PartitionKey, SortKey)>,
+    bytes: usize,
+    /// A `watch` channel would wake them in random order, and no seed would repeat a run.
+    subscribers: Vec<Weak<Notify>>,
+    /// Whether it had a subscriber since the last [`ChangeLogs::drop_if_unused`].
+    was_used: bool,
+}
+
+impl ChangeLogs {
+    /// Sets the id of the next log. It must be random, so that no position of an earlier process is recognised.
+    pub(super) fn seed(&self, next_id: u64) {
+        self.table_mut().next_id = next_id;
+    }
+
+    /// Subscribes to a bucket's log. Every commit after this returns is in the log, and is signalled until the first result
+    /// is dropped. The second is whether the log is new: the caller must then see to [`ChangeLogs::drop_if_unused`].
+    pub fn subscribe(&self, bucket: BucketId) -> (Arc<Notify>, bool) {
+        let (mut table, signals) = (self.table_mut(), Arc::new(Notify::new()));
+        if let Some(log) = table.logs.get(&bucket) {
+            let mut log = lock(log);
+            log.was_used = true;
+            log.subscribers.retain(|subscriber| subscriber.strong_count() > 0);
+            log.subscribers.push(Arc::downgrade(&signals));
+            return (signals, false);
+        }
+        let (id, subscribers) = (LogId(table.next_id), vec![Arc::downgrade(&signals)]);
+        table.next_id = table.next_id.wrapping_add(1);
+        let log = ChangeLog { id, first: 0, changes: VecDeque::new(), bytes: 0, subscribers, was_used: true };
+        table.logs.insert(bucket, Mutex::new(log));
+        for log in table.logs.values() {
+            lock(log).trim(table.log_bytes_max());
+        }
+        (signals, true)
+    }
+
+    /// Ends a log that had no subscriber since the previous call. Returns whether the log is gone.
+    pub fn drop_if_unused(&self, bucket: BucketId) -> bool {
+        let mut table = self.table_mut();
+        let is_kept = table.logs.get(&bucket).is_some_and(|log| {
+            let mut log = lock(log);
+            let is_used = log.subscribers.iter().any(|subscriber| subscriber.strong_count() > 0);
+            std::mem::replace(&mut log.was_used, is_used) || is_used
+        });
+        if !is_kept {
+            table.logs.remove(&bucket);
+        }
+        !is_kept
+    }
+
+    /// The changes after `from` in partitions that begin with `prefix`, until they exceed `bytes_max`. `None` if the
+    /// bucket has no log.
+    pub fn read(
+        &self,
+        bucket: BucketId,
+        from: Option<LogPosition>,
+        prefix: &str,
+        bytes_max: usize,
+    ) -> Option<LogPage> {
+        Some(lock(self.table().logs.get(&bucket)?).read(from, prefix, bytes_max))
+    }
+
+    /// Appends the items of a batch that snapshots already contain. A removed tombstone is no change: readers have
+    /// received it. A removed value is one: its tombstone was collected elsewhere before it came here.
+    pub(super) fn record(&self, writes: &[Write]) {
+        let table = self.table();
+        if table.logs.is_empty() {
+            return;
+        }
+        let items = writes.iter().filter_map(|write| match write {
+            Write::PutItem { partition, sort_key, .. } => Some((partition, sort_key)),
+            Write::RemoveItem { partition, sort_key, delta, .. } => {
+                (delta.counters.entries < 0).then_some((partition, sort_key))
+            }
+            Write::PutShardMeta { .. }
+            | Write::PutRegister { .. }
+            | Write::PutControl { .. }
+            | Write::Recount { .. } => None,
+        });
+        let mut items = items.peekable();
+        while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {
+            let of_bucket = std::iter::from_fn(|| items.next_if(|(partition, _)| partition.bucket == bucket));
+            let Some(log) = table.logs.get(&bucket) else {
+                of_bucket.for_each(drop);
+                continue;
+            };
+            let mut log = lock(log);
+            for (partition, sort_key) in of_bucket {
+                log.append((partition.key.clone(), sort_key.clone()), table.log_bytes_max());
+            }
+            log.subscribers.iter().filter_map(Weak::upgrade).for_each(|signals| signals.notify_one());
+        }
+    }
+
+    fn table(&self) -> RwLockReadGuard<'_, LogTable> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn table_mut(&self) -> RwLockWriteGuard<'_, LogTable> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LogTable {
+    fn log_bytes_max(&self) -> usize {
+        CHANGE_LOG_BYTES_MAX.min(CHANGE_LOGS_BYTES_MAX / self.logs.len().max(1))
+    }
+}
+
+impl ChangeLog {
+    fn append(&mut self, change: (PartitionKey, SortKey), bytes_max: usize) {
+        self.bytes += change_bytes(&change);
+        self.changes.push_back(change);
+        self.trim(bytes_max);
+    }
+
+    fn trim(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max
+            && let Some(oldest) = self.changes.pop_front()
+        {
+            self.bytes -= change_bytes(&oldest);
+            self.first += 1;
+        }
+        if self.changes.capacity() > 4 * self.changes.len().max(1) {
+            self.changes.shrink_to_fit();
+        }
+    }
+
+    fn read(&self, from: Option<LogPosition>, prefix: &str, bytes_max: usize) -> LogPage {
+        let end = LogPosition { log: self.id, offset: self.first + self.changes.len() as u64 };
+        let skipped = from
+            .filter(|from| from.log == self.id && from.offset <= end.offset)
+            .and_then(|from| usize::try_from(from.offset.checked_sub(self.first)?).ok());
+        let Some(skipped) = skipped else {
+            return LogPage { is_continuous: false, changes: Vec::new(), reached: end, is_end: true };
+        };
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut reached = LogPosition { offset: self.first + skipped as u64, ..end };
+        for change in self.changes.range(skipped..).take(CHANGE_LOG_SCAN_MAX) {
+            reached.offset += 1;
+            if change.0.as_str().starts_with(prefix) {
+                changes.push(change.clone());
+                bytes += change_bytes(change);
+                if bytes >= bytes_max {
+                    break;
+                }
+            }
+        }
+        LogPage { is_continuous: true, changes, reached, is_end: reached == end }
+    }
+}
+
+fn change_bytes((partition_key, sort_key): &(PartitionKey, SortKey)) -> usize {
+    CHANGE_BYTES_FIXED + partition_key.as_str().len() + sort_key.as_str().len()
+}
+
+fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use troupe_base::ids::{ActorId, Partition};
+    use troupe_causality::{Context, Dot, Item, Value};
+    use troupe_store::Position;
+
+    const WATCHED: BucketId = BucketId([1; 32]);
+
+    fn put(bucket: BucketId, partition_key: &str) -> Write {
+        let mut item = Item::empty();
+        item.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Tombstone);
+        let partition = Partition::new(bucket, PartitionKey::new(partition_key).unwrap());
+        Write::put_item(partition, SortKey::new("s").unwrap(), Position(1), &Item::empty(), &item)
+    }
+
+    fn end(logs: &ChangeLogs) -> LogPosition {
+        logs.read(WATCHED, None, "", 0).unwrap().reached
+    }
+
+    fn keys(page: &LogPage) -> Vec<&str> {
+        page.changes.iter().map(|(key, _)| key.as_str()).collect()
+    }
+
+    #[test]
+    fn a_log_lists_the_commits_of_its_bucket_since_a_position_page_by_page() {
+        let logs = ChangeLogs::default();
+        logs.record(&[put(WATCHED, "before")]);
+        let (signals, _) = logs.subscribe(WATCHED);
+        let start = Some(end(&logs));
+        logs.record(&[
+            put(WATCHED, "u/a"),
+            put(BucketId([2; 32]), "u/x"),
+            put(WATCHED, "v"),
+            put(WATCHED, "u/b"),
+        ]);
+        assert!(signals.notified().now_or_never().is_some());
+        assert_eq!(logs.read(BucketId([2; 32]), None, "", 0), None);
+        assert_eq!(keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()), ["u/a", "v", "u/b"]);
+        let first = logs.read(WATCHED, start, "u/", 1).unwrap();
+        let second = logs.read(WATCHED, Some(first.reached), "u/", 1).unwrap();
+        assert_eq!((keys(&first), first.is_end), (vec!["u/a"], false));
+        assert_eq!((keys(&second), second.is_end), (vec!["u/b"], true));
+    }
+
+    #[test]
+    fn a_removed_value_is_a_change_and_a_removed_tombstone_is_none() {
+        let remove = |partition_key, value| {
+            let mut old = Item::empty();
+            old.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), value);
+            let partition = Partition::new(WATCHED, PartitionKey::new(partition_key).unwrap());
+            Write::put_item(partition, SortKey::new("s").unwrap(), Position(2), &old, &Item::empty())
+        };
+        let logs = ChangeLogs::default();
+        logs.subscribe(WATCHED);
+        let start = Some(end(&logs));
+        logs.record(&[
+            remove("tombstone", Value::Tombstone),
+            remove("value", Value::Bytes(b"v".as_slice().into())),
+        ]);
+        assert_eq!(keys(&logs.read(WATCHED, start, "", usize::MAX).unwrap()), ["value"]);
+    }
+
+    #[test]
+    fn a_position_that_was_trimmed_or_never_existed_is_not_continued() {
+        let logs = ChangeLogs::default();
+        logs.subscribe(WATCHED);
+        let start = end(&logs);
+        let is_continued = |from| logs.read(WATCHED, Some(from), "", 0).unwrap().is_continuous;
+        assert!(!is_continued(LogPosition { offset: 1, ..start }));
+        let write = [put(WATCHED, &"k".repeat(1000))];
+        (0..CHANGE_LOGS_BYTES_MAX / 64 / 1000).for_each(|_| logs.record(&write));
+        assert!(is_continued(start));
+        (2..=64).for_each(|other| _ = logs.subscribe(BucketId([other; 32])));
+        assert!(!is_continued(start), "each of 64 logs has a 64th of the memory");
+        assert!(is_continued(end(&logs)));
+    }
+
+    #[test]
+    fn a_log_outlives_its_last_subscriber_by_a_whole_period_and_its_successor_has_another_id() {
+        let logs = ChangeLogs::default();
+        let (signals, is_new) = logs.subscribe(WATCHED);
+        let start = end(&logs);
+        assert!(is_new && !logs.drop_if_unused(WATCHED) && !logs.drop_if_unused(WATCHED));
+        drop(signals);
+        assert!(!logs.drop_if_unused(WATCHED));
+        assert!(logs.drop_if_unused(WATCHED));
+        assert!(logs.subscribe(WATCHED).1);
+        assert!(!logs.read(WATCHED, Some(start), "", 0).unwrap().is_continuous);
+    }
+}

@@ -1,0 +1,1105 @@
+//! The state machine of one shard.
+//!
+//! Every change of rows takes the same three steps, whether it is a client's write, a merge of another replica's states
+//! or a removal:
+//!
+//! 1. **Stage** ([`ShardCore::stage`] and its siblings). The core computes the new states, or refuses. A refusal leaves
+//!    no trace.
+//! 2. **Submit** ([`Event::Submit`]). The new states enter the overlay and go to the lane. A client's write also goes
+//!    to the other replicas.
+//! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
+//!    can no longer be reached.
+
+use super::acceptor::{ShardAcceptor, read_for_leader, unless_expected};
+use super::changes::{Changes, RecentChanges};
+use super::completeness::{Completeness, ReplicaStatus, Transition};
+use super::dots::Dots;
+use super::in_flight::{InFlightBatch, InFlightBatches};
+use super::overlay::Overlay;
+use super::pollers::Pollers;
+use super::quorum::{Quorum, QuorumStatus};
+use super::tombstones::{CollectionHorizon, may_collect};
+use super::write::quota_charge;
+use super::{
+    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, Receipt, Register,
+    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, WriteError,
+    WritePlan,
+};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{
+    ACTOR_HISTORY_MAX, BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT,
+    PROPOSAL_BYTES_MAX, RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX,
+    SHARD_WRITES_IN_FLIGHT_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Dot, Item, SeenMarker};
+use troupe_control::layout::Layout;
+use troupe_store::lane::PersistError;
+use troupe_store::range::KeyRange;
+use troupe_store::schedule::ScheduleKey;
+use troupe_store::totals::Growth;
+use troupe_store::{Epoch, Position, ShardMeta, ShardState, StoreError, StoredItem, Write};
+
+/// The bounds of a shard. An operator may set the first two. The simulator sets all of them so low that it reaches
+/// them.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardLimits {
+    /// Concurrent values that one item may hold before a client write without a covering token is refused.
+    pub concurrent_values_max: usize,
+    /// Bytes that the concurrent values of one item may hold together before such a write is refused.
+    pub item_bytes_max: usize,
+    /// Commits that a shard remembers for range polls.
+    pub recent_changes_max: usize,
+    /// Actor ids that a shard remembers, the current one included.
+    pub actor_history_max: usize,
+    /// How long a tombstone is kept for range polls.
+    pub tombstone_delay_ms: u64,
+    /// When the store was last replaced by a copy; 0 if never. Older seen markers are refused.
+    pub restored_at_ms: u64,
+    /// Bytes of the items that one group of conditional writes reads, and of those that it writes.
+    pub proposal_bytes_max: usize,
+}
+
+impl Default for ShardLimits {
+    fn default() -> ShardLimits {
+        ShardLimits {
+            concurrent_values_max: CONCURRENT_VALUES_MAX_DEFAULT,
+            item_bytes_max: ITEM_BYTES_MAX_DEFAULT,
+            recent_changes_max: RECENT_CHANGES_MAX,
+            actor_history_max: ACTOR_HISTORY_MAX,
+            tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
+            restored_at_ms: 0,
+            proposal_bytes_max: PROPOSAL_BYTES_MAX,
+        }
+    }
+}
+
+/// Reads an item from a snapshot that was taken after the shard handled every earlier event. `None` if the item has no
+/// row.
+pub type ReadItem<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<Item<'s>>, StoreError>;
+
+/// Like [`ReadItem`], with the position of the item's last change at this replica.
+pub type ReadRow<'r, 's> = &'r mut dyn FnMut(&ItemKey) -> Result<Option<StoredItem<'s>>, StoreError>;
+
+/// Why rows are removed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Removal {
+    /// Tombstone collection: [`may_collect`] holds for them, up to the position of the last [`Event::AllowCollection`].
+    Collected,
+    /// No live layout version gives the shard to this node. Valid only while the shard is [`ShardState::Dropping`].
+    Dropped,
+}
+
+/// The new states that one request produces. Either [`Event::Submit`] carries it as the shard's very next event, or it
+/// is dropped.
+#[derive(Clone, Debug)]
+pub struct Staged {
+    id: BatchId,
+    /// Whether it is a client's write that this replica coordinates, rather than a merge or a removal.
+    is_write: bool,
+    /// One row for each item that changes.
+    writes: Vec<Write>,
+    /// The same states for the other replicas, if they are to receive them.
+    states: Vec<ItemState>,
+    /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
+    after: Option<BatchId>,
+    /// The answer once `after` is stored, if a condition failed on an uncommitted state.
+    refusal: Option<Box<WriteError>>,
+    /// One for each write in the client's order, if the plan asks for them.
+    receipts: Box<[Receipt]>,
+    /// The collection horizon that a merge implies, because another replica has already collected tombstones.
+    collected_upto: Position,
+    /// The register to store, and whether it grows the store.
+    register: Option<Box<(Register, bool)>>,
+    batch: InFlightBatch,
+}
+
+impl Staged {
+    /// The size of its rows, as [`Write::bytes`] counts it.
+    pub fn bytes(&self) -> usize {
+        self.batch.bytes
+    }
+
+    /// Takes the receipts, which are valid once [`Effect::Answer`] reports success.
+    pub fn take_receipts(&mut self) -> Vec<Receipt> {
+        std::mem::take(&mut self.receipts).into_vec()
+    }
+
+    /// Whether it goes to the lane. A merge or a removal that changes nothing does not.
+    pub fn needs_lane(&self) -> bool {
+        self.is_write || !self.writes.is_empty() || self.register.is_some()
+    }
+}
+
+/// The decisions of one shard.
+///
+/// The caller passes in the time, a seed for randomness, and a function that reads stored items.
+#[derive(Clone, Debug)]
+pub struct ShardCore {
+    shard: ShardIndex,
+    /// The node that holds this replica.
+    node: NodeId,
+    limits: ShardLimits,
+    dots: Dots,
+    clock: ShardClock,
+    completeness: Completeness,
+    horizon: CollectionHorizon,
+    acceptor: ShardAcceptor,
+    overlay: Overlay,
+    in_flight: InFlightBatches,
+    next_batch: BatchId,
+    fence: Fence,
+    pollers: Pollers,
+    recent: RecentChanges,
+    tick_is_scheduled: bool,
+}
+
+// Events and queries.
+impl ShardCore {
+    /// Opens the replica of a shard on `node`.
+    ///
+    /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch.
+    /// `seed` generates further actor ids within the epoch: it is unpredictable in production and fixed in a
+    /// simulation.
+    pub fn open(
+        shard: ShardIndex,
+        node: NodeId,
+        meta: Option<ShardMeta>,
+        epoch: Epoch,
+        limits: ShardLimits,
+        fence: Fence,
+        seed: [u8; 32],
+    ) -> ShardCore {
+        let dots = Dots::open(shard, meta.as_ref(), epoch, limits, seed);
+        let (stored, state, collected_upto) = meta
+            .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
+                (meta.clock, meta.state, meta.collected_upto)
+            });
+        let clock = ShardClock::open(stored, dots.actor(), dots.committed_before(), dots.actors());
+        let recent = RecentChanges::new(dots.newest(), dots.previous(), limits.recent_changes_max);
+        ShardCore {
+            shard,
+            node,
+            limits,
+            dots,
+            clock,
+            completeness: Completeness::new(state),
+            horizon: CollectionHorizon::new(collected_upto, limits.tombstone_delay_ms),
+            acceptor: ShardAcceptor::default(),
+            overlay: Overlay::default(),
+            in_flight: InFlightBatches::default(),
+            next_batch: BatchId(0),
+            fence,
+            pollers: Pollers::default(),
+            recent,
+            tick_is_scheduled: false,
+        }
+    }
+
+    /// Restores the stored register of a shard that was just opened; `None` if its row is damaged. What the replica had
+    /// promised is then lost, so it has to be compared with the others.
+    pub fn restore_register(&mut self, stored: Option<Register>) {
+        let Some(stored) = stored else {
+            self.acceptor.mark_dirty();
+            return self.completeness.apply(Transition::DataLost);
+        };
+        self.clock.finished_up_to(stored.finished_time());
+        self.acceptor = ShardAcceptor::new(stored);
+    }
+
+    /// Handles one event.
+    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        match event {
+            Event::Submit { request, staged } => self.submit(request, staged, &mut effects),
+            Event::Persisted { batch, outcome: Ok(()) } => self.persisted(batch, &mut effects),
+            Event::Persisted { batch, outcome: Err(error) } => self.refused(batch, &error, &mut effects),
+            Event::StoreRow if self.has_row_to_store() => {
+                self.persist(Vec::new(), self.local_batch(None), &mut effects);
+            }
+            Event::StoreRow => {}
+            Event::PeerAnswered { batch, peer, durable } => {
+                self.in_flight.peer_answered(batch, peer, durable);
+                self.settle(batch, &mut effects);
+            }
+            Event::PeerLostData { peer } => {
+                for batch in self.in_flight.peer_lost_data(peer) {
+                    self.settle(batch, &mut effects);
+                }
+            }
+            // A round with a copy that has since been removed proves nothing about this copy.
+            Event::RoundStored(end) if !self.clock.is_of_this_copy(end.began) => {}
+            Event::RoundStored(end) => {
+                if !is_on(Mutation::RegisterNotCopied) {
+                    self.acceptor.copy(&end.register);
+                }
+                self.clock.round_is_stored(&end);
+            }
+            Event::Transition(transition) => self.transition(transition),
+            Event::Distrusted => self.reset(Completeness::lose_clock),
+            Event::RowsMissing { request, recounts } => {
+                self.reset(Completeness::lose_clock);
+                self.persist(recounts, self.local_batch(Some(request)), &mut effects);
+            }
+            Event::AllowCollection { upto, is_sole_replica } => {
+                self.horizon.raise(upto);
+                if is_sole_replica {
+                    self.clock.close_ended_actors();
+                }
+            }
+            Event::Removed => {
+                self.acceptor.clear();
+                self.reset(Completeness::removed);
+            }
+            Event::Tick => self.tick(&mut effects),
+            Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
+            Event::Unsubscribe { poll } => self.pollers.remove(poll),
+        }
+        effects
+    }
+
+    /// Checks that one more poller may subscribe.
+    ///
+    /// # Errors
+    /// [`PollError::TooMany`].
+    pub fn admit_poller(&self) -> Result<(), PollError> {
+        if self.pollers.len() < SHARD_POLLERS_MAX { Ok(()) } else { Err(PollError::TooMany) }
+    }
+
+    /// The number of subscribed pollers.
+    pub fn poller_count(&self) -> usize {
+        self.pollers.len()
+    }
+
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken from now on covers.
+    ///
+    /// # Errors
+    /// [`PollError::MarkerExpired`].
+    pub fn changes(
+        &self,
+        now: WallMs,
+        partition: PartitionHash,
+        range: &KeyRange,
+        marker: &SeenMarker,
+    ) -> Result<Changes, PollError> {
+        let mut changes = self.recent.since(self.dots.actors(), partition, range, marker);
+        if self.recent.is_undone(marker, WallMs(self.limits.restored_at_ms))
+            || self.horizon.expires(now, marker, &changes)
+        {
+            coverage::reach(Situation::MarkerExpires);
+            return Err(PollError::MarkerExpired);
+        }
+        if is_on(Mutation::MarkerOfWhatWasMinted) {
+            changes.marker.seen = self.dots.newest().map(|dot| (dot.actor, dot.time)).into_iter().collect();
+        }
+        Ok(changes)
+    }
+
+    /// Whether the shard's stored row or register is out of date. Item rows written from now on may rely on what it lacks.
+    pub fn has_row_to_store(&self) -> bool {
+        self.is_row_dirty() || self.acceptor.is_dirty()
+    }
+
+    /// The register, with everything that this replica has answered to a leader or copied from another replica.
+    pub fn register(&self) -> &Register {
+        self.acceptor.kept()
+    }
+
+    pub(super) fn acceptor(&self) -> &ShardAcceptor {
+        &self.acceptor
+    }
+
+    fn is_row_dirty(&self) -> bool {
+        self.dots.is_dirty()
+            || self.clock.is_dirty()
+            || self.completeness.is_dirty()
+            || self.horizon.is_dirty()
+    }
+
+    /// The shard clock of this replica.
+    pub fn clock(&self) -> &ShardClock {
+        &self.clock
+    }
+
+    /// The actors with values in flight, ascending. No comparison sees these values yet, but some replica will store
+    /// them.
+    pub fn under_way(&self) -> impl Iterator<Item = ActorId> {
+        self.in_flight.actors()
+    }
+
+    /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no
+    /// effect yet.
+    pub fn awaits_answers(&self) -> bool {
+        self.in_flight.await_answers()
+    }
+
+    /// Whether this replica is complete, and if not, why.
+    pub fn status(&self) -> ReplicaStatus {
+        self.completeness.status()
+    }
+
+    /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout
+    /// version did not count this node as a replica, so it may have taken the old actor for an ended one and closed it.
+    /// By now every node knows the version that gave this node the shard.
+    fn transition(&mut self, transition: Transition) {
+        let before = self.status().state;
+        self.completeness.apply(transition);
+        let is_received = (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
+        if is_received && !is_on(Mutation::ReceivedUnderTheSameActor) {
+            self.retire_actor();
+        }
+    }
+
+    /// Starts over with an empty clock, as if this node had never held the shard, and keeps the rows that exist. This
+    /// follows the removal of the shard, or the loss of an unknown part of it: what the old clock covered is missing,
+    /// not dead.
+    fn reset(&mut self, cause: fn(&mut Completeness)) {
+        self.dots.retire();
+        self.clock.reset(self.dots.actor());
+        self.clock.mark_dirty();
+        cause(&mut self.completeness);
+        // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by
+        // then.
+        self.horizon.raise(Position(self.dots.newest_time()));
+    }
+
+    fn retire_actor(&mut self) {
+        self.dots.retire();
+        self.clock.actor_begins(self.dots.actor());
+    }
+
+    /// Passes it on to the clock if staging has retired the actor.
+    fn sync_actor(&mut self) {
+        if self.dots.actor() != self.clock.actor() {
+            self.clock.actor_begins(self.dots.actor());
+        }
+    }
+}
+
+// Step 1: staging.
+impl ShardCore {
+    /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next
+    /// event.
+    ///
+    /// Only the sole holder of a shard decides conditions here. If they fail on a state that is not durable yet, the
+    /// result stores nothing, and [`Effect::Answer`] brings the refusal after that state's commit.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        plan: WritePlan,
+        read: ReadItem<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        let WritePlan { layout, quota, wants_receipts, expiry_time } = plan;
+        self.admit_write(&layout)?;
+        if let Some(refusal) = self.check_conditions(writes, &layout, expiry_time, read)? {
+            return Ok(refusal);
+        }
+        let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
+        staged.batch.dots.reserve_exact(writes.len());
+        if wants_receipts {
+            staged.receipts = vec![Receipt::default(); writes.len()].into();
+        }
+        let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
+        self.sync_actor();
+        applied?;
+        staged.batch.actors.extend(staged.batch.dots.iter().map(|(dot, _)| dot.actor));
+        Ok(staged)
+    }
+
+    /// A dry run of [`ShardCore::stage`] that takes conditions to hold. Returns how much of the bucket's quota the writes need.
+    ///
+    /// # Errors
+    /// The error that [`ShardCore::stage`] would return.
+    pub fn check(
+        &mut self,
+        now: WallMs,
+        writes: &[ItemWrite],
+        plan: &WritePlan,
+        read: ReadItem<'_, '_>,
+    ) -> Result<Growth, WriteError> {
+        self.admit_write(&plan.layout)?;
+        let applied = self.apply_writes(now, plan.expiry_time, writes, plan.quota, read, None);
+        self.sync_actor();
+        applied
+    }
+
+    /// Stages the merge of another replica's states into the stored items that `read` returns. [`Event::Submit`] must
+    /// be the next event. The caps on an item never refuse a merge, and an item that the merge does not change is not
+    /// stored again.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_merge(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.merge_states(now, states, false, None, read)
+    }
+
+    /// Like [`ShardCore::stage_merge`], but replaces rows that are damaged. Each state must be filled, and must be the
+    /// merge of *all* other replicas of the item: a single one may lack a write that this replica and a third one
+    /// acknowledged.
+    ///
+    /// # Errors
+    /// As [`ShardCore::stage_merge`].
+    pub fn stage_replacement(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.merge_states(now, states, true, None, read)
+    }
+
+    /// Stages the states that a leader has decided. They are merged, and the whole results go to the other replicas as
+    /// those of a write do. The request is answered once a majority of each live layout version has them.
+    ///
+    /// # Errors
+    /// As [`ShardCore::stage_merge`].
+    pub fn stage_decided(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        layout: Layout,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_write(&layout)?;
+        let mut staged = self.merge_states(now, states, false, Some(layout), read)?;
+        staged.batch.quorum.require_majority();
+        Ok(staged)
+    }
+
+    /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success. [`Event::Submit`] must be
+    /// the next event.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until it has the others'
+    /// registers, because it may have promised more than it remembers.
+    pub fn stage_register(
+        &mut self,
+        request: &RegisterRequest,
+        read: ReadItem<'_, '_>,
+    ) -> Result<(Staged, RegisterReply), WriteError> {
+        self.admit_batch()?;
+        let status = self.status();
+        if self.completeness.is_dropping()
+            || (status.is_recovering() && !is_on(Mutation::RecoveringReplicaAccepts))
+        {
+            return Err(WriteError::NoCoordinator);
+        }
+        let mut staged = self.empty_staged(None);
+        let register = match self.acceptor.after(request) {
+            Ok(register) => register,
+            Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
+        };
+        staged.after = self.acceptor.pending_batch();
+        let is_complete = status.may_vote() || is_on(Mutation::RecoveringReplicaAccepts);
+        let reply = match request {
+            RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
+            RegisterRequest::Prepare { finished, items, .. } => {
+                let items = read_for_leader(items, self.limits.proposal_bytes_max, |key, expected| {
+                    // The answer waits for an item that is not committed yet.
+                    staged.after = staged.after.max(self.overlay.batch_of(key));
+                    Ok(match &self.uncommitted(key) {
+                        Some(encoded) => unless_expected(&decode_uncommitted(encoded), expected),
+                        None => unless_expected(&read(key)?.unwrap_or_default(), expected),
+                    })
+                })?;
+                let (clock, finished_time) = (self.clock.advertised(), self.clock.finished());
+                let promise = RegisterPromise::new(register.clone(), *finished, finished_time, items, clock);
+                RegisterReply::Promised(Box::new(RegisterPromise { is_complete, ..promise }))
+            }
+        };
+        if register != self.acceptor.current() || self.acceptor.is_dirty() {
+            staged.batch.bytes = register.bytes();
+            self.admit_bytes(staged.batch.bytes)?;
+            staged.register = Some(Box::new((register, request.grows())));
+        }
+        Ok((staged, reply))
+    }
+
+    /// Stages the removal of rows, and skips those that may not be removed or have a write in flight. [`Event::Submit`]
+    /// must be the next event. The request is answered once every batch staged before it is stored. So a shard that is
+    /// [`ShardState::Dropping`] stores no more items after it has answered the removal of no rows.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_removal(
+        &mut self,
+        now: WallMs,
+        why: Removal,
+        rows: &[(Partition, SortKey)],
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        if !rows.is_empty() {
+            self.admit_batch()?;
+        }
+        let clock = self.clock.advertised();
+        let mut staged = Staged { after: self.in_flight.newest_unstored(), ..self.empty_staged(None) };
+        for (partition, sort_key) in rows {
+            let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+            if self.overlay.get(&key).is_some() {
+                continue;
+            }
+            let Some(old) = read(&key)? else { continue };
+            let is_removable = match why {
+                Removal::Collected => {
+                    !self.completeness.is_dropping()
+                        && may_collect(&old.item, old.changed, self.horizon.upto(), &clock)
+                }
+                Removal::Dropped => self.completeness.is_dropping(),
+            };
+            if !is_removable {
+                continue;
+            }
+            let changed = self.dots.mint_position(now);
+            let (partition, sort_key) = (partition.clone(), sort_key.clone());
+            let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, &Item::empty());
+            staged.batch.bytes += put.bytes();
+            staged.writes.push(put);
+            staged.batch.emptied.insert(key.clone());
+            staged.batch.dots.push((changed, key));
+        }
+        if why == Removal::Collected && staged.needs_lane() {
+            self.clock.require_stored();
+        }
+        Ok(staged)
+    }
+
+    /// Stages the deletion of the values that are due at `upto` in the items that `due` names. [`Event::Submit`] must be
+    /// the next event. `due` are rows of the stored schedule, each with its partition. No other replica is told: each has
+    /// its own schedule.
+    ///
+    /// # Errors
+    /// [`WriteError`]. Nothing was applied.
+    pub fn stage_expiry(
+        &mut self,
+        now: WallMs,
+        upto: WallMs,
+        due: &[(Partition, ScheduleKey)],
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_batch()?;
+        let mut staged = self.empty_staged(None);
+        if self.completeness.is_dropping() {
+            return Ok(staged);
+        }
+        let mut handled = BTreeSet::new();
+        for (partition, ScheduleKey { at, item: key }) in due.iter().filter(|due| handled.insert(&due.1.item))
+        {
+            let uncommitted = self.uncommitted(key);
+            let old = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => match read(key) {
+                    // The read has reported the row. Once it is replaced, a later pass finds it again.
+                    Err(StoreError::Corrupt { .. }) => continue,
+                    row => row?.unwrap_or_default().item,
+                },
+            };
+            let mut new = old.clone();
+            if !new.expire(upto) && uncommitted.is_some() {
+                continue;
+            }
+            staged.batch.bytes += row_bytes(partition, &key.sort_key, &new);
+            self.admit_bytes(staged.batch.bytes)?;
+            let changed = self.dots.mint_position(now);
+            let mut put =
+                Write::put_item(partition.clone(), key.sort_key.clone(), Position(changed.time), &old, &new);
+            // An item row that was lost or replaced has left its rows in the schedule.
+            put.unschedule(*at);
+            if new.sibling_count() == 0 {
+                staged.batch.emptied.insert(key.clone());
+            }
+            staged.writes.push(put);
+            staged.batch.dots.push((changed, key.clone()));
+        }
+        Ok(staged)
+    }
+
+    fn admit_batch(&self) -> Result<(), WriteError> {
+        if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    /// New states stay in memory until they are stored. A request is always admitted if nothing else is in flight.
+    fn admit_bytes(&self, bytes: usize) -> Result<(), WriteError> {
+        let in_flight = self.in_flight.bytes();
+        let fits = in_flight == 0 || in_flight + bytes <= SHARD_BYTES_IN_FLIGHT_MAX;
+        if fits { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    fn admit_write(&mut self, layout: &Layout) -> Result<(), WriteError> {
+        self.admit_batch()?;
+        if !layout.is_holder(self.node, self.shard) || self.completeness.is_dropping() {
+            return Err(WriteError::NotHere);
+        }
+        if layout.is_sole_holder(self.node, self.shard) {
+            self.clock.close_ended_actors();
+        }
+        Ok(())
+    }
+
+    /// Checks every condition against the state before the request. Returns a refusal that has to wait for an
+    /// uncommitted state: otherwise a later read could miss what the request was refused for.
+    fn check_conditions(
+        &mut self,
+        writes: &[ItemWrite],
+        layout: &Layout,
+        expiry_time: ExpiryTime,
+        read: ReadItem<'_, '_>,
+    ) -> Result<Option<Staged>, WriteError> {
+        let (mut failed, mut after) = (Vec::new(), None);
+        for write in writes.iter().filter(|write| write.condition.is_some()) {
+            if !layout.is_sole_holder(self.node, self.shard) {
+                return Err(WriteError::NoCoordinator);
+            }
+            if !self.acceptor.depose_leader() {
+                return Err(WriteError::Contended);
+            }
+            let key = write.key();
+            let uncommitted = self.uncommitted(&key);
+            let mut item = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => read(&key)?.unwrap_or_default(),
+            };
+            item.expire(expiry_time);
+            failed.extend(write.failed_condition(&item));
+            after = after.max(self.overlay.batch_of(&key));
+        }
+        if failed.is_empty() {
+            return Ok(None);
+        }
+        let refusal = WriteError::ConditionFailed(failed);
+        match after {
+            Some(_) => {
+                Ok(Some(Staged { after, refusal: Some(Box::new(refusal)), ..self.empty_staged(None) }))
+            }
+            None => Err(refusal),
+        }
+    }
+
+    /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota
+    /// that they need (zero if there is no quota).
+    ///
+    /// Each item is read once, however often the request names it, and its old state is dropped before the next item is
+    /// read. The first refusal ends the request. The dots that were minted for it are never used again.
+    fn apply_writes(
+        &mut self,
+        now: WallMs,
+        expiry_time: ExpiryTime,
+        writes: &[ItemWrite],
+        quota: Option<BucketQuota>,
+        read: ReadItem<'_, '_>,
+        mut staged: Option<&mut Staged>,
+    ) -> Result<Growth, WriteError> {
+        let mut sorted: Vec<(usize, &ItemWrite)> = writes.iter().enumerate().collect();
+        // The sort is stable: writes to one item keep the client's order.
+        sorted
+            .sort_by(|(_, a), (_, b)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        let items = sorted
+            .chunk_by(|(_, a), (_, b)| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
+        let (mut bytes, mut growth) = (0, Growth::default());
+        for (index, item_writes) in items.enumerate() {
+            let (first, key) = (item_writes[0].1, item_writes[0].1.key());
+            let uncommitted = self.uncommitted(&key);
+            let old = match &uncommitted {
+                Some(encoded) => decode_uncommitted(encoded),
+                None => read(&key)?.unwrap_or_default(),
+            };
+            let (mut new, mut changed) = (old.clone(), Position::default());
+            for &(at, write) in item_writes {
+                let dot = self.apply_write(now, expiry_time, &mut new, write)?;
+                changed = Position(dot.time);
+                if let Some(staged) = &mut staged {
+                    staged.batch.dots.push((dot, key.clone()));
+                    if let Some(receipt) = staged.receipts.get_mut(at) {
+                        *receipt = write.receipt(dot, &new);
+                    }
+                }
+            }
+            bytes += row_bytes(&first.partition, &first.sort_key, &new);
+            // A single item is never too large for a batch.
+            if index > 0 && bytes > BATCH_BYTES_MAX {
+                return Err(WriteError::BatchTooLarge { bytes_max: BATCH_BYTES_MAX });
+            }
+            self.admit_bytes(bytes)?;
+            if quota.is_some() {
+                growth = growth.and(quota_charge(item_writes, &old, &new));
+            }
+            if let Some(staged) = &mut staged {
+                let put =
+                    Write::put_item(first.partition.clone(), first.sort_key.clone(), changed, &old, &new);
+                if staged.batch.quorum.has_peers() {
+                    staged.states.extend(state_to_send(&put, &new, &first.context));
+                }
+                staged.writes.push(put);
+                staged.batch.bytes = bytes;
+            }
+        }
+        if let Some(quota) = quota {
+            quota.check(growth)?;
+        }
+        Ok(growth)
+    }
+
+    /// Applies one write to one item, and returns its dot.
+    fn apply_write<'i>(
+        &mut self,
+        now: WallMs,
+        expiry_time: ExpiryTime,
+        item: &mut Item<'i>,
+        write: &'i ItemWrite,
+    ) -> Result<Dot, WriteError> {
+        let dot = write
+            .apply(item, &self.limits, expiry_time, |context, item| self.dots.mint(now, context, item))?;
+        if item.branches().len() > 1 {
+            item.strip(self.clock.strips_by());
+        }
+        Ok(dot)
+    }
+
+    fn merge_states(
+        &mut self,
+        now: WallMs,
+        states: &States,
+        replaces_damaged_rows: bool,
+        layout: Option<Layout>,
+        read: ReadRow<'_, '_>,
+    ) -> Result<Staged, WriteError> {
+        self.admit_batch()?;
+        if self.completeness.is_dropping() {
+            return Err(WriteError::NotHere);
+        }
+        let mut staged = Staged { is_write: layout.is_some(), ..self.empty_staged(layout) };
+        let mut theirs: Vec<_> = states.items.iter().map(|state| (state, state.item())).collect();
+        // The sort is stable: several states of one item are merged in the order in which they came.
+        theirs
+            .sort_by(|(a, _), (b, _)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
+        self.observe_actors(&states.clock, theirs.iter().map(|(_, item)| item));
+        let ours = self.clock.known(self.dots.newest_time());
+        let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) { Context::empty() } else { ours };
+        let mut theirs = theirs.into_iter().peekable();
+        while let Some((state, first)) = theirs.next() {
+            let key = state.key();
+            let uncommitted = self.uncommitted(&key);
+            let old = match &uncommitted {
+                // An uncommitted item counts as changed just now.
+                Some(encoded) => StoredItem {
+                    changed: Position(self.dots.newest_time()),
+                    item: decode_uncommitted(encoded),
+                },
+                None => match read(&key) {
+                    // Merge without this replica's clock, which would declare dead whatever the damaged row held.
+                    Err(StoreError::Corrupt { .. }) if replaces_damaged_rows => {
+                        let mut new = Item::empty();
+                        self.merge_item(&mut new, first, &Context::empty(), &states.clock);
+                        self.put_merged(now, state, key, &StoredItem::default(), &new, &mut staged)?;
+                        continue;
+                    }
+                    row => row?.unwrap_or_default(),
+                },
+            };
+            let mut new = old.item.clone();
+            self.merge_item(&mut new, first, &ours, &states.clock);
+            while let Some((_, more)) = theirs.next_if(|(next, _)| next.key() == key) {
+                self.merge_item(&mut new, more, &ours, &states.clock);
+            }
+            if staged.batch.quorum.has_peers() {
+                let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+                staged.states.push(ItemState::own(partition, sort_key, new.encode().into()));
+            }
+            if new == old.item {
+                staged.after = staged.after.max(self.overlay.batch_of(&key));
+                coverage::reach_if(Situation::MergeAwaitsEarlierBatch, || staged.after.is_some());
+            } else {
+                self.put_merged(now, state, key, &old, &new, &mut staged)?;
+            }
+        }
+        Ok(staged)
+    }
+
+    fn merge_item<'i>(&self, item: &mut Item<'i>, other: Item<'i>, ours: &Context, theirs: &Context) {
+        if is_on(Mutation::MergeReplaces) {
+            *item = other;
+            return;
+        }
+        item.merge_stripped(ours, other, theirs, self.clock.strips_by());
+    }
+
+    fn put_merged(
+        &mut self,
+        now: WallMs,
+        state: &ItemState,
+        key: ItemKey,
+        old: &StoredItem<'_>,
+        new: &Item<'_>,
+        staged: &mut Staged,
+    ) -> Result<(), WriteError> {
+        staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
+        self.admit_bytes(staged.batch.bytes)?;
+        let changed = self.dots.mint_position(now);
+        staged.batch.actors.extend(new.actors_of_other_values(&old.item));
+        if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
+            coverage::reach(Situation::MergeRemovesLastSibling);
+            // A range poll that has seen a tombstone's row has seen the deletion.
+            let deleted_at = if old.item.is_tombstone() { old.changed } else { Position(changed.time) };
+            staged.collected_upto = staged.collected_upto.max(deleted_at);
+            staged.batch.emptied.insert(key.clone());
+        }
+        let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+        let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
+        staged.writes.push(put);
+        staged.batch.dots.push((changed, key));
+        Ok(())
+    }
+
+    /// Records the actors that another replica names. If that replica knows dots of the current actor that were never
+    /// minted here, this shard has lost data without the store noticing. The actor is then retired before anything is
+    /// merged. Otherwise those dots would count as known here, and their values would be discarded.
+    fn observe_actors<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
+        let actor = self.dots.actor();
+        let newest = items.clone().map(|item| item.newest_time_of(actor)).max().unwrap_or(0);
+        self.dots.retire_if_behind(newest.max(theirs.time_of(actor)));
+        self.sync_actor();
+        theirs.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
+        items.flat_map(Item::branches).for_each(|branch| self.clock.observe(branch.actor));
+    }
+
+    /// The encoded state of an item that has a change in flight. It takes precedence over the stored row.
+    fn uncommitted(&self, key: &ItemKey) -> Option<Bytes> {
+        self.overlay.get(key).filter(|_| !is_on(Mutation::OverlayIgnored)).cloned()
+    }
+
+    /// The next batch, still without rows. With a layout it needs a write quorum, without one only this replica's
+    /// commit.
+    fn empty_staged(&self, layout: Option<Layout>) -> Staged {
+        Staged {
+            id: self.next_batch,
+            is_write: false,
+            writes: Vec::new(),
+            states: Vec::new(),
+            after: None,
+            refusal: None,
+            receipts: Box::default(),
+            collected_upto: Position(0),
+            register: None,
+            batch: InFlightBatch::new(None, self.fence, Quorum::new(self.node, self.shard, layout)),
+        }
+    }
+}
+
+// Steps 2 and 3: a batch from its submission to its last answer.
+impl ShardCore {
+    fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
+        let needs_lane = staged.needs_lane();
+        let Staged { id, is_write, mut writes, states, after, refusal, mut batch, .. } = staged;
+        debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
+        if is_write && is_on(Mutation::NotifyBeforeCommit) {
+            self.wake(&batch.dots, effects);
+        }
+        if is_write && is_on(Mutation::ClockOfWhatWasMinted) {
+            self.clock.committed_up_to(self.dots.newest_time());
+        }
+        if !is_write && is_on(Mutation::MergeAcknowledgedBeforeTheCommit) {
+            effects.push(Effect::Answer { request, outcome: Ok(()) });
+        }
+        if !needs_lane {
+            // The request changes nothing, so it is answered as soon as the states that it found are stored.
+            let outcome = refusal.map_or(Ok(()), |refusal| Err(*refusal));
+            match after.and_then(|after| self.in_flight.get_mut(after)) {
+                Some(earlier) => earlier.waiting.push((request, outcome)),
+                None => effects.push(Effect::Answer { request, outcome }),
+            }
+            return;
+        }
+        self.horizon.raise(staged.collected_upto);
+        for write in &writes {
+            let (partition, sort_key, item) = match write {
+                Write::PutItem { partition, sort_key, row, .. } => (partition, sort_key, row.item()),
+                Write::RemoveItem { partition, sort_key, .. } => {
+                    (partition, sort_key, Item::empty().encode().into())
+                }
+                Write::PutShardMeta { .. }
+                | Write::PutRegister { .. }
+                | Write::PutControl { .. }
+                | Write::Recount { .. } => continue,
+            };
+            self.overlay.put(id, ItemKey { partition: partition.hash, sort_key: sort_key.clone() }, item);
+        }
+        if let Some(register) = staged.register {
+            let (register, grows) = *register;
+            writes.push(self.put_register(id, register, grows));
+        }
+        batch.request = Some(request);
+        let peers: Vec<NodeId> = batch.quorum.awaited().collect();
+        self.persist(writes, batch, effects);
+        if !peers.is_empty() {
+            let clock =
+                if is_on(Mutation::StateSentStripped) { Context::empty() } else { self.clock.advertised() };
+            effects.push(Effect::SendMerge { batch: id, peers, states: States { clock, items: states } });
+            self.schedule_tick(effects);
+        }
+    }
+
+    /// A batch that changes no item and needs no other replica.
+    fn local_batch(&self, request: Option<RequestId>) -> InFlightBatch {
+        InFlightBatch::new(request, self.fence, Quorum::new(self.node, self.shard, None))
+    }
+
+    /// Hands a batch to the lane, together with the shard's row if that is out of date.
+    fn persist(&mut self, mut writes: Vec<Write>, batch: InFlightBatch, effects: &mut Vec<Effect>) {
+        let id = self.next_batch;
+        self.next_batch = BatchId(id.0 + 1);
+        if self.acceptor.is_dirty() {
+            writes.push(self.put_register(id, self.acceptor.current(), false));
+        }
+        if self.is_row_dirty() {
+            let (clock, state) = (self.clock.for_row(), self.completeness.for_row());
+            let meta = self.dots.for_row(clock, state, self.horizon.for_row());
+            writes.push(Write::PutShardMeta { shard: self.shard, meta });
+        }
+        effects.push(Effect::Persist { batch: id, fence: batch.fence, writes });
+        self.in_flight.begin(id, batch);
+    }
+
+    fn put_register(&mut self, batch: BatchId, register: Register, grows: bool) -> Write {
+        let put = Write::PutRegister { shard: self.shard, register: register.encode(), grows };
+        self.acceptor.begin(batch, register);
+        put
+    }
+
+    fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        if self.acceptor.committed(id) {
+            self.clock.finished_up_to(self.acceptor.kept().finished_time());
+        }
+        let Some(batch) = self.in_flight.stored(id) else { return };
+        let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
+        if let Some((last, _)) = dots.last().filter(|(last, _)| last.actor == self.clock.actor()) {
+            self.clock.committed_up_to(last.time);
+        }
+        self.settle(id, effects);
+        if !is_on(Mutation::NotifyBeforeCommit) {
+            self.wake(&dots, effects);
+        }
+        for (dot, key) in dots {
+            self.overlay.committed(id, &key);
+            self.recent.committed(dot, Some(key).filter(|key| !emptied.contains(key)));
+        }
+    }
+
+    /// Wakes each poller that watches one of the changed items, once.
+    fn wake(&self, changes: &[(Dot, ItemKey)], effects: &mut Vec<Effect>) {
+        if self.pollers.is_empty() {
+            return;
+        }
+        let mut woken = BTreeSet::new();
+        changes.iter().for_each(|(_, key)| self.pollers.collect(key, &mut woken));
+        effects.extend(woken.into_iter().map(|poll| Effect::Wake { poll }));
+    }
+
+    fn refused(&mut self, id: BatchId, cause: &PersistError, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.in_flight.refused(id) else { return };
+        let actor = self.dots.actor();
+        let mut has_sent_dots = batch.has_sent_dots_of(actor);
+        // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those
+        // too.
+        if batch.fence == self.fence {
+            has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(actor));
+            self.fence = self.fence.raised();
+            if !is_on(Mutation::OverlayKeptAfterRefusal) {
+                self.overlay.clear();
+            }
+            // The refused batches may have carried the shard's row.
+            self.dots.mark_dirty();
+            self.clock.mark_dirty();
+            self.completeness.mark_dirty();
+            self.horizon.mark_dirty();
+            self.acceptor.refused();
+        }
+        if has_sent_dots {
+            // Other replicas may hold dots that this replica lacks, so its clock must never cover them.
+            self.retire_actor();
+        }
+        let error = match batch.quorum.has_peers() {
+            true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
+            false => WriteError::from(cause.clone()),
+        };
+        let requests = batch.request.into_iter().chain(batch.waiting.into_iter().map(|(request, _)| request));
+        effects.extend(requests.map(|request| Effect::Answer { request, outcome: Err(error.clone()) }));
+    }
+
+    /// Gives up on peers that take too long, so that they block neither a batch nor a client for ever.
+    fn tick(&mut self, effects: &mut Vec<Effect>) {
+        self.tick_is_scheduled = false;
+        for id in self.in_flight.tick() {
+            self.settle(id, effects);
+        }
+        if self.in_flight.await_peers() {
+            self.schedule_tick(effects);
+        }
+    }
+
+    fn schedule_tick(&mut self, effects: &mut Vec<Effect>) {
+        if !self.tick_is_scheduled {
+            self.tick_is_scheduled = true;
+            effects.push(Effect::ScheduleTick);
+        }
+    }
+
+    /// Answers a batch's request, once, as soon as its quorum is reached or has become unreachable.
+    fn settle(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.in_flight.get_mut(id) else { return };
+        let outcome = match batch.quorum.status() {
+            QuorumStatus::Pending => None,
+            QuorumStatus::Reached => Some(Ok(())),
+            QuorumStatus::Unreachable => Some(Err(WriteError::Unknown(UnknownCause::Replicas))),
+        };
+        if let Some(outcome) = outcome
+            && let Some(request) = batch.request.take()
+        {
+            effects.push(Effect::Answer { request, outcome });
+        }
+        if batch.quorum.is_own_durable() {
+            effects.extend(
+                batch.waiting.drain(..).map(|(request, outcome)| Effect::Answer { request, outcome }),
+            );
+            // Once the request is answered, later answers of other replicas no longer matter.
+            if batch.request.is_none() {
+                self.in_flight.end(id);
+            }
+        }
+    }
+}
+
+fn decode_uncommitted(encoded: &Bytes) -> Item<'_> {
+    Item::decode(encoded).expect("the overlay holds only encoded items")
+}
+
+fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usize {
+    partition.key.as_str().len() + sort_key.as_str().len() + item.encoded_bytes()
+}
+
+/// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new
+/// value, a replica could hold a newer dot of an actor without an older one. A token read there would then cover a
+/// value that was never read.
+fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
+    let Write::PutItem { partition, sort_key, row, .. } = put else { return None };
+    let (partition, sort_key) = (partition.clone(), sort_key.clone());
+    if is_on(Mutation::MergeSentAsDelta) {
+        let mut delta = Item::empty();
+        let (dot, value) = new.siblings().find(|(dot, _)| dot.time == row.changed().0)?;
+        delta.write(dot, context, value.borrowed());
+        return Some(ItemState::own(partition, sort_key, delta.encode().into()));
+    }
+    Some(ItemState::own(partition, sort_key, row.item()))
+}

@@ -1,0 +1,242 @@
+//! Why a write or a poll was refused.
+//!
+//! [`WriteError`] is the only error on the write path: the shard returns it, nodes send it to each other, and the
+//! gateway maps it to an HTTP status. A new refusal needs a variant at the end of the enum, its [`WriteError::class`],
+//! and a row in the gateway's table.
+
+use super::{FailedCondition, QuotaExceeded};
+use serde::{Deserialize, Serialize};
+use std::error::Error;
+use troupe_base::limits::WRITE_TIMEOUT_S;
+use troupe_store::StoreError;
+use troupe_store::lane::PersistError;
+
+/// Why a write, a merge or a removal was not acknowledged.
+///
+/// The message is meant for clients. The source is meant for the log: it stays on the node where the error arose, and
+/// is not sent to other nodes. The order of the variants is the wire format.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum WriteError {
+    /// The item would hold too many concurrent values.
+    #[error(
+        "the item holds {max} concurrent values already: read it, and write with the causality token that comes with it"
+    )]
+    TooManyConcurrentValues {
+        /// The configured limit.
+        max: usize,
+    },
+    /// The concurrent values of the item would be too large together.
+    #[error(
+        "the concurrent values of the item would hold more than {bytes_max} bytes together: read it, and write with the causality token that comes with it"
+    )]
+    TooManyConcurrentBytes {
+        /// The configured limit.
+        bytes_max: usize,
+    },
+    /// The items that the batch changes are too large to be held in memory at once.
+    #[error(
+        "the items that this batch changes would hold more than {bytes_max} bytes together: write them in several batches"
+    )]
+    BatchTooLarge {
+        /// The limit.
+        bytes_max: usize,
+    },
+    /// The bucket would exceed its quota.
+    #[error(transparent)]
+    QuotaExceeded(#[from] QuotaExceeded),
+    /// The replica's disk or map is full.
+    #[error("a node that holds the item has no free space, nothing was stored: deletions still work")]
+    InsufficientStorage(
+        #[serde(skip)]
+        #[source]
+        Option<PersistError>,
+    ),
+    /// The replica's queues are full.
+    #[error("the node is overloaded, nothing was stored: try again")]
+    Overloaded,
+    /// The replica cannot read the current state of the item.
+    #[error("a node that holds the item cannot read its store, nothing was stored")]
+    Unreadable(
+        #[serde(skip)]
+        #[source]
+        Option<StoreError>,
+    ),
+    /// The layout gives the shard to other nodes.
+    #[error("this node holds no replica of the item any more, nothing was stored: try again")]
+    NotHere,
+    /// The replica's node is stopping.
+    #[error("the node is stopping, nothing was stored: try again at another one")]
+    Stopping,
+    /// No layout version has been applied yet.
+    #[error(
+        "the cluster has no layout yet, nothing was stored: give this node a role with `troupe layout assign`, \
+         then `troupe layout apply`"
+    )]
+    NoLayout,
+    /// None of the replicas that were tried can coordinate the write. A coordinator must be reachable, be in the read
+    /// set, and reach a write quorum.
+    #[error("too few replicas of the item can be reached, nothing was stored: try again")]
+    NoCoordinator,
+    /// The write may or may not be stored.
+    #[error("the write may or may not be kept: read the item, or write again")]
+    Unknown(
+        #[serde(skip)]
+        #[source]
+        UnknownCause,
+    ),
+    /// The conditions of these items did not hold. There is at least one.
+    #[error("an item is not what the condition of its write expects, nothing was stored")]
+    ConditionFailed(Vec<FailedCondition>),
+    /// Too many conditional writes wait for the shard, or another node keeps taking over as its leader.
+    #[error("too many conditional writes compete for the item's shard, nothing was stored: try again")]
+    Contended,
+}
+
+/// What the receiver of a [`WriteError`] may conclude and do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteErrorClass {
+    /// Nothing was stored, and the request has to change: asking another replica does not help.
+    CallerFault,
+    /// Nothing was stored. Another replica may accept the same write.
+    NotApplied,
+    /// The write may be stored. No other replica may be tried, because it would mint a second dot for the same write.
+    OutcomeUnknown,
+}
+
+impl WriteError {
+    /// The class of this error.
+    pub fn class(&self) -> WriteErrorClass {
+        match self {
+            WriteError::TooManyConcurrentValues { .. }
+            | WriteError::TooManyConcurrentBytes { .. }
+            | WriteError::BatchTooLarge { .. }
+            | WriteError::ConditionFailed(_)
+            | WriteError::QuotaExceeded(_) => WriteErrorClass::CallerFault,
+            WriteError::InsufficientStorage(_)
+            | WriteError::Overloaded
+            | WriteError::Unreadable(_)
+            | WriteError::NotHere
+            | WriteError::Stopping
+            | WriteError::NoLayout
+            | WriteError::Contended
+            | WriteError::NoCoordinator => WriteErrorClass::NotApplied,
+            WriteError::Unknown(_) => WriteErrorClass::OutcomeUnknown,
+        }
+    }
+
+    /// Whether nothing was stored, by the error's class.
+    pub fn is_certainly_not_stored(&self) -> bool {
+        self.class() != WriteErrorClass::OutcomeUnknown
+    }
+
+    /// The message followed by its source, for operators.
+    pub fn with_source(&self) -> String {
+        self.source().map_or_else(|| self.to_string(), |source| format!("{self}: {source}"))
+    }
+}
+
+impl From<StoreError> for WriteError {
+    fn from(cause: StoreError) -> WriteError {
+        WriteError::Unreadable(Some(cause))
+    }
+}
+
+/// For a batch that no other replica has received.
+impl From<PersistError> for WriteError {
+    fn from(cause: PersistError) -> WriteError {
+        match cause {
+            PersistError::Full(_) | PersistError::Fenced => WriteError::InsufficientStorage(Some(cause)),
+            PersistError::Broken(_) | PersistError::Stopping => {
+                WriteError::Unknown(UnknownCause::Lane(cause))
+            }
+        }
+    }
+}
+
+/// Why the outcome of a write is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, Default, thiserror::Error)]
+pub enum UnknownCause {
+    /// The lane failed during the commit, or refused a batch that other replicas have received.
+    #[error(transparent)]
+    Lane(PersistError),
+    /// Fewer replicas than the write quorum acknowledged it.
+    #[error("too few replicas answered")]
+    Replicas,
+    /// The shard did not answer in time.
+    #[error("the disk did not answer within {WRITE_TIMEOUT_S} s")]
+    Timeout,
+    /// The shard stopped before it answered.
+    #[error("the node is stopping")]
+    Stopping,
+    /// Another node handled the write, and either did not answer or does not know the outcome itself.
+    #[default]
+    #[error("the replica that coordinates the write did not report its outcome")]
+    Remote,
+}
+
+/// Why a poll could not be set up or continued.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PollError {
+    /// The shard has reached its limit of pollers.
+    #[error("too many polls are waiting: try again later")]
+    TooMany,
+    /// The caller's marker is too old: a tombstone that it has not seen may have been collected, or a restore
+    /// may have undone what it has seen.
+    #[error(
+        "the seen marker is older than a restore, or than deletions that were forgotten: poll once without it, and start again"
+    )]
+    MarkerExpired,
+    /// The node is stopping.
+    #[error("the node is stopping: try again at another one")]
+    Stopping,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::SortKey;
+    use troupe_causality::{Context, ETag};
+    use troupe_store::CommitError;
+
+    #[test]
+    fn the_bytes_of_a_write_error_never_change() {
+        let sort_key = SortKey::new("k").unwrap();
+        let failed = FailedCondition { sort_key, etag: ETag(5), context: Context::empty() };
+        let errors = [
+            (WriteError::TooManyConcurrentValues { max: 9 }, "0009"),
+            (WriteError::TooManyConcurrentBytes { bytes_max: 300 }, "01ac02"),
+            (WriteError::BatchTooLarge { bytes_max: 7 }, "0207"),
+            (QuotaExceeded::Bytes { max: 5, used: 4 }.into(), "03010504"),
+            (WriteError::InsufficientStorage(None), "04"),
+            (WriteError::Overloaded, "05"),
+            (WriteError::Unreadable(None), "06"),
+            (WriteError::NotHere, "07"),
+            (WriteError::Stopping, "08"),
+            (WriteError::NoLayout, "09"),
+            (WriteError::NoCoordinator, "0a"),
+            (WriteError::Unknown(UnknownCause::Remote), "0b"),
+            (WriteError::ConditionFailed(vec![failed]), "0c01016b050000000000000000"),
+            (WriteError::Contended, "0d"),
+        ];
+        for (error, bytes) in errors {
+            assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);
+            assert_eq!(postcard::from_bytes(&hex::decode(bytes).unwrap()), Ok(error));
+        }
+    }
+
+    #[test]
+    fn an_error_keeps_its_class_and_message_on_the_wire_and_leaves_its_source_behind() {
+        let errors: [WriteError; 3] = [
+            PersistError::Full(CommitError::DiskFull).into(),
+            PersistError::Stopping.into(),
+            StoreError::Corrupt { keyspace: "items", key: "secret".to_owned() }.into(),
+        ];
+        for sent in errors {
+            let received: WriteError = postcard::from_bytes(&postcard::to_allocvec(&sent).unwrap()).unwrap();
+            assert_eq!((received.class(), received.to_string()), (sent.class(), sent.to_string()));
+            let source = sent.source().unwrap().to_string();
+            assert!(sent.with_source().ends_with(&source));
+            assert!(!received.with_source().contains(&source));
+        }
+    }
+}

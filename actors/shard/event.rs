@@ -1,0 +1,101 @@
+use super::{BatchId, Moment, PeerSide, PollId, Register, RequestId, Staged, Transition, Watched};
+use std::collections::BTreeSet;
+use troupe_base::ids::{ActorId, NodeId};
+use troupe_causality::Context;
+use troupe_store::lane::PersistError;
+use troupe_store::{Position, Write};
+
+/// An input of [`super::ShardCore::step`].
+#[derive(Clone, Debug)]
+pub enum Event {
+    /// The write, merge or removal that was just staged takes effect. All of it is stored in one transaction, or none.
+    Submit {
+        /// The request to answer.
+        request: RequestId,
+        /// The new states.
+        staged: Staged,
+    },
+    /// Store the shard's row in a batch of its own. Does nothing unless [`super::ShardCore::has_row_to_store`].
+    StoreRow,
+    /// The lane has finished a batch. Batches finish in the order in which they were handed over.
+    Persisted {
+        /// The batch.
+        batch: BatchId,
+        /// Whether it is durable here.
+        outcome: Result<(), PersistError>,
+    },
+    /// Another replica has finished a batch.
+    PeerAnswered {
+        /// The batch.
+        batch: BatchId,
+        /// The replica.
+        peer: NodeId,
+        /// Whether it is durable there.
+        durable: bool,
+    },
+    /// Another replica has lost data. Its acknowledgements of batches that are not answered yet no longer count.
+    PeerLostData {
+        /// The replica.
+        peer: NodeId,
+    },
+    /// Everything that a round of anti-entropy brought is stored here.
+    RoundStored(RoundEnd),
+    /// A report that may change whether this replica is complete.
+    Transition(Transition),
+    /// The shard's row is damaged, or rows that the shard stored are missing. The replica drops its clock, which would
+    /// declare the missing values dead, and has to be compared with every other replica.
+    Distrusted,
+    /// Like [`Event::Distrusted`], for missing rows that their partitions' counters and digests still include. The
+    /// request is answered once the corrections are stored. Until then the digests claim rows that are gone.
+    RowsMissing {
+        /// The request to answer.
+        request: RequestId,
+        /// The corrections of the partitions.
+        recounts: Vec<Write>,
+    },
+    /// A pass of tombstone collection has ended. The next pass may remove more ([`super::Removal::Collected`]).
+    AllowCollection {
+        /// Tombstones that this replica stored up to this position may be collected.
+        upto: Position,
+        /// Whether no other node holds the shard in any live layout version.
+        is_sole_replica: bool,
+    },
+    /// The last row of a shard that this node is dropping has been removed.
+    Removed,
+    /// The timer of [`super::Effect::ScheduleTick`] has fired.
+    Tick,
+    /// A poller wants to be woken by every matching commit from now on.
+    Subscribe {
+        /// The poller.
+        poll: PollId,
+        /// The item or range that it watches.
+        watched: Watched,
+    },
+    /// A poller has left.
+    Unsubscribe {
+        /// The poller.
+        poll: PollId,
+    },
+}
+
+/// The result of a round of anti-entropy: both replicas hold the values that either held when the round began, or newer
+/// ones.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RoundEnd {
+    /// This replica's [`Moment`] when the round began.
+    pub began: Moment,
+    /// The other replica when the round began.
+    pub side: PeerSide,
+    /// All other replicas of the shard, in every live layout version.
+    pub others: BTreeSet<NodeId>,
+    /// The actors of which the comparison missed values, because those were on their way to or from either replica.
+    pub under_way: BTreeSet<ActorId>,
+    /// Whether `side` comes from an answer to this replica's request. A request of the other replica may predate the
+    /// end of an actor that this replica knows of by now.
+    pub is_answer: bool,
+    /// The other replica's clock when the round began, if this replica asked for it. This replica now has everything
+    /// that it covers.
+    pub clock: Context,
+    /// The other replica's register, if this replica asked for it. Otherwise an empty one.
+    pub register: Register,
+}

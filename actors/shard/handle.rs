@@ -1,0 +1,755 @@
+//! The handle through which the rest of the node reaches its shards.
+
+use super::acceptor::{read_for_leader, unless_expected};
+use super::actor::{ShardActor, ShardServices, ShardWorker};
+use super::batch_sender::BatchSender;
+use super::change_log::ChangeLogs;
+use super::mailbox::{ChangesRequest, Mailbox, RunQueue, ShardRequest, SubscribeRequest, TrySendError};
+use super::published::{PublishedShard, Publisher};
+use super::reply::{ReplyTo, Tally, WriteOutcome};
+use super::row_check::{HasPeers, RowChecker};
+use super::{
+    BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
+    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
+    ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
+};
+use actix::prelude::{Actor, ArbiterHandle};
+use rand::Rng;
+use siphasher::sip::SipHasher13;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::timeout;
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{
+    ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
+};
+use troupe_base::request_timing::TimedWrite;
+use troupe_causality::{Context, SeenMarker};
+use troupe_control::layout::Layout;
+use troupe_store::lane::LaneHandle;
+use troupe_store::range::KeyRange;
+use troupe_store::schedule::ScheduleKey;
+use troupe_store::set::lane_of;
+use troupe_store::totals::Growth;
+use troupe_store::{FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
+use troupe_transport::Peers;
+
+/// The shards of this node. Cheap to clone, and usable from any thread.
+#[derive(Clone)]
+pub struct Shards {
+    inner: Arc<ShardsInner>,
+}
+
+struct ShardsInner {
+    /// By shard index.
+    mailboxes: Vec<Arc<Mailbox>>,
+    /// By shard index.
+    published: Vec<Arc<PublishedShard>>,
+    /// The threads of the shards.
+    arbiters: Vec<ArbiterHandle>,
+    status_changed: watch::Sender<()>,
+    stores: Vec<Arc<dyn Store>>,
+    lanes: Vec<LaneHandle>,
+    pollers: Arc<AtomicUsize>,
+    next_poll: AtomicU64,
+    change_logs: Arc<ChangeLogs>,
+    may_vote: Votes,
+    quotas: QuotaLookup,
+    row_checker: Arc<RowChecker>,
+    time: ClusterClock,
+    limits: ShardLimits,
+    proposal_accepted: Arc<Notify>,
+    /// Hashes `drawn` into random numbers.
+    random: SipHasher13,
+    drawn: AtomicU64,
+}
+
+/// What the shards depend on.
+pub struct ShardParts {
+    /// This node.
+    pub node: NodeId,
+    /// Reaches the other replicas.
+    pub peers: Peers,
+    /// The cluster's time.
+    pub clock: ClusterClock,
+    /// The limits of each shard.
+    pub limits: ShardLimits,
+    /// Each store, with the lane that commits to it.
+    pub lanes: Vec<(Arc<dyn Store>, LaneHandle)>,
+    /// The threads that the shards are spread over.
+    pub threads: Vec<ArbiterHandle>,
+    /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do not.
+    pub may_vote: Votes,
+    /// A shard that has other replicas gets a row check before its first use.
+    pub has_peers: HasPeers,
+    /// The quotas of the writes that this node coordinates. Merges are exempt.
+    pub quotas: QuotaLookup,
+}
+
+/// Whether the node allows its replica of a shard to count towards read quorums.
+pub type Votes = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
+
+/// Which of `threads` runs the shard.
+fn thread_of(shard: ShardIndex, threads: usize) -> usize {
+    shard.index() % threads
+}
+
+impl Shards {
+    /// Starts every shard of the ring. `rng` seeds the shards' actor ids.
+    ///
+    /// # Errors
+    /// [`StoreError`] if a shard's row cannot be read.
+    pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
+        let ShardParts { node, peers, clock, limits, lanes, threads, may_vote, has_peers, quotas } = parts;
+        let mut inner = ShardsInner {
+            mailboxes: Vec::new(),
+            published: Vec::new(),
+            arbiters: threads.clone(),
+            stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
+            lanes: lanes.iter().map(|(_, lane)| lane.clone()).collect(),
+            pollers: Arc::default(),
+            status_changed: watch::Sender::default(),
+            next_poll: AtomicU64::new(0),
+            change_logs: Arc::default(),
+            may_vote,
+            quotas,
+            row_checker: Arc::new(RowChecker::new(has_peers)),
+            time: clock,
+            limits,
+            proposal_accepted: Arc::default(),
+            random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
+            drawn: AtomicU64::new(0),
+        };
+        let mut by_arbiter: Vec<(Arc<RunQueue>, Vec<_>)> =
+            threads.iter().map(|_| Default::default()).collect();
+        for shard in ShardIndex::all() {
+            let (store, lane) = lanes[lane_of(shard, lanes.len())].clone();
+            let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
+                Err(error @ StoreError::Corrupt { .. }) => {
+                    log::error!("{error}: the shard is compared with its other replicas");
+                    // Above every position that the shard can have used. Positions may run ahead of the wall clock.
+                    let watermark = wall_now().0 + WATERMARK_STEP_MS;
+                    (Some(ShardMeta::new(store.epoch(), Vec::new(), watermark)), true)
+                }
+                meta => (meta?, false),
+            };
+            let mut seed = [0; 32];
+            rng.fill_bytes(&mut seed);
+            let mut core =
+                ShardCore::open(shard, node, meta, store.epoch(), limits, lane.fresh_fence(), seed);
+            core.restore_register(stored_register(&*store, shard)?);
+            if is_damaged {
+                core.step(Event::Distrusted);
+            }
+            let (run_queue, shards) = &mut by_arbiter[thread_of(shard, threads.len())];
+            let publisher =
+                Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
+            let mailbox =
+                Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs)));
+            // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
+            if !is_damaged && !store.digests().holds_any(shard) {
+                inner.row_checker.set_verified(shard);
+            }
+            inner.published.push(Arc::clone(publisher.shared()));
+            inner.mailboxes.push(Arc::clone(&mailbox));
+            let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
+            let services = ShardServices { store, lane, poller_gauge, row_checker };
+            shards.push((shard, core, services, publisher, mailbox));
+        }
+        inner.change_logs.seed(rng.next_u64());
+        for (arbiter, (run_queue, shards)) in threads.iter().zip(by_arbiter) {
+            let peers = Arc::clone(&peers);
+            arbiter.spawn_fn(move || {
+                let sender = Rc::new(BatchSender::new(peers));
+                let shards = shards.into_iter().map(|(shard, core, services, publisher, mailbox)| {
+                    ShardActor::new(shard, core, services, Rc::clone(&sender), publisher, mailbox)
+                });
+                // The shards are reached only through their mailboxes, so the worker's address is not needed.
+                drop(ShardWorker::new(shards.collect(), run_queue, sender).start());
+            });
+        }
+        Ok(Shards { inner: Arc::new(inner) })
+    }
+}
+
+// Writes, merges and removals.
+impl Shards {
+    /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times
+    /// out, or whose future is dropped, may still be stored.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn write(
+        &self,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+    ) -> Result<Vec<Receipt>, WriteError> {
+        self.admit_write(shard).await?;
+        let expiry_time = self.time().now();
+        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
+        let timing = TimedWrite::begin();
+        let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
+        let outcome = self.commit(shard, request).await;
+        if let Some(timing) = timing {
+            timing.answered();
+        }
+        outcome
+    }
+
+    /// Like [`Shards::write`] for each part of one client's batch, but wakes the caller only once. Returns the outcomes
+    /// in the order of the parts.
+    pub async fn write_all(
+        &self,
+        parts: &[BatchPart],
+        plan: WritePlan,
+    ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        let quota = parts.first().and_then(|part| self.quota_of(&part.writes));
+        let plan = WritePlan { quota, expiry_time: self.time().now(), ..plan };
+        let (tally, answers) = Tally::new(parts.len());
+        let timing = TimedWrite::begin();
+        for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
+            let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
+            self.send_or_refuse(*shard, ShardRequest::Write { writes, plan, timing, answer });
+        }
+        drop(plan);
+        let outcomes = tally.outcomes().await;
+        if let Some(timing) = timing {
+            timing.answered();
+        }
+        outcomes
+    }
+
+    /// A dry run of [`Shards::write`], which a batch over several shards does at all of them first. Returns how much of
+    /// the bucket's quota the writes need.
+    ///
+    /// # Errors
+    /// The error that [`Shards::write`] would return.
+    pub async fn check(
+        &self,
+        shard: ShardIndex,
+        writes: Arc<Vec<ItemWrite>>,
+        plan: WritePlan,
+    ) -> Result<Growth, WriteError> {
+        self.admit_write(shard).await?;
+        let (answer, answered) = oneshot::channel();
+        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
+        let request = ShardRequest::Check { writes, plan, answer };
+        self.mailbox(shard).try_send(request).map_err(|refused| refused.into_parts().0)?;
+        answered.await.unwrap_or(Err(WriteError::Stopping))
+    }
+
+    /// For each write of one client's batch, whether a dry run could find no reason to refuse it: the item has no row,
+    /// its shard's queue is not full, and its bucket has no quota.
+    pub fn can_skip_check<'w>(&self, writes: impl IntoIterator<Item = &'w ItemWrite>) -> Vec<bool> {
+        let mut writes = writes.into_iter().peekable();
+        let has_quota =
+            writes.peek().is_some_and(|write| self.quota_of(std::slice::from_ref(write)).is_some());
+        // One snapshot for each lane, so that the batch is read as of one moment.
+        let mut snapshots: Vec<Option<StoreSnapshot<'_>>> = self.stores().iter().map(|_| None).collect();
+        let mut is_new = |write: &ItemWrite| {
+            let shard = write.partition.shard();
+            let snapshot = &mut snapshots[lane_of(shard, self.stores().len())];
+            if snapshot.is_none() {
+                *snapshot = self.store(shard).snapshot().ok();
+            }
+            let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
+            Some(item.is_none())
+        };
+        let can_skip = |write: &ItemWrite| {
+            let has_capacity = self.mailbox(write.partition.shard()).requests() < SHARD_REQUESTS_MAX;
+            !has_quota && has_capacity && is_new(write).unwrap_or(false)
+        };
+        writes.map(can_skip).collect()
+    }
+
+    /// The quota of the one bucket that a request writes to, if it has one.
+    pub fn quota_of(&self, writes: &[ItemWrite]) -> Option<BucketQuota> {
+        (self.inner.quotas)(writes.first()?.partition.bucket)
+    }
+
+    /// Merges another replica's states of one shard in one transaction, and returns once they are durable.
+    ///
+    /// # Errors
+    /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
+    pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await.map(drop)
+    }
+
+    /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
+    /// the merges.
+    pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
+        let (tally, answers) = Tally::new(merges.len());
+        for ((shard, states), answer) in merges.into_iter().zip(answers) {
+            self.send_or_refuse(shard, ShardRequest::Merge { states, answer });
+        }
+        tally.outcomes().await.into_iter().map(|outcome| outcome.map(drop)).collect()
+    }
+
+    /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
+    /// [`ShardCore::stage_replacement`] has the requirements on `states`.
+    ///
+    /// # Errors
+    /// As [`Shards::merge`].
+    pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await.map(drop)
+    }
+
+    /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the disk.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn remove(
+        &self,
+        shard: ShardIndex,
+        why: Removal,
+        rows: Vec<(Partition, SortKey)>,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
+    }
+
+    /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once that is durable.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn expire(
+        &self,
+        shard: ShardIndex,
+        upto: WallMs,
+        rows: Vec<ScheduleKey>,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer }).await.map(drop)
+    }
+
+    /// If this replica is not verified soon, another one coordinates the write.
+    async fn admit_write(&self, shard: ShardIndex) -> Result<(), WriteError> {
+        if self.is_soon_verified(shard).await { Ok(()) } else { Err(WriteError::Overloaded) }
+    }
+
+    /// Sends a request that changes rows, and waits for its outcome.
+    async fn commit(&self, shard: ShardIndex, request: impl FnOnce(ReplyTo) -> ShardRequest) -> WriteOutcome {
+        let (answer, answered) = oneshot::channel();
+        self.send_or_refuse(shard, request(answer.into()));
+        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
+            Err(_) => Err(WriteError::Unknown(UnknownCause::Timeout)),
+        }
+    }
+
+    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is refused at once.
+    fn send_or_refuse(&self, shard: ShardIndex, request: ShardRequest) {
+        let Err(refused) = self.mailbox(shard).try_send(request) else { return };
+        if let (
+            error,
+            ShardRequest::Write { answer, .. }
+            | ShardRequest::Merge { answer, .. }
+            | ShardRequest::Decided { answer, .. }
+            | ShardRequest::Register { answer, .. }
+            | ShardRequest::Replace { answer, .. }
+            | ShardRequest::Expire { answer, .. }
+            | ShardRequest::Remove { answer, .. },
+        ) = refused.into_parts()
+        {
+            answer.send(Err(error));
+        }
+    }
+
+    pub(super) fn mailbox(&self, shard: ShardIndex) -> &Arc<Mailbox> {
+        &self.inner.mailboxes[shard.index()]
+    }
+}
+
+// Conditional writes on several replicas.
+impl Shards {
+    /// Has the shard's register answer a leader.
+    ///
+    /// # Errors
+    /// [`WriteError`]. A node that may have lost data refuses, because its register may have forgotten a promise.
+    pub async fn ask_register(
+        &self,
+        shard: ShardIndex,
+        request: RegisterRequest,
+    ) -> Result<RegisterReply, WriteError> {
+        self.admit_write(shard).await?;
+        if self.is_held_back(shard) {
+            return Err(WriteError::NoCoordinator);
+        }
+        if let Some(promise) = self.standing_promise(shard, &request)? {
+            return Ok(RegisterReply::Promised(Box::new(promise)));
+        }
+        let (reply, mut replied) = oneshot::channel();
+        self.commit(shard, |answer| ShardRequest::Register { request: Box::new(request), reply, answer })
+            .await?;
+        replied.try_recv().map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
+    }
+
+    /// Answers a leader that only reads under the ballot which is promised already. That changes nothing, so like any
+    /// read it uses a snapshot and not the shard's actor. A write that the snapshot lacks is not acknowledged here, and
+    /// a promise that is still on its way rejects the leader's proposal later.
+    fn standing_promise(
+        &self,
+        shard: ShardIndex,
+        request: &RegisterRequest,
+    ) -> Result<Option<RegisterPromise>, StoreError> {
+        let RegisterRequest::Prepare { ballot, finished, items, .. } = request else { return Ok(None) };
+        let register = self.published(shard).register_if_promised(*ballot);
+        let Some(register) = register.filter(|_| !items.is_empty() && self.may_vote(shard)) else {
+            return Ok(None);
+        };
+        let View { snapshot, clock, .. } = self.view(shard)?;
+        let items = read_for_leader(items, self.inner.limits.proposal_bytes_max, |key, expected| {
+            Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
+        })?;
+        // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
+        Ok(self
+            .may_vote(shard)
+            .then(|| RegisterPromise::new(register, *finished, self.finished(shard), items, clock)))
+    }
+
+    /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each
+    /// live version of `layout`.
+    ///
+    /// # Errors
+    /// [`WriteError`].
+    pub async fn store_decided(
+        &self,
+        shard: ShardIndex,
+        states: States,
+        layout: Layout,
+    ) -> Result<(), WriteError> {
+        self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
+    }
+
+    /// Whether the shard's lane has not answered for [`STALLED_AFTER_MS`].
+    pub fn is_stalled(&self, shard: ShardIndex) -> bool {
+        self.lane(shard).unanswered_for() >= Duration::from_millis(STALLED_AFTER_MS)
+    }
+
+    /// The lane that commits the shard's writes.
+    pub fn lane(&self, shard: ShardIndex) -> &LaneHandle {
+        &self.inner.lanes[lane_of(shard, self.inner.lanes.len())]
+    }
+
+    /// The register of a shard, with everything that it has answered.
+    pub fn register(&self, shard: ShardIndex) -> Register {
+        self.published(shard).register()
+    }
+
+    /// A time up to which the shard's conditional writes are known to be finished.
+    pub fn finished(&self, shard: ShardIndex) -> u64 {
+        self.published(shard).finished()
+    }
+
+    /// Runs `task` on the thread of a shard. It is dropped if that thread has stopped.
+    pub fn spawn_beside(&self, shard: ShardIndex, task: impl Future<Output = ()> + Send + 'static) {
+        self.inner.arbiters[thread_of(shard, self.inner.arbiters.len())].spawn(task);
+    }
+
+    /// Notifies one task when any shard has accepted a proposal.
+    pub fn proposal_accepted(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.proposal_accepted)
+    }
+
+    /// Changes before [`Shards::peer_lost_data`] returns.
+    pub fn peer_losses(&self, shard: ShardIndex) -> u64 {
+        self.published(shard).peer_losses()
+    }
+
+    /// The limits that every shard enforces.
+    pub fn limits(&self) -> ShardLimits {
+        self.inner.limits
+    }
+
+    /// A random number, derived from the generator that the shards were started with.
+    pub fn random(&self) -> u64 {
+        self.inner.random.hash(&self.inner.drawn.fetch_add(1, Ordering::Relaxed).to_be_bytes())
+    }
+}
+
+/// The stored register of a shard; `None` if its row is damaged.
+fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Register>, StoreError> {
+    let register = match store.snapshot()?.register(shard) {
+        Ok(row) => row.map_or(Some(Register::default()), Register::decode),
+        Err(StoreError::Corrupt { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    if register.is_none() {
+        log::error!(
+            "the register of shard {shard} is damaged: the shard is compared with its other replicas"
+        );
+    }
+    Ok(register)
+}
+
+// Reads, which never wait for a shard's actor.
+impl Shards {
+    /// The store that holds a shard.
+    pub fn store(&self, shard: ShardIndex) -> &Arc<dyn Store> {
+        &self.inner.stores[lane_of(shard, self.inner.stores.len())]
+    }
+
+    /// The cluster's time, by which values expire.
+    pub fn time(&self) -> &ClusterClock {
+        &self.inner.time
+    }
+
+    /// Every store of the node.
+    pub fn stores(&self) -> &[Arc<dyn Store>] {
+        &self.inner.stores
+    }
+
+    /// A snapshot of a shard, with the clock that fills its states when they are sent to another node.
+    ///
+    /// # Errors
+    /// [`StoreError`] if no snapshot can be taken, or the shard is not verified yet ([`Shards::verify_rows`]).
+    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.ensure_verified(shard)?;
+        let store = self.store(shard);
+        self.published(shard).view(|| store.snapshot())
+    }
+
+    /// A snapshot of a shard without its clock.
+    ///
+    /// # Errors
+    /// As [`Shards::view`].
+    pub fn rows(&self, shard: ShardIndex) -> Result<StoreSnapshot<'_>, StoreError> {
+        self.ensure_verified(shard)?;
+        self.store(shard).snapshot()
+    }
+
+    /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use
+    /// [`Shards::view`].
+    pub fn clock(&self, shard: ShardIndex) -> Context {
+        self.published(shard).clock()
+    }
+
+    /// The [`RoundEnd::began`] of a round of anti-entropy that begins now.
+    pub fn moment(&self, shard: ShardIndex) -> Moment {
+        self.published(shard).moment()
+    }
+
+    /// The actors of which a snapshot taken around or after this call may lack values that some replica will store.
+    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+        self.published(shard).under_way()
+    }
+
+    /// Whether this node's replica counts towards a read quorum: it still has everything that it ever acknowledged.
+    pub fn may_vote(&self, shard: ShardIndex) -> bool {
+        !self.is_held_back(shard) && self.status(shard).may_vote()
+    }
+
+    fn is_held_back(&self, shard: ShardIndex) -> bool {
+        !(self.inner.may_vote)(shard)
+    }
+
+    /// The status that the shard has published. Reads must use [`Shards::may_vote`], which also asks the node.
+    pub fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.published(shard).status()
+    }
+
+    /// Signals whenever any shard publishes a new status.
+    pub fn status_changes(&self) -> watch::Receiver<()> {
+        self.inner.status_changed.subscribe()
+    }
+
+    /// Waits until no shard is recovering.
+    pub async fn recovered(&self) {
+        let mut changes = self.status_changes();
+        while ShardIndex::all().any(|shard| self.status(shard).is_recovering()) {
+            // `self` holds a sender, so this cannot fail.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// The number of queued requests: of all shards together, and of the shard with the most.
+    pub fn waiting(&self) -> (usize, usize) {
+        let waiting = self.inner.mailboxes.iter().map(|mailbox| mailbox.requests());
+        waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
+    }
+
+    fn published(&self, shard: ShardIndex) -> &PublishedShard {
+        &self.inner.published[shard.index()]
+    }
+}
+
+// Row checks.
+impl Shards {
+    /// Whether a shard may be read: its row check has passed, or none is due.
+    pub fn is_verified(&self, shard: ShardIndex) -> bool {
+        !self.inner.row_checker.is_due(shard)
+    }
+
+    /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve
+    /// the request.
+    pub async fn is_soon_verified(&self, shard: ShardIndex) -> bool {
+        let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
+        self.is_verified(shard) || timeout(patience, self.verify_rows(shard)).await.is_ok()
+    }
+
+    /// Runs the shard's row check if it is due. Returns once the check has ended or the shard has stopped.
+    pub async fn verify_rows(&self, shard: ShardIndex) {
+        if !self.is_verified(shard) {
+            let (answer, answered) = oneshot::channel();
+            // A shard that has stopped stays unverified, so its reads keep failing.
+            let _ = self.mailbox(shard).send(ShardRequest::VerifyRows(answer)).await;
+            let _ = answered.await;
+        }
+    }
+
+    fn ensure_verified(&self, shard: ShardIndex) -> Result<(), StoreError> {
+        match self.is_verified(shard) {
+            true => Ok(()),
+            false => Err(StoreError::Unreadable(FailureCause::RowsNotVerified.into())),
+        }
+    }
+}
+
+// Polls.
+impl Shards {
+    /// The changes in a range since `marker`, and a new marker that any snapshot taken afterwards covers.
+    ///
+    /// # Errors
+    /// [`PollError::MarkerExpired`], [`PollError::Stopping`].
+    pub async fn changes(
+        &self,
+        partition: PartitionHash,
+        range: KeyRange,
+        marker: SeenMarker,
+    ) -> Result<Changes, PollError> {
+        let (answer, answered) = oneshot::channel();
+        let request = ShardRequest::Changes(Box::new(ChangesRequest { partition, range, marker, answer }));
+        self.mailbox(partition.shard()).send(request).await.map_err(|_| PollError::Stopping)?;
+        answered.await.unwrap_or(Err(PollError::Stopping))
+    }
+
+    /// The keys of this node's commits, for the buckets that are watched.
+    pub fn change_logs(&self) -> &Arc<ChangeLogs> {
+        &self.inner.change_logs
+    }
+
+    /// The number of pollers on this node.
+    pub fn poller_count(&self) -> usize {
+        self.inner.pollers.load(Ordering::Relaxed)
+    }
+
+    /// Subscribes to an item or a range. Every commit to it after this returns notifies the subscription.
+    ///
+    /// # Errors
+    /// [`PollError`].
+    pub async fn subscribe(&self, watched: Watched) -> Result<Subscription, PollError> {
+        let shard = watched.shard();
+        let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
+        let signal = Arc::new(Notify::new());
+        // Created before the request is sent, so that a poller that hangs up meanwhile is still unsubscribed.
+        let subscription =
+            Subscription { poll, mailbox: Arc::clone(self.mailbox(shard)), signal: Arc::clone(&signal) };
+        let (answer, answered) = oneshot::channel();
+        let request = ShardRequest::Subscribe(Box::new(SubscribeRequest { poll, watched, signal, answer }));
+        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
+        answered.await.unwrap_or(Err(PollError::Stopping))?;
+        Ok(subscription)
+    }
+}
+
+// Events about a shard's replicas. Each returns once the shard has handled it.
+impl Shards {
+    /// Raises the shard's clock, because everything that a round of anti-entropy brought is stored here.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn round_is_stored(&self, shard: ShardIndex, end: RoundEnd) -> Result<(), PollError> {
+        self.notify(shard, Event::RoundStored(end)).await
+    }
+
+    /// Voids a peer's acknowledgements of the shard's unanswered writes, because the peer has lost data. The round that
+    /// ends the peer's recovery must begin after this returns.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn peer_lost_data(&self, shard: ShardIndex, peer: NodeId) -> Result<(), PollError> {
+        self.published(shard).count_peer_loss();
+        self.notify(shard, Event::PeerLostData { peer }).await
+    }
+
+    /// Reports an event that may change whether the replica is complete. The outcome is published when this returns.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn transition(&self, shard: ShardIndex, transition: Transition) -> Result<(), PollError> {
+        self.notify(shard, Event::Transition(transition)).await
+    }
+
+    /// Has a shard compared with every other replica, because part of what it stored is damaged or missing.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn distrust(&self, shard: ShardIndex) -> Result<(), PollError> {
+        self.notify(shard, Event::Distrusted).await
+    }
+
+    /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen
+    /// markers. A sole replica also closes the actors that have ended.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn allow_collection(
+        &self,
+        shard: ShardIndex,
+        upto: Position,
+        is_sole_replica: bool,
+    ) -> Result<(), PollError> {
+        self.notify(shard, Event::AllowCollection { upto, is_sole_replica }).await
+    }
+
+    /// Resets the clock of a shard that this node is dropping, once its last row has been removed.
+    ///
+    /// # Errors
+    /// [`PollError::Stopping`].
+    pub async fn finish_removal(&self, shard: ShardIndex) -> Result<(), PollError> {
+        self.notify(shard, Event::Removed).await
+    }
+
+    async fn notify(&self, shard: ShardIndex, event: Event) -> Result<(), PollError> {
+        let (answer, answered) = oneshot::channel();
+        let request = ShardRequest::Replica(Box::new((event, answer)));
+        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
+        answered.await.map_err(|_| PollError::Stopping)
+    }
+}
+
+/// A poller's subscription at a shard. Dropping it unsubscribes.
+pub struct Subscription {
+    poll: PollId,
+    mailbox: Arc<Mailbox>,
+    signal: Arc<Notify>,
+}
+
+impl Subscription {
+    /// Waits for the next commit. Returns at once if there was one since the last return, or since subscribing.
+    pub async fn changed(&self) {
+        self.signal.notified().await;
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        if let Err(TrySendError::Full(request)) = self.mailbox.try_send(ShardRequest::Unsubscribe(self.poll))
+        {
+            let mailbox = Arc::clone(&self.mailbox);
+            // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has
+            // stopped.
+            if let Ok(runtime) = Handle::try_current() {
+                // A shard that has stopped has no pollers left.
+                runtime.spawn(async move { mailbox.send(*request).await.ok() });
+            }
+        }
+    }
+}

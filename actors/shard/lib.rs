@@ -1,0 +1,99 @@
+//! A shard owns its items and serialises their writes. It is the only place where dots are minted.
+//!
+//! ```text
+//!             ShardActor (shell)                         LaneActor
+//!  Write, Merge ─▶ stage, Submit ─▶ ShardCore ─▶ Persist ───▶ group commit
+//!                                   │  ▲  ▲                     │
+//!  answer ◀───── Answer ◀───────────┤  │  └───── Persisted ◀────┘
+//!  pollers ◀──── Wake   ◀───────────┤  │
+//!  other replicas ◀─ SendMerge ◀────┘  └─ PeerAnswered ◀── other replicas
+//! ```
+//!
+//! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and pollers woken.
+//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. One
+//!   `ShardWorker` runs the shards of a thread.
+//! * [`Shards`] is the handle through which the rest of the node reaches all shards.
+
+mod acceptor;
+mod actor;
+mod batch_sender;
+mod change_log;
+mod changes;
+pub mod clock;
+mod completeness;
+mod core;
+mod dots;
+mod effect;
+mod error;
+mod event;
+mod handle;
+mod in_flight;
+mod lookup;
+mod mailbox;
+pub mod message;
+mod overlay;
+mod pollers;
+mod published;
+mod quorum;
+mod quota;
+mod register;
+mod reply;
+mod row_check;
+mod serve;
+pub mod short_clock;
+mod states;
+#[cfg(test)]
+mod tests;
+mod tombstones;
+mod write;
+
+pub use self::core::{ReadItem, ReadRow, Removal, ShardCore, ShardLimits, Staged};
+pub use acceptor::{RegisterPromise, RegisterReply, RegisterRequest};
+pub use change_log::{ChangeLogs, LogId, LogPage, LogPosition};
+pub use changes::{Changes, Since, Unseen};
+pub use clock::{Moment, PeerSide, ShardClock};
+pub use completeness::{Completeness, LossCount, ReplicaStatus, Transition};
+pub use effect::Effect;
+pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
+pub use event::{Event, RoundEnd};
+pub use handle::{ShardParts, Shards, Subscription, Votes};
+pub use published::View;
+pub use quota::{BucketQuota, QuotaExceeded, QuotaLookup};
+pub use register::{Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
+pub use row_check::{HasPeers, verify_rows};
+pub use serve::{Holds, MergeServer};
+pub use states::{ItemState, States};
+pub use tombstones::may_collect;
+pub use write::quota_charge;
+pub use write::{BatchPart, Condition, FailedCondition, ItemWrite, Receipt, WritePlan};
+
+use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex};
+use troupe_store::lane::{BatchId, Fence};
+use troupe_store::range::KeyRange;
+
+/// Identifies a request that waits for its answer. Unique within one shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct RequestId(pub u64);
+
+/// Identifies a poller. Unique within one node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PollId(pub u64);
+
+/// What a poller waits for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Watched {
+    /// Any write to one item.
+    Item(ItemKey),
+    /// Any write to a range of a partition.
+    Range(PartitionHash, KeyRange),
+}
+
+impl Watched {
+    /// The shard of the item or range.
+    pub fn shard(&self) -> ShardIndex {
+        match self {
+            Watched::Item(key) => key.partition.shard(),
+            Watched::Range(partition, _) => partition.shard(),
+        }
+    }
+}

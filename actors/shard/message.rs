@@ -1,0 +1,181 @@
+//! What a coordinator sends to the other replicas of a shard, and what they answer.
+//!
+//! ```text
+//! body    = postcard(Message)+                          the subsystem's byte precedes it
+//! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state*
+//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state*    see `short_clock.rs`
+//! clock   = pairs varint ‖ (actor varint ‖ time varint)*   ascending by actor, once for all states
+//! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
+//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ actor varint*)+    one for each message, in their order
+//! ```
+//!
+//! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
+//! remaining input before anything is allocated. The body is no longer than [`troupe_base::limits::MESSAGE_BYTES_MAX`].
+
+use super::short_clock::Omitted;
+use super::{ItemState, States, WriteError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::{CLOCK_ACTORS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
+use troupe_causality::Context;
+
+#[derive(Serialize, Deserialize)]
+enum Message<'a> {
+    Merge {
+        shard: ShardIndex,
+        clock: Context,
+        #[serde(borrow)]
+        states: Vec<WireItemState<'a>>,
+    },
+    Short {
+        shard: ShardIndex,
+        clock: Context,
+        omitted: Omitted,
+        #[serde(borrow)]
+        states: Vec<WireItemState<'a>>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct WireItemState<'a> {
+    bucket: BucketId,
+    partition_key: &'a str,
+    sort_key: &'a str,
+    #[serde(borrow, with = "serde_bytes")]
+    item: &'a [u8],
+}
+
+/// Asks a replica to merge states, and to answer once they are durable.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MergeRequest {
+    /// The shard of all states.
+    pub shard: ShardIndex,
+    /// The states and the sender's clock.
+    pub states: States,
+    /// The digest of the actors that the clock omits. The receiver has to restore them before it merges.
+    pub omitted: Option<Omitted>,
+}
+
+/// The outcome of a merge.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MergeAnswer {
+    /// The states are merged, and durable.
+    Stored,
+    /// They are not known to be durable.
+    Refused(WriteError),
+    /// Nothing was merged, because the omitted actors are not those that the replica has closed, which are listed here.
+    /// The replica needs the whole clock.
+    OtherClosedActors(Vec<ActorId>),
+}
+
+/// The bytes are not a message, or the message exceeds its bounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the message is malformed or exceeds its bounds")]
+pub struct MalformedMerge;
+
+impl MergeRequest {
+    /// Encodes a merge of `states`, which all belong to `shard`.
+    pub fn encode(shard: ShardIndex, states: &States) -> Vec<u8> {
+        MergeRequest::encode_short(shard, states, None)
+    }
+
+    /// Like [`MergeRequest::encode`], with `short` in place of the clock if it is given.
+    pub(super) fn encode_short(
+        shard: ShardIndex,
+        states: &States,
+        short: Option<(Context, Omitted)>,
+    ) -> Vec<u8> {
+        let wire = states.items.iter().map(|state| WireItemState {
+            bucket: state.partition.bucket,
+            partition_key: state.partition.key.as_str(),
+            sort_key: state.sort_key.as_str(),
+            item: state.encoded(),
+        });
+        let message = match short {
+            Some((clock, omitted)) => Message::Short { shard, clock, omitted, states: wire.collect() },
+            None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect() },
+        };
+        // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
+        let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
+        let mut body = vec![0; size.expect("a message is made of what postcard knows")];
+        postcard::to_slice(&message, &mut body).expect("the buffer is as long as the message");
+        body
+    }
+
+    /// Decodes one or more concatenated merges. The items share the body's memory.
+    ///
+    /// # Errors
+    /// [`MalformedMerge`], also if there are more than [`MERGES_PER_MESSAGE_MAX`].
+    pub fn decode(body: &Bytes) -> Result<Vec<MergeRequest>, MalformedMerge> {
+        let (mut requests, mut rest) = (Vec::new(), &body[..]);
+        while !rest.is_empty() || requests.is_empty() {
+            if requests.len() >= MERGES_PER_MESSAGE_MAX {
+                return Err(MalformedMerge);
+            }
+            let request;
+            (request, rest) = MergeRequest::take(body, rest)?;
+            requests.push(request);
+        }
+        Ok(requests)
+    }
+
+    /// Decodes the first merge in `bytes`, which is a suffix of `body`.
+    fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
+        let (message, rest) = postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMerge)?;
+        let (shard, clock, omitted, states) = match message {
+            Message::Merge { shard, clock, states } => (shard, clock, None, states),
+            Message::Short { shard, clock, omitted, states } => (shard, clock, Some(omitted), states),
+        };
+        if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_ACTORS_MAX {
+            return Err(MalformedMerge);
+        }
+        let open = |state: WireItemState<'_>| {
+            let key = PartitionKey::new(state.partition_key).ok()?;
+            let partition = Partition::new(state.bucket, key);
+            let sort_key = SortKey::new(state.sort_key).ok()?;
+            let state = ItemState::new(partition, sort_key, body.slice_ref(state.item))?;
+            (state.partition.shard() == shard).then_some(state)
+        };
+        let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
+        let items = items.ok_or(MalformedMerge)?;
+        Ok((MergeRequest { shard, states: States { clock, items }, omitted }, rest))
+    }
+}
+
+impl MergeAnswer {
+    /// Encodes the answer.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_allocvec(self).expect("a vector grows")
+    }
+
+    /// Decodes what [`MergeAnswer::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`MalformedMerge`].
+    pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
+        match postcard::take_from_bytes(body) {
+            Ok((answer, [])) => Ok(answer),
+            Ok(_) | Err(_) => Err(MalformedMerge),
+        }
+    }
+
+    /// Encodes the answers to several merges as one body.
+    pub fn encode_all(answers: impl IntoIterator<Item = MergeAnswer>) -> Vec<u8> {
+        answers.into_iter().flat_map(|answer| answer.encode()).collect()
+    }
+
+    /// Decodes `count` answers.
+    ///
+    /// # Errors
+    /// [`MalformedMerge`], also if there are more or fewer.
+    pub fn decode_all(mut body: &[u8], count: usize) -> Result<Vec<MergeAnswer>, MalformedMerge> {
+        let mut answers = Vec::with_capacity(count);
+        for _ in 0..count {
+            let answer;
+            (answer, body) = postcard::take_from_bytes(body).map_err(|_| MalformedMerge)?;
+            answers.push(answer);
+        }
+        if body.is_empty() { Ok(answers) } else { Err(MalformedMerge) }
+    }
+}

@@ -1,0 +1,70 @@
+//! The receiving side of a merge.
+
+use super::message::{MergeAnswer, MergeRequest};
+use super::{Shards, States, WriteError, short_clock};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::sync::Arc;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_transport::{PeerService, Refusal};
+
+/// Whether this node holds a replica of a shard in any live layout version.
+pub type Holds = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
+
+/// Merges what coordinators send, and answers after the commit.
+pub struct MergeServer {
+    shards: Shards,
+    holds: Holds,
+}
+
+impl MergeServer {
+    /// Serves the shards that this node `holds`.
+    pub fn new(shards: Shards, holds: Holds) -> MergeServer {
+        MergeServer { shards, holds }
+    }
+}
+
+impl PeerService for MergeServer {
+    fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let (shards, holds) = (self.shards.clone(), Arc::clone(&self.holds));
+        async move {
+            let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
+            let (mut taken, mut refusals) = (Vec::new(), Vec::new());
+            for merge in merges {
+                let shard = merge.shard;
+                let states = match holds(shard) {
+                    true => with_whole_clock(&shards, merge),
+                    false => Err(MergeAnswer::Refused(WriteError::NotHere)),
+                };
+                refusals.push(states.map(|states| taken.push((shard, states))).err());
+            }
+            let mut outcomes = shards.merge_all(taken).await.into_iter().map(|outcome| match outcome {
+                Ok(()) => MergeAnswer::Stored,
+                Err(error) => MergeAnswer::Refused(error),
+            });
+            let answers = refusals.into_iter().filter_map(|refusal| refusal.or_else(|| outcomes.next()));
+            Ok(MergeAnswer::encode_all(answers).into())
+        }
+        .boxed()
+    }
+
+    fn on_tell(&self, _: NodeId, _: Bytes) {
+        // The sender of a merge always waits for the answer, so there are no one-way messages.
+    }
+
+    fn link(&self, _: NodeId, _: bool) {
+        // Requests on a lost link end by themselves.
+    }
+}
+
+/// The states of a merge with the sender's whole clock, or the answer that asks for it.
+fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, MergeAnswer> {
+    let MergeRequest { shard, states, omitted } = merge;
+    let Some(omitted) = omitted else { return Ok(states) };
+    let own = shards.clock(shard);
+    match short_clock::restore(&states.clock, omitted, &own) {
+        Some(clock) => Ok(States { clock, items: states.items }),
+        None => Err(MergeAnswer::OtherClosedActors(short_clock::closed(&own).collect())),
+    }
+}

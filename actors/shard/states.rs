@@ -1,0 +1,89 @@
+//! Item states of one shard as they travel between its replicas.
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Item};
+
+/// The state of one item, stripped by the clock that travels with it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ItemState {
+    /// The partition with its names, which the receiver may not know yet.
+    pub partition: Partition,
+    /// The item within the partition.
+    pub sort_key: SortKey,
+    encoded: Bytes,
+}
+
+impl ItemState {
+    /// Takes the output of [`Item::encode`], and returns `None` for any other bytes. An empty item stands for one that
+    /// the sender does not hold.
+    pub fn new(partition: Partition, sort_key: SortKey, encoded: Bytes) -> Option<ItemState> {
+        Item::decode(&encoded).is_some().then_some(ItemState { partition, sort_key, encoded })
+    }
+
+    /// The state of an item that the sender does not hold. The sender's clock alone says which values it has discarded.
+    pub fn lacking(partition: Partition, sort_key: SortKey) -> ItemState {
+        ItemState { partition, sort_key, encoded: Bytes::from(Item::empty().encode()) }
+    }
+
+    /// Takes bytes that this node encoded itself, without checking them.
+    pub fn own(partition: Partition, sort_key: SortKey, encoded: Bytes) -> ItemState {
+        ItemState { partition, sort_key, encoded }
+    }
+
+    /// The decoded state.
+    pub fn item(&self) -> Item<'_> {
+        Item::decode(&self.encoded).expect("it was read before")
+    }
+
+    /// The encoded state.
+    pub fn encoded(&self) -> &Bytes {
+        &self.encoded
+    }
+
+    /// The item's key.
+    pub fn key(&self) -> ItemKey {
+        ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
+    }
+
+    /// Its approximate size.
+    pub fn bytes(&self) -> usize {
+        self.partition.key.as_str().len() + self.sort_key.as_str().len() + self.encoded.len()
+    }
+}
+
+/// States of one shard, to be merged in one transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct States {
+    /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the clock, overwritten
+    /// values would come back.
+    pub clock: Context,
+    /// The states.
+    pub items: Vec<ItemState>,
+}
+
+impl States {
+    /// Their approximate size.
+    pub fn bytes(&self) -> usize {
+        self.items.iter().map(ItemState::bytes).sum()
+    }
+}
+
+impl Serialize for ItemState {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let ItemState { partition, sort_key, encoded } = self;
+        let encoded = serde_bytes::Bytes::new(encoded);
+        (partition.bucket, &partition.key, sort_key, encoded).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ItemState {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ItemState, D::Error> {
+        let (bucket, key, sort_key, encoded) =
+            <(BucketId, PartitionKey, SortKey, &serde_bytes::Bytes)>::deserialize(deserializer)?;
+        let (partition, encoded) = (Partition::new(bucket, key), Bytes::copy_from_slice(encoded));
+        ItemState::new(partition, sort_key, encoded)
+            .ok_or_else(|| serde::de::Error::custom("the bytes are no item"))
+    }
+}

@@ -1,0 +1,181 @@
+//! What raises a shard clock, and what ends an actor.
+
+use super::*;
+use crate::{Moment, PeerSide, RoundEnd, ShardClock};
+use std::collections::BTreeSet;
+use troupe_base::ids::ActorId;
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_causality::CLOSED;
+
+const B: NodeId = NodeId([2; 32]);
+const C: NodeId = NodeId([3; 32]);
+const OWN: ActorId = ActorId(1);
+const OF_B: ActorId = ActorId(2);
+const OF_C: ActorId = ActorId(3);
+/// An actor that no replica mints under any more.
+const ENDED: ActorId = ActorId(9);
+
+fn clock() -> ShardClock {
+    ShardClock::open(Context::empty(), OWN, 0, &[])
+}
+
+fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
+    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
+}
+
+fn end(began: Moment, side: PeerSide) -> RoundEnd {
+    let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
+    RoundEnd { began, side, others, under_way, is_answer: true, clock, register: Default::default() }
+}
+
+fn round(clock: &mut ShardClock, began: Moment, side: PeerSide) {
+    clock.round_is_stored(&end(began, side));
+}
+
+fn round_now(clock: &mut ShardClock, side: PeerSide) {
+    let began = clock.moment();
+    round(clock, began, side);
+}
+
+#[test]
+fn a_round_raises_the_clock_to_what_the_peer_had_committed() {
+    let mut clock = clock();
+    round_now(&mut clock, side(B, OF_B, 7));
+    assert!(clock.is_dirty());
+    assert_eq!(clock.for_row().time_of(OF_B), 7);
+    assert!(!clock.is_dirty());
+    round_now(&mut clock, side(B, OF_B, 5));
+    assert!(!clock.is_dirty());
+    assert_eq!(clock.advertised().time_of(OF_B), 7);
+}
+
+#[test]
+fn the_own_entry_is_what_is_committed() {
+    let mut clock = clock();
+    assert_eq!(clock.advertised().time_of(OWN), 0);
+    clock.committed_up_to(4);
+    assert_eq!(clock.advertised().time_of(OWN), 4);
+    assert_eq!(clock.known(9).time_of(OWN), 9, "what was minted is in a row or on its way to one");
+    assert_eq!(clock.strips_by().time_of(OWN), 0, "it is not stored");
+    assert_eq!(clock.for_row().time_of(OWN), 4);
+    assert_eq!(clock.strips_by().time_of(OWN), 4);
+}
+
+/// It takes two rounds with each other replica: the first shows that it does not own the actor, the second brings its
+/// values.
+#[test]
+fn an_ended_actor_is_closed_after_a_second_round_with_every_replica() {
+    let mut clock = clock();
+    clock.observe(ENDED);
+    let rounds = [side(B, OF_B, 1), side(C, OF_C, 1), side(B, OF_B, 1), side(C, OF_C, 1)];
+    for side in rounds {
+        assert_eq!(clock.advertised().time_of(ENDED), 0);
+        round_now(&mut clock, side);
+    }
+    assert_eq!(clock.advertised().time_of(ENDED), CLOSED);
+    assert_eq!(clock.advertised().time_of(OF_B), 1);
+}
+
+#[test]
+fn an_actor_that_a_replica_still_uses_is_never_closed() {
+    let mut clock = clock();
+    clock.observe(OF_B);
+    for _ in 0..9 {
+        round_now(&mut clock, side(B, OF_B, 1));
+        round_now(&mut clock, side(C, OF_C, 1));
+    }
+    assert_eq!(clock.advertised().time_of(OF_B), 1);
+}
+
+#[test]
+fn a_round_that_began_before_the_end_of_an_actor_does_not_count() {
+    let mut clock = ShardClock::open(Context::empty(), OWN, 5, &[]);
+    let early = clock.moment();
+    clock.actor_begins(ActorId(4));
+    assert_eq!(clock.advertised().time_of(OWN), 5);
+    round(&mut clock, early, side(B, OF_B, 1));
+    round_now(&mut clock, side(C, OF_C, 1));
+    assert_eq!(clock.advertised().time_of(OWN), 5);
+    round_now(&mut clock, side(B, OF_B, 1));
+    assert_eq!(clock.advertised().time_of(OWN), CLOSED);
+}
+
+#[test]
+fn a_round_with_an_incomplete_replica_closes_no_actor() {
+    let closed = || {
+        let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+        round_now(&mut clock, PeerSide { is_complete: false, ..side(B, OF_B, 1) });
+        round_now(&mut clock, side(C, OF_C, 1));
+        clock.advertised().time_of(ENDED) == CLOSED
+    };
+    assert!(!closed());
+    turn_on(Some(Mutation::IncompleteReplicaClosesActors));
+    let is_found = closed();
+    turn_on(None);
+    assert!(is_found);
+}
+
+#[test]
+fn an_actor_is_closed_by_no_round_that_missed_values_of_it() {
+    let closed = || {
+        let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+        let early = RoundEnd { under_way: [ENDED].into(), ..end(clock.moment(), side(B, OF_B, 1)) };
+        clock.round_is_stored(&early);
+        round_now(&mut clock, side(C, OF_C, 1));
+        let is_early = clock.advertised().time_of(ENDED) == CLOSED;
+        round_now(&mut clock, side(B, OF_B, 1));
+        assert_eq!(clock.advertised().time_of(ENDED), CLOSED, "the values have arrived");
+        is_early
+    };
+    assert!(!closed());
+    turn_on(Some(Mutation::ClosedOverWhatIsUnderWay));
+    let is_found = closed();
+    turn_on(None);
+    assert!(is_found);
+}
+
+/// A replica sends a request and then receives a value. Its request describes a store without that value.
+#[test]
+fn a_request_of_a_peer_raises_the_clock_and_closes_nothing() {
+    let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+    for side in [side(B, OF_B, 4), side(C, OF_C, 1)] {
+        let end = end(clock.moment(), side);
+        clock.round_is_stored(&RoundEnd { is_answer: false, ..end });
+    }
+    assert_eq!(clock.advertised().time_of(OF_B), 4);
+    assert_eq!(clock.advertised().time_of(ENDED), 0);
+}
+
+#[test]
+fn a_sole_replica_closes_what_has_ended() {
+    let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
+    clock.observe(OF_B);
+    clock.close_ended_actors();
+    assert_eq!(clock.strips_by().time_of(ENDED), CLOSED);
+    assert_eq!(clock.strips_by().time_of(OF_B), 0, "B may be a replica again, in a version that comes later");
+}
+
+/// The rows were removed with the copy. If the next copy's clock covered them, it would declare the other replicas'
+/// values dead.
+#[test]
+fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
+    let mut clock = clock();
+    round_now(&mut clock, side(B, OF_B, 7));
+    let began = clock.moment();
+    clock.reset(ActorId(4));
+    assert!(!clock.is_of_this_copy(began), "it was with the copy before");
+    assert_eq!(clock.advertised(), Context::empty());
+    assert!(clock.is_of_this_copy(clock.moment()));
+    round_now(&mut clock, side(B, OF_B, 8));
+    assert_eq!(clock.advertised().time_of(OF_B), 8);
+}
+
+#[test]
+fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
+    let mut clock = clock();
+    for crash in 0..10 {
+        round_now(&mut clock, side(B, ActorId(100 + crash), 0));
+        round_now(&mut clock, side(C, OF_C, 0));
+    }
+    assert_eq!(clock.advertised(), Context::empty());
+}

@@ -1,0 +1,383 @@
+//! How a replica merges the states that others send, and when it acknowledges them.
+
+mod states;
+mod tombstones;
+mod under_way;
+
+use super::*;
+use crate::{Moment, PeerSide, Removal, RoundEnd};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::ActorId;
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_control::layout::Layout;
+use troupe_store::{Position, ShardState, StoredItem};
+use troupe_test_kit::layouts::versions;
+
+const B: NodeId = NodeId([2; 32]);
+const C: NodeId = NodeId([3; 32]);
+/// Another replica's actor.
+const THEIRS: ActorId = ActorId(77);
+
+/// A replica and its disk.
+struct Replica {
+    core: ShardCore,
+    rows: BTreeMap<ItemKey, Item<'static>>,
+    meta: Option<ShardMeta>,
+    /// The batches that are not committed yet.
+    pending: Vec<(BatchId, Vec<Write>)>,
+    requests: u64,
+}
+
+impl Replica {
+    fn new() -> Replica {
+        let (rows, meta, pending) = (BTreeMap::new(), None, Vec::new());
+        Replica { core: shard(), rows, meta, pending, requests: 0 }
+    }
+
+    fn step(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for effect in self.core.step(event) {
+            match effect {
+                Effect::Persist { batch, writes, .. } => self.pending.push((batch, writes)),
+                other @ (Effect::SendMerge { .. }
+                | Effect::Answer { .. }
+                | Effect::ScheduleTick
+                | Effect::Wake { .. }) => effects.push(other),
+            }
+        }
+        effects
+    }
+
+    fn write(&mut self, key: &str, context: &Context, value: &'static [u8]) -> Vec<Effect> {
+        self.requests += 1;
+        let Request { writes, .. } = write(0, key, context, value, None);
+        let plan = replicated_plan();
+        let rows = &self.rows;
+        let staged = self.core.stage(NOW, &writes, plan, &mut |key| Ok(rows.get(key).cloned())).unwrap();
+        self.step(Event::Submit { request: RequestId(self.requests), staged })
+    }
+
+    fn merge(&mut self, states: &States) -> Vec<Effect> {
+        self.requests += 1;
+        let stored = |item: &Item<'static>| StoredItem { changed: Position(0), item: item.clone() };
+        let rows = &self.rows;
+        let staged = self.core.stage_merge(NOW, states, &mut |key| Ok(rows.get(key).map(stored))).unwrap();
+        self.step(Event::Submit { request: RequestId(self.requests), staged })
+    }
+
+    /// Commits every pending batch.
+    fn commit(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for (batch, writes) in std::mem::take(&mut self.pending) {
+            for write in writes {
+                match write {
+                    Write::PutItem { partition, sort_key, row, .. } => {
+                        let key = ItemKey { partition: partition.hash, sort_key };
+                        self.rows.insert(key, Item::decode(&row.item()).unwrap().into_owned());
+                    }
+                    Write::RemoveItem { partition, sort_key, .. } => {
+                        self.rows.remove(&ItemKey { partition: partition.hash, sort_key });
+                    }
+                    Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
+                    Write::PutRegister { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                        panic!("a shard has no such row")
+                    }
+                }
+            }
+            effects.extend(self.step(persisted(batch.0)));
+        }
+        effects
+    }
+
+    fn row(&self, key: &str) -> Item<'static> {
+        self.rows.get(&item_key(key)).cloned().unwrap_or_default()
+    }
+}
+
+fn item_key(key: &str) -> ItemKey {
+    item_write(key).key()
+}
+
+fn item_write(key: &str) -> ItemWrite {
+    write(0, key, &Context::empty(), b"", None).writes.remove(0)
+}
+
+fn context(pairs: &[(ActorId, u64)]) -> Context {
+    Context::from_ascending(pairs.to_vec()).unwrap()
+}
+
+fn value(actor: ActorId, time: u64, text: &'static [u8]) -> Item<'static> {
+    let mut item = Item::empty();
+    item.write(Dot { actor, time }, &Context::empty(), Value::Bytes(text.into()));
+    item
+}
+
+fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
+    let ItemWrite { partition, sort_key, .. } = item_write(key);
+    States { clock, items: vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()] }
+}
+
+fn ok(request: u64) -> Effect {
+    Effect::Answer { request: RequestId(request), outcome: Ok(()) }
+}
+
+fn round(side: PeerSide, began: Moment) -> Event {
+    let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
+    Event::RoundStored(RoundEnd {
+        began,
+        side,
+        others,
+        under_way,
+        is_answer: true,
+        clock,
+        register: Default::default(),
+    })
+}
+
+fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
+    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
+}
+
+#[test]
+fn a_merge_is_acknowledged_after_its_commit_and_so_is_one_that_changes_nothing() {
+    let mut replica = Replica::new();
+    let sent = states("k", &value(THEIRS, 5, b"v"), context(&[(THEIRS, 4)]));
+    assert_eq!(replica.merge(&sent), vec![]);
+    assert_eq!(replica.merge(&sent), vec![], "what it found is not stored yet");
+    assert_eq!(replica.pending.len(), 1);
+    assert_eq!(replica.commit(), vec![ok(1), ok(2)]);
+    assert_eq!(replica.merge(&sent), vec![ok(3)], "nothing is left to be stored");
+    assert_eq!(values(&replica.row("k")), [b"v"]);
+}
+
+#[test]
+fn a_merge_wakes_pollers_after_its_commit() {
+    let mut replica = Replica::new();
+    replica.step(Event::Subscribe { poll: PollId(4), watched: Watched::Item(item_key("k")) });
+    assert_eq!(replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty())), vec![]);
+    assert_eq!(replica.commit(), vec![ok(1), Effect::Wake { poll: PollId(4) }]);
+}
+
+#[test]
+fn more_values_than_a_client_may_write_are_merged() {
+    let mut replica = Replica::new();
+    let mut many = Item::empty();
+    for time in 1..20 {
+        many.write(Dot { actor: THEIRS, time }, &Context::empty(), Value::Bytes(vec![time as u8].into()));
+    }
+    replica.merge(&states("k", &many, Context::empty()));
+    assert_eq!(replica.commit(), vec![ok(1)]);
+    assert_eq!(replica.row("k").sibling_count(), 19);
+}
+
+#[test]
+fn a_refused_merge_fails_together_with_the_merges_that_wait_for_it() {
+    let mut replica = Replica::new();
+    let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
+    replica.merge(&sent);
+    replica.merge(&sent);
+    replica.pending.clear();
+    let full = PersistError::Full(CommitError::MapFull);
+    let effects = replica.step(Event::Persisted { batch: BatchId(0), outcome: Err(full.clone()) });
+    let refused = |request| Effect::Answer { request: RequestId(request), outcome: Err(full.clone().into()) };
+    assert_eq!(effects, vec![refused(1), refused(2)]);
+    replica.merge(&sent);
+    assert_eq!(replica.commit(), vec![ok(3)]);
+    assert_eq!(values(&replica.row("k")), [b"v"]);
+}
+
+#[test]
+fn a_value_that_was_overwritten_here_does_not_come_back_with_a_late_message() {
+    let mut replica = Replica::new();
+    let late = states("k", &value(THEIRS, 5, b"old"), Context::empty());
+    replica.merge(&late);
+    replica.commit();
+    let token = replica.row("k").token_context();
+    replica.write("k", &token, b"new");
+    replica.commit();
+    assert_eq!(replica.merge(&late), vec![ok(3)]);
+    assert_eq!(values(&replica.row("k")), [b"new"]);
+
+    // Once this replica has everything that the actor's node committed, the clock covers the actor and the item can
+    // drop its entry.
+    let began = replica.core.clock().moment();
+    replica.step(round(side(B, THEIRS, 9), began));
+    assert!(replica.core.has_row_to_store());
+    replica.step(Event::StoreRow);
+    replica.commit();
+    assert_eq!(replica.meta.as_ref().unwrap().clock.time_of(THEIRS), 9);
+    replica.write("k", &replica.row("k").token_context(), b"newer");
+    replica.commit();
+    assert_eq!(replica.row("k").branches().len(), 1);
+    replica.merge(&late);
+    replica.commit();
+    assert_eq!(values(&replica.row("k")), [b"newer"]);
+}
+
+#[test]
+fn a_batch_is_stripped_only_by_a_clock_that_is_stored_with_it_or_before() {
+    let mut replica = Replica::new();
+    replica.merge(&states("k", &value(THEIRS, 5, b"old"), Context::empty()));
+    replica.commit();
+    let began = replica.core.clock().moment();
+    replica.step(round(side(B, THEIRS, 9), began));
+    replica.write("k", &replica.row("k").token_context(), b"new");
+    let (_, writes) = replica.pending.last().unwrap();
+    let [Write::PutItem { row, .. }, Write::PutShardMeta { meta, .. }] = writes.as_slice() else {
+        panic!("the clock is not stored: {writes:?}")
+    };
+    assert_eq!(Item::decode(&row.item()).unwrap().branches().len(), 1);
+    assert_eq!(meta.clock.time_of(THEIRS), 9);
+    // The batch is refused, and the clock with it. The next batch stores the clock again.
+    let (batch, _) = replica.pending.pop().unwrap();
+    let outcome = Err(PersistError::Full(CommitError::MapFull));
+    replica.step(Event::Persisted { batch, outcome });
+    replica.write("k", &replica.row("k").token_context(), b"new");
+    let (_, writes) = replica.pending.last().unwrap();
+    assert!(
+        matches!(writes.as_slice(), [_, Write::PutShardMeta { meta, .. }] if meta.clock.time_of(THEIRS) == 9)
+    );
+}
+
+#[test]
+fn states_are_sent_whole_and_with_the_clock_that_stripped_them() {
+    let mut replica = Replica::new();
+    replica.write("k", &Context::empty(), b"one");
+    replica.commit();
+    let effects = replica.write("k", &Context::empty(), b"two");
+    let [Effect::SendMerge { peers, states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    assert_eq!(*peers, [B, C]);
+    assert_eq!(values(&states.items[0].item()), [b"one", b"two"]);
+    let clock = replica.core.clock();
+    assert_eq!(states.clock, context(&[(clock.actor(), NOW.0)]), "of the own actor what is committed");
+    assert_eq!(*states, States { clock: clock.advertised(), items: states.items.clone() });
+}
+
+/// The disk was rolled back without the store noticing, or a batch was refused after it was sent.
+#[test]
+fn a_merged_unknown_dot_of_the_own_actor_retires_it_and_is_kept() {
+    let mut replica = Replica::new();
+    let mine = replica.core.clock().actor();
+    replica.merge(&states("k", &value(mine, 500, b"lost"), Context::empty()));
+    replica.commit();
+    assert_eq!(values(&replica.row("k")), [b"lost"]);
+    assert_ne!(replica.core.clock().actor(), mine);
+
+    let mut replica = Replica::new();
+    let mine = replica.core.clock().actor();
+    replica.merge(&states("k", &value(THEIRS, 5, b"v"), context(&[(THEIRS, 4), (mine, 500)])));
+    assert_ne!(replica.core.clock().actor(), mine, "their clock knows of dots of mine that were lost");
+}
+
+/// The lane refused a merge, and will also refuse the write queued behind it. Peers already have that write, so a write
+/// made before the second refusal arrives must not cover it.
+#[test]
+fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
+    let mut replica = Replica::new();
+    let mine = replica.core.clock().actor();
+    replica.merge(&states("other", &value(THEIRS, 5, b"theirs"), Context::empty()));
+    replica.write("k", &Context::empty(), b"one");
+    let full = PersistError::Full(CommitError::DiskFull);
+    replica.step(Event::Persisted { batch: BatchId(0), outcome: Err(full) });
+    let effects = replica.write("k", &Context::empty(), b"two");
+    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    let mut sent = states.items[0].item().into_owned();
+    sent.fill(&states.clock);
+    assert_eq!(values(&sent), [b"two"]);
+    assert!(sent.branches().iter().all(|branch| branch.actor != mine), "{sent:?}");
+}
+
+#[test]
+fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_actor() {
+    let mut replica = Replica::new();
+    let mine = replica.core.clock().actor();
+    let effects = replica.write("k", &Context::empty(), b"sent");
+    let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
+    replica.pending.clear();
+    let outcome = Err(PersistError::Full(CommitError::MapFull));
+    replica.step(Event::Persisted { batch: BatchId(0), outcome });
+    assert_ne!(replica.core.clock().actor(), mine);
+    // The peers have the write, and send it back.
+    replica.merge(states);
+    replica.commit();
+    assert_eq!(values(&replica.row("k")), [b"sent"]);
+}
+
+#[test]
+fn an_acknowledgement_from_before_a_data_loss_does_not_count() {
+    let answered = |peer| Event::PeerAnswered { batch: BatchId(0), peer, durable: true };
+    let mut replica = Replica::new();
+    replica.write("k", &Context::empty(), b"v");
+    assert_eq!(replica.step(answered(B)), vec![]);
+    assert_eq!(replica.step(Event::PeerLostData { peer: B }), vec![]);
+    assert_eq!(replica.commit(), vec![]);
+    assert_eq!(replica.step(answered(B)), vec![], "it answers a request from before the loss");
+    assert_eq!(replica.step(answered(C)), vec![ok(1)]);
+
+    let mut replica = Replica::new();
+    replica.write("k", &Context::empty(), b"v");
+    replica.step(answered(B));
+    turn_on(Some(Mutation::AckOfAnEarlierIncarnationCounted));
+    replica.step(Event::PeerLostData { peer: B });
+    turn_on(None);
+    assert_eq!(replica.commit(), vec![ok(1)], "the mutation is detected");
+}
+
+#[test]
+fn the_quorum_of_each_layout_version_has_to_be_durable() {
+    const D: NodeId = NodeId([4; 32]);
+    let plan = WritePlan::new(Layout::of(versions(&[&[1, 2, 3], &[2, 3, 4]]), BTreeMap::new(), 0));
+    let outcome_after = |answers: &[(NodeId, bool)]| {
+        let mut shard = shard();
+        let request = Request { plan: plan.clone(), ..write(1, "k", &Context::empty(), b"v", None) };
+        shard.feed(NOW, request);
+        let mut effects = shard.feed(NOW, persisted(0));
+        for &(peer, durable) in answers {
+            effects.extend(shard.feed(NOW, Event::PeerAnswered { batch: BatchId(0), peer, durable }));
+        }
+        effects.into_iter().find_map(|effect| match effect {
+            Effect::Answer { outcome, .. } => Some(outcome.is_ok()),
+            Effect::Persist { .. }
+            | Effect::SendMerge { .. }
+            | Effect::ScheduleTick
+            | Effect::Wake { .. } => None,
+        })
+    };
+    assert_eq!(outcome_after(&[(B, true)]), None, "two of the old version, one of the new one");
+    assert_eq!(outcome_after(&[(B, true), (D, true)]), Some(true));
+    assert_eq!(outcome_after(&[(B, true), (C, true)]), Some(true));
+    assert_eq!(outcome_after(&[(B, false), (C, false)]), Some(false));
+    assert_eq!(outcome_after(&[(D, true), (B, false), (C, false)]), Some(false), "the old version lacks one");
+    turn_on(Some(Mutation::QuorumCountedOverVersionsTogether));
+    assert_eq!(outcome_after(&[(D, true)]), Some(true), "the mutation is detected");
+    turn_on(None);
+}
+
+#[test]
+fn only_a_replica_of_the_shard_coordinates() {
+    let mut shard = shard();
+    let request =
+        Request { plan: WritePlan::majority_of(&[B, C]), ..write(1, "k", &Context::empty(), b"v", None) };
+    let outcome = Err(WriteError::NotHere);
+    assert_eq!(shard.feed(NOW, request), vec![Effect::Answer { request: RequestId(1), outcome }]);
+}
+
+/// The disk has lost some of the rows that it once stored.
+#[test]
+fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
+    let mut replica = Replica::new();
+    let began = replica.core.clock().moment();
+    replica.step(round(side(B, THEIRS, 9), began));
+    let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
+    replica.merge(&sent);
+    assert!(replica.row("k").is_empty(), "whatever is missing was overwritten");
+    let actor = replica.core.clock().actor();
+    replica.step(Event::Distrusted);
+    assert!(!replica.core.status().may_vote());
+    assert_ne!(replica.core.clock().actor(), actor);
+    replica.merge(&sent);
+    replica.commit();
+    assert_eq!(values(&replica.row("k")), [b"v"]);
+    let meta = replica.meta.unwrap();
+    assert_eq!((meta.state, meta.clock.time_of(THEIRS)), (ShardState::Clockless, 0));
+}

@@ -1,0 +1,74 @@
+//! How a replica reacts when its state is set.
+
+use super::*;
+use crate::{LossCount, Transition};
+
+#[test]
+fn a_recovering_replica_votes_again_once_it_has_caught_up() {
+    let mut replica = Replica::new();
+    assert!(replica.core.status().may_vote());
+    replica.step(Event::Transition(Transition::DataLost));
+    assert!(!replica.core.status().may_vote());
+    replica.step(Event::StoreRow);
+    replica.commit();
+    assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Recovering);
+    // The shard does not decide which comparisons are enough.
+    let began = replica.core.clock().moment();
+    replica.step(round(side(B, THEIRS, 9), began));
+    replica.step(round(side(C, ActorId(78), 9), began));
+    assert!(!replica.core.status().may_vote());
+
+    let meta = replica.meta.clone();
+    replica.core = ShardCore::open(index(), NODE, meta, Epoch(2), ShardLimits::default(), FENCE, [1; 32]);
+    assert!(!replica.core.status().may_vote(), "a restart does not forget what is missing");
+    replica.step(Event::Transition(Transition::CaughtUp(replica.core.status().losses)));
+    assert!(replica.core.status().may_vote());
+}
+
+/// Otherwise it would be compared as if its rows still recorded what they had overwritten.
+#[test]
+fn a_clockless_replica_stays_clockless_until_it_is_complete() {
+    let mut replica = Replica::new();
+    replica.step(Event::Transition(Transition::DataLost));
+    assert!(!replica.core.status().is_clockless());
+    replica.step(Event::Distrusted);
+    // The node reports the data loss again.
+    replica.step(Event::Transition(Transition::DataLost));
+    assert!(
+        replica.core.status().is_clockless()
+            && replica.core.status().is_recovering()
+            && !replica.core.status().may_vote()
+    );
+    replica.step(Event::StoreRow);
+    replica.commit();
+    assert_eq!(replica.meta.as_ref().unwrap().state, ShardState::Clockless);
+    replica.step(Event::Transition(Transition::CaughtUp(replica.core.status().losses)));
+    assert!(!replica.core.status().is_clockless() && replica.core.status().may_vote());
+}
+
+/// A replica that used the previous layout version did not count this node, and may have closed its first actor.
+#[test]
+fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
+    let actor_after = |transitions: &[Transition]| {
+        let mut replica = Replica::new();
+        let before = replica.core.clock().actor();
+        transitions.iter().for_each(|&transition| drop(replica.step(Event::Transition(transition))));
+        replica.step(Event::StoreRow);
+        replica.commit();
+        let actors = replica.meta.expect("the row was stored").actors;
+        assert_eq!(actors.last(), Some(&replica.core.clock().actor()));
+        actors != [before]
+    };
+    assert!(actor_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]));
+    assert!(!actor_after(&[Transition::Gained]), "it has not been compared with every replica yet");
+    assert!(
+        !actor_after(&[Transition::DataLost, Transition::CaughtUp(LossCount(1))]),
+        "it was a replica all the time"
+    );
+    turn_on(Some(Mutation::ReceivedUnderTheSameActor));
+    assert!(
+        !actor_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]),
+        "the mutation is detected"
+    );
+    turn_on(None);
+}

@@ -1,0 +1,280 @@
+//! Shards as running actors: their memory while the disk hangs, and fairness between them.
+
+use super::*;
+use crate::mailbox::ShardRequest;
+use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
+use rand::SeedableRng;
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::ActorId;
+use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
+use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
+use troupe_store::lane::{Batch, LaneHandle, PersistAll};
+use troupe_store::lmdb::LmdbOptions;
+use troupe_store::rows::{Keyspace, RowChange};
+use troupe_store::tree::Tree;
+use troupe_store::{LaneId, Snapshot, Store, StoreError};
+use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_transport::NoPeers;
+
+const MIB: usize = 1 << 20;
+
+/// A generous bound on the tasks of this thread that a write passes through until it is answered: shard, lane, shard,
+/// client. The flooded shard gets one time slice at each.
+const HOPS_MAX: usize = 10;
+
+/// A lane that forwards its batches to the test.
+struct TestLane(mpsc::UnboundedSender<Batch>);
+
+impl Actor for TestLane {
+    type Context = Ctx<TestLane>;
+}
+
+impl Handler<PersistAll> for TestLane {
+    type Result = ();
+
+    fn handle(&mut self, PersistAll(batches): PersistAll, _: &mut Ctx<TestLane>) {
+        batches.into_iter().for_each(|batch| self.0.send(batch).unwrap());
+    }
+}
+
+/// Starts all shards on this thread. Returns them with the batches that they send to the lane.
+fn start(limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
+    start_over(memory_store(Epoch(1)), limits)
+}
+
+fn start_over(store: impl Store, limits: ShardLimits) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
+    start_with(store, |parts| ShardParts { limits, ..parts })
+}
+
+/// Unless `change` says otherwise, no shard has another replica and no bucket has a quota.
+fn start_with(
+    store: impl Store,
+    change: impl FnOnce(ShardParts) -> ShardParts,
+) -> (Shards, mpsc::UnboundedReceiver<Batch>) {
+    let (sender, batches) = mpsc::unbounded_channel();
+    let parts = ShardParts {
+        node: NODE,
+        peers: NoPeers::peers(),
+        clock: ClusterClock::start(),
+        limits: ShardLimits::default(),
+        lanes: vec![(Arc::new(store) as _, LaneHandle::new(TestLane(sender).start().recipient()))],
+        threads: vec![Arbiter::current()],
+        may_vote: Arc::new(|_| true),
+        has_peers: Arc::new(|_| false),
+        quotas: Arc::new(|_| None),
+    };
+    (Shards::start(change(parts), &mut rand::rngs::StdRng::seed_from_u64(7)).unwrap(), batches)
+}
+
+fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
+    ItemWrite {
+        partition: Partition::new(BucketId([1; 32]), PartitionKey::new(partition).unwrap()),
+        sort_key: SortKey::new(key).unwrap(),
+        context: Context::empty(),
+        value: Value::Bytes(value.to_vec().into()),
+        condition: None,
+    }
+}
+
+/// Queues a write at its shard without waiting.
+fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
+    let (answer, answered) = oneshot::channel();
+    let (shard, plan) = (write.partition.shard(), sole_plan());
+    let request =
+        ShardRequest::Write { writes: Arc::new(vec![write]), plan, timing: None, answer: answer.into() };
+    assert!(shards.mailbox(shard).try_send(request).is_ok(), "the queue is full");
+    answered
+}
+
+/// Regression: a damaged row kept the whole node from starting.
+#[test]
+fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = JournalOptions { bytes_max: 64 << 10, durability: Durability::Commit };
+    let options =
+        LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+    let mut shards = ShardIndex::all();
+    let (damaged, intact) = (shards.next().unwrap(), shards.next().unwrap());
+    let actor = 0x7e57_7e57_7e57_7e57_u64;
+    let put =
+        |shard, actor| Write::PutShardMeta { shard, meta: ShardMeta::new(Epoch(1), vec![ActorId(actor)], 5) };
+    store.commit(&mut [put(damaged, actor), put(intact, 1)].iter()).unwrap();
+    store.checkpoint().unwrap();
+    drop(store);
+    let path = dir.path().join("data.mdb");
+    let mut data = std::fs::read(&path).unwrap();
+    let actor = postcard::to_allocvec(&actor).unwrap();
+    let places: Vec<usize> =
+        (0..data.len() - actor.len()).filter(|at| data[*at..].starts_with(&actor)).collect();
+    assert!(!places.is_empty());
+    places.into_iter().for_each(|at| data[at] ^= 1);
+    std::fs::write(&path, data).unwrap();
+
+    let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+    assert!(matches!(store.snapshot().unwrap().shard_meta(damaged), Err(StoreError::Corrupt { .. })));
+    System::new().block_on(async {
+        let (shards, _batches) = start_over(store, ShardLimits::default());
+        assert!(shards.status(damaged).is_recovering() && !shards.may_vote(damaged));
+        assert!(!shards.status(intact).is_recovering() && shards.may_vote(intact));
+    });
+}
+
+#[test]
+fn a_write_that_the_disk_never_answers_ends_with_an_unknown_outcome() {
+    System::new().block_on(async {
+        let (shards, _batches) = start(ShardLimits::default());
+        let write = write_to("p", "k", b"v");
+        // When idle, a paused clock jumps to the next timer.
+        tokio::time::pause();
+        let shard = write.partition.shard();
+        let outcome = shards.write(shard, Arc::new(vec![write]), sole_plan()).await.map(drop);
+        assert!(matches!(&outcome, Err(WriteError::Unknown(UnknownCause::Timeout))), "{outcome:?}");
+    });
+}
+
+/// Regression: each batch carries the whole item, and together they held 2 GiB.
+#[test]
+fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
+    System::new().block_on(async {
+        let (shards, mut batches) = start(ShardLimits { item_bytes_max: 1 << 30, ..ShardLimits::default() });
+        let (refusals, mut refused) = mpsc::unbounded_channel();
+        for _ in 0..64 {
+            let (answered, refusals) = (enqueue(&shards, write_to("p", "k", &[7; MIB])), refusals.clone());
+            actix_rt::spawn(async move { refusals.send(answered.await.unwrap()).unwrap() });
+        }
+        let mut held = Vec::new();
+        for _ in 0..64 {
+            tokio::select! {
+                Some(batch) = batches.recv() => held.push(batch),
+                Some(outcome) = refused.recv() => assert_eq!(outcome, Err(WriteError::Overloaded)),
+            }
+        }
+        let bytes: usize = held.iter().flat_map(|batch| &batch.writes).map(Write::bytes).sum();
+        assert!(bytes <= SHARD_BYTES_IN_FLIGHT_MAX, "{} batches of {bytes} bytes", held.len());
+        assert!(bytes + 10 * MIB > SHARD_BYTES_IN_FLIGHT_MAX, "no more was refused than had to be");
+    });
+}
+
+/// Floods the shard of one partition, then writes to another shard. Returns how many writes of the flood the lane had
+/// seen when the other write was answered, and when the flood's first write was.
+fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
+    let client = async move {
+        let (shards, mut batches) = start(ShardLimits::default());
+        let flooded = index();
+        let (mut of_other, mut seen) = (write_to("other", "k", b"v"), 0);
+        assert_ne!(of_other.partition.shard(), flooded);
+        let mut answers: Vec<_> =
+            (0..count).map(|n| enqueue(&shards, write_to("p", &n.to_string(), &value))).collect();
+        of_other.value = Value::Tombstone;
+        let mut other = enqueue(&shards, of_other);
+        let (mut at_other, mut at_first) = (None, None);
+        let mut first = answers.remove(0);
+        while at_other.is_none() || at_first.is_none() {
+            tokio::select! {
+                biased;
+                outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|_| seen)),
+                outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|_| seen)),
+                Some(Batch { owner, payload, .. }) = batches.recv() => {
+                    seen += usize::from(owner == troupe_store::lane::Owner::Shard(flooded));
+                    payload.send(Ok(()));
+                }
+            }
+        }
+        (at_other.unwrap().unwrap(), at_first.unwrap().unwrap())
+    };
+    // As a task, the client takes turns with the others. The runtime polls its main future only after dozens of turns.
+    System::new().block_on(async { actix_rt::spawn(client).await.unwrap() })
+}
+
+/// Regression: an actix mailbox is drained before anything else on the thread runs, so both waited for the whole flood.
+#[test]
+fn a_flooded_shard_handles_its_commits_and_yields_to_other_shards() {
+    let (at_other, at_first) = flood(2_000, b"v".to_vec());
+    assert!(at_other <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shard waited for {at_other} writes");
+    assert!(
+        at_first <= HOPS_MAX * SHARD_YIELD_MESSAGES,
+        "the first commit was handled after {at_first} writes"
+    );
+}
+
+#[test]
+fn a_shard_that_is_flooded_with_large_values_yields_sooner() {
+    let (at_other, at_first) = flood(30, vec![7; MIB]);
+    assert!(at_other <= HOPS_MAX, "the other shard waited for {at_other} MiB");
+    assert!(at_first <= HOPS_MAX, "the first commit was handled after {at_first} MiB");
+}
+
+/// A batch over many shards skips the dry run for such an item.
+#[test]
+fn an_item_needs_no_dry_run_until_it_has_a_row() {
+    System::new().block_on(async {
+        let (shards, mut batches) = start(ShardLimits::default());
+        let write = write_to("p", "k", b"v");
+        let _answered = enqueue(&shards, write.clone());
+        let batch = batches.recv().await.unwrap();
+        assert_eq!(shards.can_skip_check([&write]), [true]);
+        shards.store(write.partition.shard()).commit(&mut batch.writes.iter()).unwrap();
+        let other = write_to("p", "other", b"v");
+        assert_eq!(shards.can_skip_check([&write, &other]), [false, true]);
+        let quotas = Arc::new(|_| Some(BucketQuota::default()));
+        let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { quotas, ..parts });
+        assert_eq!(shards.can_skip_check([&other]), [false], "the bucket has a quota");
+    });
+}
+
+/// A store with two items in one partition, one of which has lost its row.
+fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
+    let store = memory_store(Epoch(1));
+    let writes = ["hidden", "shown"].map(|key| {
+        let ItemWrite { partition, sort_key, value, .. } = write_to("p", key, b"old");
+        let mut item = Item::empty();
+        item.write(Dot { actor: ActorId(9), time: 1 }, &Context::empty(), value);
+        Write::put_item(partition, sort_key, Position(1), &Item::empty(), &item)
+    });
+    store.commit(&mut writes.iter()).unwrap();
+    let hash = write_to("p", "hidden", b"").partition.hash;
+    let key = [&hash.0[..], b"hidden"].concat();
+    let hidden = RowChange { keyspace: Keyspace::Items, key: &key, value: None };
+    store.checkpoint().unwrap();
+    store.tree().apply(&mut std::iter::once(hidden)).unwrap();
+    (store, hash.shard())
+}
+
+#[test]
+fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
+    System::new().block_on(async {
+        let (store, shard) = store_with_missing_row();
+        let (shards, mut batches) =
+            start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
+        assert!(shards.view(shard).is_err() && shards.rows(shard).is_err());
+        let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
+        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
+        assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
+        assert!(shards.status(shard).is_recovering() && shards.view(shard).is_err());
+        shards.store(shard).commit(&mut writes.iter()).unwrap();
+        payload.send(Ok(()));
+        let Batch { writes, payload, .. } = batches.recv().await.unwrap();
+        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        assert_eq!(shards.view(shard).unwrap().clock, Context::empty(), "nothing is dead by the clock");
+        assert!(answered.try_recv().is_err());
+        payload.send(Ok(()));
+        assert_eq!(answered.await, Ok(Ok(vec![])));
+    });
+}
+
+#[test]
+fn a_shard_without_other_replicas_gets_no_row_check() {
+    System::new().block_on(async {
+        let (store, shard) = store_with_missing_row();
+        let has_peers = Arc::new(move |other| other != shard);
+        let (shards, mut batches) = start_with(store, |parts| ShardParts { has_peers, ..parts });
+        assert!(shards.view(shard).is_ok());
+        let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
+        let Batch { writes, .. } = batches.recv().await.unwrap();
+        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        assert!(!shards.status(shard).is_recovering());
+    });
+}

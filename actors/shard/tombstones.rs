@@ -1,0 +1,185 @@
+//! Tombstone collection at one replica, and the seen markers that it expires.
+//!
+//! A tombstone keeps an overwritten value dead while another replica may still send that value. Once this replica's
+//! clock covers the item's whole context, the clock does the same job. So each replica collects tombstones on its own,
+//! without agreement and without waiting for others.
+//!
+//! Tombstones are kept for a while for the sake of range polls, which cannot report a deletion whose tombstone is gone.
+//! So collection takes two steps. First the shard records the *horizon*, the position up to which tombstones may be
+//! removed. From then on a poll with an older marker has to start over. Only the next pass removes the rows, by which
+//! time earlier reads have finished.
+
+use super::changes::Changes;
+use troupe_base::clock::WallMs;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Item, SeenMarker};
+use troupe_store::Position;
+
+/// Whether an item's row may be collected: it holds only tombstones, it last changed at or before the horizon `upto`,
+/// and the replica's own clock covers its whole context. The time of a dot is not used, because another replica's wall
+/// clock may be wrong.
+pub fn may_collect(item: &Item<'_>, changed: Position, upto: Position, clock: &Context) -> bool {
+    let is_known = item.is_known_to(clock) || is_on(Mutation::UnknownTombstoneDropped);
+    changed <= upto && item.is_tombstone() && is_known
+}
+
+/// The position up to which tombstones may be collected.
+#[derive(Clone, Debug)]
+pub(super) struct CollectionHorizon {
+    /// Tombstones up to this position may be gone.
+    upto: Position,
+    /// How long tombstones are kept.
+    delay_ms: u64,
+    is_dirty: bool,
+}
+
+impl CollectionHorizon {
+    pub(super) fn new(upto: Position, delay_ms: u64) -> CollectionHorizon {
+        CollectionHorizon { upto, delay_ms, is_dirty: false }
+    }
+
+    pub(super) fn upto(&self) -> Position {
+        self.upto
+    }
+
+    /// Tombstones up to `upto` may be gone from now on.
+    pub(super) fn raise(&mut self, upto: Position) {
+        self.is_dirty |= upto > self.upto;
+        self.upto = self.upto.max(upto);
+    }
+
+    /// Whether the holder of `marker` may have missed a deletion whose tombstone is gone. `changes` is this replica's
+    /// answer to the marker.
+    ///
+    /// If this replica knows no pair of the marker, other replicas issued it. It is then trusted for half the delay,
+    /// after which they may have collected something. (Half, because the nodes' wall clocks differ. A marker that far
+    /// in the future is not trusted either.) The same holds if this replica's pair is behind but other replicas issued
+    /// the marker too: a replica that was away finds out only now about deletions that they reported long ago.
+    pub(super) fn expires(&self, now: WallMs, marker: &SeenMarker, changes: &Changes) -> bool {
+        if is_on(Mutation::CollectedDeletionNotReported) {
+            return false;
+        }
+        let newest = |marker: &SeenMarker| marker.positions().map(|pair| pair.1).max();
+        let is_old = |time: u64| time.abs_diff(now.0) > self.delay_ms / 2;
+        let issued =
+            marker.issued().map(|time| time.0).filter(|_| !is_on(Mutation::MarkerAgedByItsPositions));
+        if marker.positions().count() > 1 && issued.is_some_and(|time| !is_old(time)) {
+            return false;
+        }
+        match (changes.unseen, issued.or_else(|| newest(marker))) {
+            // Cap the horizon at what is committed: an uncommitted change may never be stored, so no marker could cover
+            // it.
+            (Some(unseen), _) => {
+                newest(&changes.marker).is_some_and(|reach| unseen.is_unseen(self.upto.min(Position(reach))))
+            }
+            (None, None) => false,
+            // Nothing was stored when the marker was issued. The poll may have returned slightly newer items, and no
+            // time says how old they are. So anything collected here counts as later.
+            (None, Some(0)) => self.upto > Position(0),
+            (None, Some(time)) => is_old(time),
+        }
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.is_dirty
+    }
+
+    pub(super) fn for_row(&mut self) -> Position {
+        self.is_dirty = false;
+        self.upto
+    }
+
+    pub(super) fn mark_dirty(&mut self) {
+        self.is_dirty = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::changes::{Since, Unseen};
+    use super::*;
+    use troupe_base::ids::ActorId;
+    use troupe_causality::{Dot, Value};
+
+    fn clock(pairs: &[(u64, u64)]) -> Context {
+        Context::from_ascending(pairs.iter().map(|(actor, time)| (ActorId(*actor), *time)).collect()).unwrap()
+    }
+
+    fn item(value: Value<'static>) -> Item<'static> {
+        let mut item = Item::empty();
+        item.write(Dot { actor: ActorId(1), time: 5 }, &clock(&[(2, 7)]), value);
+        item
+    }
+
+    #[test]
+    fn a_tombstone_is_collected_once_the_clock_covers_it_and_what_it_discarded() {
+        let (tombstone, upto) = (item(Value::Tombstone), Position(900));
+        let is_collected =
+            |changed, pairs: &[(u64, u64)]| may_collect(&tombstone, Position(changed), upto, &clock(pairs));
+        assert!(is_collected(900, &[(1, 5), (2, 7)]));
+        assert!(!is_collected(901, &[(1, 5), (2, 7)]), "too young");
+        assert!(!is_collected(0, &[(1, 4), (2, 7)]), "its dot is not covered");
+        assert!(!is_collected(0, &[(1, 5), (2, 6)]), "nor what it discarded");
+    }
+
+    #[test]
+    fn a_value_stays() {
+        let value = item(Value::Bytes(b"v".as_slice().into()));
+        assert!(!may_collect(&value, Position(0), Position(900), &clock(&[(1, 5), (2, 7)])));
+    }
+
+    fn changes(after: Option<u64>, reach: u64) -> Changes {
+        let marker = SeenMarker { seen: vec![(ActorId(1), reach)] };
+        Changes { marker, since: Since::Unseen, unseen: after.map(|after| Unseen::after(Position(after))) }
+    }
+
+    #[test]
+    fn a_marker_that_covers_the_collected_tombstones_stays_valid() {
+        let marker = SeenMarker { seen: vec![(ActorId(1), 30)] };
+        let expires = |after, reach| {
+            CollectionHorizon::new(Position(40), 100).expires(
+                WallMs(0),
+                &marker,
+                &changes(Some(after), reach),
+            )
+        };
+        assert!(expires(30, 50));
+        assert!(!expires(40, 50));
+        assert!(!expires(30, 30), "what would be missing was never stored");
+    }
+
+    #[test]
+    fn a_marker_is_as_old_as_its_issue_and_not_as_the_last_commit() {
+        let horizon = CollectionHorizon::new(Position(40), 100);
+        let expires = |now, seen: &[(ActorId, u64)], after| {
+            let marker = SeenMarker { seen: seen.to_vec() }.issued_at(WallMs(1000));
+            horizon.expires(WallMs(now), &marker, &changes(after, 90))
+        };
+        let (mine, theirs) = ((ActorId(1), 30), (ActorId(9), 20));
+        assert!(!expires(1050, &[theirs], None));
+        assert!(expires(1051, &[theirs], None));
+        assert!(!expires(1050, &[mine, theirs], Some(30)), "this replica was away");
+        assert!(expires(1051, &[mine, theirs], Some(30)));
+        assert!(expires(1000, &[mine], Some(30)), "no other replica has reported the deletions");
+    }
+
+    #[test]
+    fn a_marker_of_other_replicas_is_trusted_for_half_the_delay() {
+        let horizon = CollectionHorizon::new(Position(0), 100);
+        let expires = |now, marker: &SeenMarker| horizon.expires(WallMs(now), marker, &changes(None, 90));
+        let marker = SeenMarker { seen: vec![(ActorId(8), 20), (ActorId(9), 50)] };
+        assert!(!expires(100, &marker));
+        assert!(expires(101, &marker));
+        assert!(!expires(0, &marker));
+        let later = SeenMarker { seen: vec![(ActorId(9), 51)] };
+        assert!(expires(0, &later), "a clock was set back by more than that");
+        assert!(!expires(101, &SeenMarker::default()), "it has seen nothing");
+        let of_nothing = SeenMarker { seen: vec![(ActorId(9), 0)] };
+        assert!(!expires(101, &of_nothing), "nothing was stored when it was issued");
+        let has_collected = CollectionHorizon::new(Position(1), 100);
+        assert!(
+            has_collected.expires(WallMs(0), &of_nothing, &changes(None, 90)),
+            "something was stored and collected since"
+        );
+    }
+}

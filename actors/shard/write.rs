@@ -1,0 +1,222 @@
+//! A client's write as it travels from the gateway to its shard, and the rules that apply to a single item.
+
+use super::{BucketQuota, ShardLimits, WriteError};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::sync::Arc;
+use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::limits::TOKEN_ACTORS_MAX;
+use troupe_causality::{Context, Dot, ETag, Item, Value};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_store::partition::PartitionDelta;
+use troupe_store::totals::Growth;
+
+/// One write to one item.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ItemWrite {
+    /// The partition.
+    pub partition: Partition,
+    /// The item within the partition.
+    pub sort_key: SortKey,
+    /// The values that the writer has seen. The write overwrites those, and the values that have expired.
+    pub context: Context,
+    /// The new value.
+    pub value: Value<'static>,
+    /// What the item must be for the request to take effect. A write with a condition overwrites every value that the
+    /// condition was checked against, and ignores `context`.
+    pub condition: Option<Condition>,
+}
+
+/// What a conditional write expects of its item. The order of the variants is the wire format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Condition {
+    /// The item has no value.
+    Absent,
+    /// The item has a value.
+    Exists,
+    /// The item has this tag.
+    Matches(ETag),
+}
+
+/// An item whose condition did not hold, as it was then.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailedCondition {
+    /// The item within the request's partition.
+    pub sort_key: SortKey,
+    /// The item's tag.
+    pub etag: ETag,
+    /// The context of the item's causality token.
+    pub context: Context,
+}
+
+/// What a writer needs in order to write the same item again without reading it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The context of a causality token. It covers no value that the writer has not seen, and usually the new one: see
+    /// [`ItemWrite::receipt`].
+    pub context: Context,
+    /// The tag that the item has if the write is its only sibling.
+    pub etag: ETag,
+}
+
+/// The writes of one request to one shard. They are stored in one transaction.
+#[derive(Clone, Debug)]
+pub struct BatchPart {
+    /// The shard of all writes.
+    pub shard: ShardIndex,
+    /// The writes, in the client's order.
+    pub writes: Arc<Vec<ItemWrite>>,
+}
+
+/// How a shard coordinates a write.
+#[derive(Clone, Debug)]
+pub struct WritePlan {
+    /// The write is acknowledged once a write quorum of *each* of [`Layout::write_sets`] is durable.
+    ///
+    /// The shard holds the layout until the write has ended, even if the client has hung up. A node acknowledges a
+    /// newer layout version only once nothing holds an older layout.
+    pub layout: Layout,
+    /// The bucket's quota, if it has one. [`super::Shards`] fills it in.
+    pub quota: Option<BucketQuota>,
+    /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
+    pub wants_receipts: bool,
+    /// The cluster's time, by which conditions and writes judge expiring values. [`super::Shards`] fills it in.
+    pub expiry_time: ExpiryTime,
+}
+
+impl BatchPart {
+    /// Whether any of its writes has a condition.
+    pub fn is_conditional(&self) -> bool {
+        self.writes.iter().any(|write| write.condition.is_some())
+    }
+}
+
+impl Condition {
+    /// Whether `item` is as expected.
+    pub fn holds(self, item: &Item<'_>) -> bool {
+        match self {
+            Condition::Absent => item.is_tombstone(),
+            Condition::Exists => !item.is_tombstone(),
+            Condition::Matches(etag) => item.etag() == etag,
+        }
+    }
+}
+
+impl ItemWrite {
+    /// The item's key.
+    pub fn key(&self) -> ItemKey {
+        ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
+    }
+
+    /// The refusal, if the write has a condition that does not hold for `item`.
+    pub fn failed_condition(&self, item: &Item<'_>) -> Option<FailedCondition> {
+        self.condition.filter(|condition| !condition.holds(item)).map(|_| FailedCondition {
+            sort_key: self.sort_key.clone(),
+            etag: item.etag(),
+            context: item.token_context(),
+        })
+    }
+
+    /// Applies the write to `item`, and returns its dot. `mint` receives the context that is overwritten and the item
+    /// before the write. The caller has checked the condition against the same state.
+    ///
+    /// # Errors
+    /// The item would exceed a limit on concurrent values. It may have been changed, and must be discarded.
+    pub fn apply<'i>(
+        &'i self,
+        item: &mut Item<'i>,
+        limits: &ShardLimits,
+        now: ExpiryTime,
+        mint: impl FnOnce(&Context, &Item<'_>) -> Dot,
+    ) -> Result<Dot, WriteError> {
+        let context = if self.condition.is_some() {
+            Cow::Owned(item.token_context())
+        } else {
+            item.discard_expired(now);
+            if self.check(item, limits).is_err() {
+                // A heartbeat may repeat its value more often within a time to live than an item holds values.
+                item.discard_repeated(&self.value);
+                self.check(item, limits)?;
+            }
+            Cow::Borrowed(&self.context)
+        };
+        let dot = mint(&context, item);
+        item.write(dot, &context, self.value.borrowed());
+        // With more actors, the item's causality token would be too long to be accepted again.
+        if item.live_actor_count() > TOKEN_ACTORS_MAX {
+            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_ACTORS_MAX });
+        }
+        Ok(dot)
+    }
+
+    /// The receipt for this write, given its dot and the state that [`ItemWrite::apply`] left.
+    ///
+    /// A context that covers a dot also covers all earlier dots of its actor. If one of those is a value that survived
+    /// the write, the writer has not seen it. The receipt then repeats the writer's own context, so its next write
+    /// leaves both values as siblings. A surviving tombstone may be covered, because it holds nothing that could be lost.
+    pub fn receipt(&self, dot: Dot, item: &Item<'_>) -> Receipt {
+        let covers_unseen_value = item.siblings().any(|(other, value)| {
+            other.actor == dot.actor && other.time < dot.time && value.bytes().is_some()
+        });
+        let context = if covers_unseen_value { self.context.clone() } else { Context::of(dot) };
+        if item.sibling_count() == 1 {
+            return Receipt { context, etag: item.etag() };
+        }
+        let mut alone = Item::empty();
+        alone.write(dot, &Context::empty(), self.value.borrowed());
+        Receipt { context, etag: alone.etag() }
+    }
+
+    /// Checks the write against the item's current state, before a dot is minted. A write that leaves a single value
+    /// always passes. Otherwise a low limit would make the store read-only.
+    fn check(&self, item: &Item<'_>, limits: &ShardLimits) -> Result<(), WriteError> {
+        let ShardLimits { concurrent_values_max: max, item_bytes_max: bytes_max, .. } = *limits;
+        let (mut values, mut bytes) = (1_usize, self.value.bytes().map_or(0, <[u8]>::len));
+        for (_, value) in item.siblings_not_covered_by(&self.context) {
+            values += 1;
+            bytes = bytes.saturating_add(value.bytes().map_or(0, <[u8]>::len));
+        }
+        if values > max.max(1) {
+            Err(WriteError::TooManyConcurrentValues { max })
+        } else if values > 1 && bytes > bytes_max {
+            Err(WriteError::TooManyConcurrentBytes { bytes_max })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl WritePlan {
+    /// A plan by `layout`, without a quota and without receipts.
+    pub fn new(layout: Layout) -> WritePlan {
+        WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ExpiryTime::default() }
+    }
+
+    /// [`WritePlan::majority_of`] a single node.
+    pub fn sole_replica(node: NodeId) -> WritePlan {
+        WritePlan::majority_of(&[node])
+    }
+
+    /// A plan for shards that run without a control plane: each of `nodes` holds every shard, and a majority must be
+    /// durable. This computes a whole layout, so call it once and clone the plan.
+    ///
+    /// # Panics
+    /// Unless `nodes` are 1 to 255 different nodes.
+    pub fn majority_of(nodes: &[NodeId]) -> WritePlan {
+        let role = NodeRole { zone: "default".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
+        let role = StagedRole::Assign(role);
+        let parameters = LayoutParameters::replicated(u8::try_from(nodes.len()).expect("at most 255 nodes"));
+        let version = LayoutVersion::empty().next(nodes.iter().map(|node| (node, &role)), parameters);
+        WritePlan::new(Layout::new(Arc::new(version.expect("there is one node for each replica"))))
+    }
+}
+
+/// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
+/// the tombstone beside other siblings: the number of siblings has its own limit.
+pub fn quota_charge(writes: &[(usize, &ItemWrite)], old: &Item<'_>, new: &Item<'_>) -> Growth {
+    let ItemWrite { partition, sort_key, .. } = writes[0].1;
+    let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
+    let is_deletion = !old.is_empty() && writes.iter().all(|(_, write)| write.value.bytes().is_none());
+    if is_deletion { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
+}

@@ -1,0 +1,197 @@
+//! Connects data loss detection ([`troupe_control::incarnation`]) to this node's shards and control plane.
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_control::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
+use troupe_control::incarnation::{DataState, IncarnationHandle, LocalShards};
+use troupe_control::layout::Layout;
+use troupe_control::membership::Message;
+use troupe_control::{self as control, Control, ControlSnapshot};
+use troupe_shard::{PollError, Shards, Transition, Votes};
+use troupe_transport::Peers;
+
+/// The shortest time between two checks of this node's shards and peers. A layout change takes many small steps.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a node that lost data checks whether it has joined the cluster.
+const JOINING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of shards that are notified concurrently.
+const NOTIFICATIONS_MAX: usize = 64;
+
+/// Whether this node has lost data. Cheap to clone.
+#[derive(Clone)]
+pub struct DataLossStatus {
+    pub(super) node: NodeId,
+    pub(super) control: Control,
+    pub(super) shards: Shards,
+    pub(super) incarnation: IncarnationHandle,
+}
+
+/// A shard votes only while the node's data is intact, unless it has no other replica that could reveal a loss.
+pub(super) fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
+    Arc::new(move |shard| incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard))
+}
+
+impl DataLossStatus {
+    /// How many shards are recovering from data loss.
+    pub fn recovering_shards(&self) -> usize {
+        ShardIndex::all().filter(|shard| self.shards.status(*shard).is_recovering()).count()
+    }
+
+    /// Why this node does not vote in some or all reads. `None` if it votes, or shares no shard with another node.
+    pub fn warning(&self) -> Option<String> {
+        let data = self.incarnation.status().data;
+        if data != DataState::Intact {
+            let shares_shards = self.other_replicas().iter().any(|others| !others.is_empty());
+            return shares_shards.then(|| format!("this node {data}; until then it votes in no read"));
+        }
+        let recovering = self.recovering_shards();
+        (recovering > 0).then(|| {
+            format!(
+                "this node's disk lost rows of {recovering} of its shards; it votes in no read of them until they were compared with \
+                 every other replica"
+            )
+        })
+    }
+
+    /// Lets the shards and the control plane vote again, because an operator has accepted the possible loss.
+    pub async fn accept(&self) {
+        self.incarnation.trust().await;
+        self.control.accept_lost_promises().await;
+    }
+
+    /// Starts verification. Returns the task that keeps it up to date.
+    pub(super) async fn start(
+        &self,
+        opened: OpenedIncarnation,
+        peers: Peers,
+        stores: CommitPositions,
+    ) -> impl Future<Output = ()> + use<> {
+        let wrap = |message| Message::Incarnation(message).encode();
+        opened.start(IncarnationParts { peers, wrap, stores, shards: Arc::new(self.clone()) });
+        self.incarnation.set_replicas(self.other_replicas()).await;
+        // The control plane must know this before it contacts any peer.
+        let forwarded = Forwarded::of(self, None);
+        self.control.set_data_intact(forwarded.remembers).await;
+        self.clone().forward_changes(forwarded)
+    }
+
+    /// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
+    async fn forward_changes(self, mut forwarded: Forwarded) {
+        let (mut layouts, mut statuses) = (self.control.layout_changes(), self.incarnation.status_changes());
+        loop {
+            let now = Forwarded::of(&self, Some(&forwarded));
+            if now.held != forwarded.held {
+                self.incarnation.set_replicas(self.other_replicas()).await;
+            }
+            if now.remembers != forwarded.remembers {
+                self.control.set_data_intact(now.remembers).await;
+            }
+            forwarded = now;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            // Neither channel closes: the handles that are held here keep their senders.
+            tokio::select! {
+                biased;
+                _ = layouts.changed() => {}
+                _ = statuses.changed() => {}
+            }
+        }
+    }
+
+    /// The distinct sets of other replicas of this node's shards.
+    fn other_replicas(&self) -> BTreeSet<BTreeSet<NodeId>> {
+        let snapshot = self.control.snapshot();
+        held(self.node, &snapshot.layout).map(|(_, others)| others).collect()
+    }
+
+    fn transition(&self, shards: Vec<ShardIndex>, transition: Transition) -> BoxFuture<'static, ()> {
+        let all = self.shards.clone();
+        notify_each(shards, move |shard| {
+            let all = all.clone();
+            async move { all.transition(shard, transition).await }
+        })
+    }
+
+    fn is_joining(&self) -> bool {
+        self.control.status().readiness == control::Readiness::Joining
+    }
+}
+
+/// What was last forwarded to the incarnation actor and the control plane.
+struct Forwarded {
+    snapshot: Arc<ControlSnapshot>,
+    /// Every shard here with its other replicas.
+    held: Arc<BTreeMap<ShardIndex, BTreeSet<NodeId>>>,
+    /// Whether this node has every control plane row that it ever acknowledged.
+    remembers: bool,
+}
+
+impl Forwarded {
+    fn of(status: &DataLossStatus, before: Option<&Forwarded>) -> Forwarded {
+        let snapshot = status.control.snapshot();
+        let same = before.filter(|before| Arc::ptr_eq(&before.snapshot, &snapshot));
+        let held = match same {
+            Some(before) => Arc::clone(&before.held),
+            None => Arc::new(held(status.node, &snapshot.layout).collect()),
+        };
+        // An empty disk has no layout, and a node that shares no shard has no peers to verify it.
+        let shares_shards = held.values().any(|others| !others.is_empty());
+        let is_intact = status.incarnation.status().data == DataState::Intact || !shares_shards;
+        let remembers = is_intact && snapshot.layout.version().number > 0;
+        Forwarded { snapshot, held, remembers }
+    }
+}
+
+/// Every shard that a live version assigns to `node`, with its other replicas.
+fn held(node: NodeId, layout: &Layout) -> impl Iterator<Item = (ShardIndex, BTreeSet<NodeId>)> + '_ {
+    let mine = ShardIndex::all().filter(move |shard| layout.is_holder(node, *shard));
+    mine.map(move |shard| (shard, layout.holders(shard).into_iter().filter(|other| *other != node).collect()))
+}
+
+/// Notifies shards concurrently. In sequence, each of a thousand shards would wait for a busy thread in turn.
+fn notify_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
+    shards: Vec<ShardIndex>,
+    notify: impl Fn(ShardIndex) -> T + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    let notifying = stream::iter(shards).for_each_concurrent(NOTIFICATIONS_MAX, move |shard| {
+        // An error only means that the shard is stopping; it acknowledges nothing more.
+        notify(shard).map(drop)
+    });
+    notifying.boxed()
+}
+
+impl LocalShards for DataLossStatus {
+    fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()> {
+        let (all, layout) = (self.shards.clone(), self.control.snapshot().layout.clone());
+        let shared = held(self.node, &layout).filter(|(_, others)| others.contains(&peer));
+        notify_each(shared.map(|(shard, _)| shard).collect(), move |shard| {
+            let all = all.clone();
+            async move { all.peer_lost_data(shard, peer).await }
+        })
+    }
+
+    fn recover(&self) -> BoxFuture<'static, ()> {
+        let layout = self.control.snapshot().layout.clone();
+        let shared = held(self.node, &layout).filter(|(_, others)| !others.is_empty());
+        let reported = self.transition(shared.map(|(shard, _)| shard).collect(), Transition::DataLost);
+        let node = self.clone();
+        Box::pin(async move {
+            reported.await;
+            node.shards.recovered().await;
+            // A joining node may not know all its shards yet.
+            while node.is_joining() {
+                tokio::time::sleep(JOINING_INTERVAL).await;
+                node.shards.recovered().await;
+            }
+        })
+    }
+
+    fn accept_loss(&self) -> BoxFuture<'static, ()> {
+        self.transition(ShardIndex::all().collect(), Transition::LossAccepted)
+    }
+}

@@ -1,0 +1,223 @@
+//! Deleted runs: the long stretches of tombstones between two values, which listings skip.
+//!
+//! ```text
+//! items   a  † † † † † † † †  m  † †  p  † † † † † † † † † † †
+//! runs      (a ───────────── m)         (p ──────────────── end)
+//! ```
+//!
+//! A commit changes the runs together with the items, so every snapshot has matching ones. Two rules make skipping
+//! safe: no run contains a value, and no two runs overlap. A run that is missing or damaged only makes readers slower.
+//! `docs/design/deleted-runs.md` has an example.
+
+use super::StoreError;
+use super::group::ItemChange;
+use super::keys::deleted_runs::{DeletedRun, PARTITION_END, PARTITION_START, decode, encode, key};
+use super::keys::items;
+use super::partition::PartitionState;
+use super::rows::{Keyspace, RowView};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use troupe_base::ids::PartitionHash;
+use troupe_base::limits::DELETED_RUN_SEARCH_ROWS_MAX;
+use troupe_base::mutation::{Mutation, is_on};
+
+/// The final states of rows of runs, by key; `None` removes the row.
+pub(super) type RunChanges = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+/// The run that contains `sort_key`.
+pub(super) fn containing<'v>(
+    view: &'v impl RowView,
+    partition: PartitionHash,
+    sort_key: &[u8],
+) -> Result<Option<DeletedRun<'v>>, StoreError> {
+    let mut below = key(partition, sort_key);
+    loop {
+        let bounds = (Bound::Included(key(partition, PARTITION_START)), Bound::Excluded(below));
+        let Some((key, row)) = view.last_deleted_run(bounds)? else { return Ok(None) };
+        match decode(key, row) {
+            Some(run) => return Ok((sort_key < run.high).then_some(run)),
+            // A damaged key may sort into the middle of an intact run.
+            None => below = key.to_vec(),
+        }
+    }
+}
+
+/// Adds to `changes` what a commit does to the runs of one partition. `view` is the store before the commit, `items` are
+/// all items of the commit, and `states` are the partition's before and after it.
+///
+/// A partition with too few tombstones for a run costs no lookup.
+pub(super) fn follow(
+    view: &impl RowView,
+    partition: PartitionHash,
+    states: [PartitionState; 2],
+    items: &[ItemChange<'_>],
+    changes: &mut RunChanges,
+) -> Result<(), StoreError> {
+    let rows_min = view.deleted_run_rows_min();
+    let [had_enough, has_enough] = states.map(|state| state.tombstones() >= rows_min as u64);
+    if !had_enough && !has_enough {
+        return Ok(());
+    }
+    let items = &items[items.partition_point(|item| item.partition < partition)..];
+    let items = items.iter().take_while(|item| item.partition == partition);
+    let mut commit = PartitionCommit::new(view, partition, items, changes);
+    if had_enough != has_enough {
+        commit.remove_overlapping(DeletedRun { low: PARTITION_START, high: PARTITION_END })?;
+    }
+    if has_enough { commit.update_runs() } else { Ok(()) }
+}
+
+/// What a commit leaves of an item.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum NewRow {
+    Value,
+    Tombstone,
+    Removed,
+}
+
+/// The items that a commit changes in one partition, over the store before it.
+struct PartitionCommit<'a, V> {
+    view: &'a V,
+    partition: PartitionHash,
+    /// Ascending by sort key.
+    items: Vec<(&'a [u8], NewRow)>,
+    /// The sort keys of those that hold a value.
+    values: Vec<&'a [u8]>,
+    changes: &'a mut RunChanges,
+}
+
+impl<'a, V: RowView> PartitionCommit<'a, V> {
+    fn new(
+        view: &'a V,
+        partition: PartitionHash,
+        items: impl Iterator<Item = &'a ItemChange<'a>>,
+        changes: &'a mut RunChanges,
+    ) -> PartitionCommit<'a, V> {
+        let new_row = |item: &ItemChange<'_>| match item.row.map(items::decode_inline) {
+            None => NewRow::Removed,
+            Some(Some((_, item))) if item.is_tombstone() => NewRow::Tombstone,
+            Some(_) => NewRow::Value,
+        };
+        let items: Vec<_> = items.map(|item| (item.sort_key.as_bytes(), new_row(item))).collect();
+        let values = items.iter().filter(|(_, row)| *row == NewRow::Value).map(|(key, _)| *key).collect();
+        PartitionCommit { view, partition, items, values, changes }
+    }
+
+    /// Measures the stretch around each deleted item, and those on both sides of each value that splits a run.
+    fn update_runs(&mut self) -> Result<(), StoreError> {
+        // The stretches below this key are done.
+        let mut done = PARTITION_START;
+        for at in 0..self.items.len() {
+            let (sort_key, row) = self.items[at];
+            if sort_key < done {
+                continue;
+            }
+            let values_below = self.values.partition_point(|value| *value < sort_key);
+            let floor = self.values[..values_below].last().map_or(done, |value| done.max(*value));
+            let values_above = &self.values[values_below + usize::from(row == NewRow::Value)..];
+            let ceiling = values_above.first().copied().unwrap_or(PARTITION_END);
+            let mut tombstones = 0;
+            if row != NewRow::Value {
+                done = self.search(sort_key, ceiling, &mut tombstones)?;
+                let low = self.search(sort_key, floor, &mut tombstones)?;
+                self.record(DeletedRun { low, high: done }, tombstones)?;
+            } else if containing(self.view, self.partition, sort_key)?.is_some()
+                && !is_on(Mutation::ValueLeftInDeletedRun)
+            {
+                if done < sort_key {
+                    let low = self.search(sort_key, floor, &mut tombstones)?;
+                    self.record(DeletedRun { low, high: sort_key }, std::mem::take(&mut tombstones))?;
+                }
+                done = self.search(sort_key, ceiling, &mut tombstones)?;
+                self.record(DeletedRun { low: sort_key, high: done }, tombstones)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The nearest stored value after `from` on the way to `limit`, or else `limit`. The commit must write no value
+    /// between the two.
+    ///
+    /// Adds the tombstones that it passes and the commit leaves alone to `tombstones`. Once they are enough for a run,
+    /// their number no longer matters, and the search skips the stored runs.
+    fn search(
+        &self,
+        mut from: &'a [u8],
+        limit: &'a [u8],
+        tombstones: &mut usize,
+    ) -> Result<&'a [u8], StoreError> {
+        let (rows_min, descending) = (self.view.deleted_run_rows_min(), limit < from);
+        let mut unrecorded = 0;
+        'seek: loop {
+            let mut near = Bound::Excluded(key(self.partition, from));
+            if *tombstones >= rows_min
+                && let Some(run) = containing(self.view, self.partition, from)?
+            {
+                let edge = if descending { run.low.max(limit) } else { run.high.min(limit) };
+                if edge == limit {
+                    return Ok(limit);
+                }
+                (near, unrecorded) = (Bound::Included(key(self.partition, edge)), 0);
+            }
+            let far = Bound::Excluded(key(self.partition, limit));
+            let bounds = if descending { (far, near) } else { (near, far) };
+            for row in self.view.range(Keyspace::Items, bounds, descending)? {
+                let (key, row) = row?;
+                // A row with a malformed key is no item that a client could have written.
+                let Some(sort_key) = items::sort_key(key).map(str::as_bytes) else { continue };
+                if self.items.binary_search_by_key(&sort_key, |(key, _)| *key).is_ok() {
+                    unrecorded = 0;
+                    continue;
+                }
+                // A damaged row may have held a value.
+                let is_tombstone =
+                    items::decode(key, row).is_ok_and(|(stored, _)| stored.item.is_tombstone());
+                if !is_tombstone || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
+                    return Ok(sort_key);
+                }
+                (*tombstones, unrecorded) = (*tombstones + 1, unrecorded + 1);
+                if tombstones.is_multiple_of(rows_min) {
+                    from = sort_key;
+                    continue 'seek;
+                }
+            }
+            return Ok(limit);
+        }
+    }
+
+    /// Replaces the stored runs in a stretch without values by one run, or by none if the stretch is short. It has
+    /// `tombstones` besides those that the commit writes.
+    fn record(&mut self, run: DeletedRun<'_>, tombstones: usize) -> Result<(), StoreError> {
+        self.remove_overlapping(run)?;
+        let items = &self.items[self.items.partition_point(|(key, _)| *key <= run.low)..];
+        let items = items.iter().take_while(|(key, _)| *key < run.high);
+        let written = items.filter(|(_, row)| *row == NewRow::Tombstone).count();
+        if tombstones + written >= self.view.deleted_run_rows_min() {
+            let key = key(self.partition, run.low);
+            let row = encode(&key, run.high);
+            self.changes.insert(key, Some(row));
+        }
+        Ok(())
+    }
+
+    /// Removes the stored runs that overlap `stretch`, unless the commit has already replaced their rows.
+    fn remove_overlapping(&mut self, stretch: DeletedRun<'_>) -> Result<(), StoreError> {
+        let first = containing(self.view, self.partition, stretch.low)?.map_or(stretch.low, |run| run.low);
+        let (mut from, end) = (key(self.partition, first), key(self.partition, stretch.high));
+        while from < end {
+            let bounds = (Bound::Included(from), Bound::Excluded(end.clone()));
+            let Some(found) = self.view.range(Keyspace::DeletedRuns, bounds, false)?.next() else { break };
+            let (found, row) = found?;
+            self.changes.entry(found.to_vec()).or_insert(None);
+            // Seeking past the run also passes the memtables' removals of the runs that it absorbed.
+            from = match decode(found, row) {
+                Some(run) => key(self.partition, run.high),
+                None => [found, &[0]].concat(),
+            };
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

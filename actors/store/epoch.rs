@@ -1,0 +1,92 @@
+//! Epochs: deciding whether a reopened store provably lost nothing.
+//!
+//! A clean close writes a nonce into the environment (the *mark*) and a *witness* file next to it. The witness repeats
+//! the nonce and records the inode and change time of the data file. An older data file has another mark or none. A
+//! restored folder has another inode or change time, which a copy cannot reproduce.
+//!
+//! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the node was also
+//! stopped.
+
+use serde::{Deserialize, Serialize};
+use troupe_base::mutation::{Mutation, is_on};
+
+/// A period during which a store provably lost nothing.
+///
+/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. An actor id from
+/// another epoch never mints dots again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Epoch(pub u64);
+
+/// Identifies a data file and its last change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FileIdentity {
+    /// The inode number.
+    pub inode: u64,
+    /// The change time, in nanoseconds since 1970.
+    pub changed_ns: i128,
+}
+
+/// The content of the witness file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CloseWitness {
+    /// Equal to the mark in the environment.
+    pub nonce: u64,
+    /// The data file after its last change.
+    pub file: FileIdentity,
+}
+
+/// The evidence of how an environment was closed, read before anything is changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CloseEvidence {
+    /// The stored epoch.
+    pub epoch: Option<Epoch>,
+    /// The nonce of a clean close.
+    pub mark: Option<u64>,
+    /// The witness file, if it is readable.
+    pub witness: Option<CloseWitness>,
+    /// The data file; `None` if there is none.
+    pub file: Option<FileIdentity>,
+}
+
+impl CloseEvidence {
+    /// Returns the stored epoch if the environment was closed cleanly and is still the same file, else `fresh`. The
+    /// caller must remove the mark and the witness before it writes anything.
+    pub fn epoch(&self, fresh: Epoch) -> Epoch {
+        let is_proven = match (self.mark, self.witness, self.file) {
+            (Some(_), _, _) if is_on(Mutation::WitnessAlwaysTrue) => true,
+            (Some(nonce), Some(witness), Some(file)) => witness == CloseWitness { nonce, file },
+            (None, _, _) | (_, None, _) | (_, _, None) => false,
+        };
+        self.epoch.filter(|_| is_proven).unwrap_or(fresh)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: FileIdentity = FileIdentity { inode: 3, changed_ns: 4 };
+    const CLOSED: CloseEvidence = CloseEvidence {
+        epoch: Some(Epoch(1)),
+        mark: Some(7),
+        witness: Some(CloseWitness { nonce: 7, file: FILE }),
+        file: Some(FILE),
+    };
+
+    #[track_caller]
+    fn check(left: CloseEvidence, is_resumed: bool) {
+        assert_eq!(left.epoch(Epoch(2)), Epoch(if is_resumed { 1 } else { 2 }), "{left:?}");
+    }
+
+    #[test]
+    fn an_epoch_is_resumed_only_if_all_evidence_agrees() {
+        check(CLOSED, true);
+        check(CloseEvidence { mark: None, ..CLOSED }, false);
+        check(CloseEvidence { mark: Some(6), ..CLOSED }, false);
+        check(CloseEvidence { witness: None, ..CLOSED }, false);
+        check(CloseEvidence { file: None, ..CLOSED }, false);
+        check(CloseEvidence { file: Some(FileIdentity { inode: 4, ..FILE }), ..CLOSED }, false);
+        check(CloseEvidence { file: Some(FileIdentity { changed_ns: 5, ..FILE }), ..CLOSED }, false);
+        check(CloseEvidence { epoch: None, ..CLOSED }, false);
+    }
+}

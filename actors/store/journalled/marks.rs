@@ -1,0 +1,89 @@
+//! The rows in which a tree records its journal: its identity, its openings, and how much of it is applied.
+
+use crate::integrity::metadata_sums::MetadataSums;
+use crate::journal::log::ReplayStart;
+use crate::journal::{JournalError, JournalHeader, RecordStamp};
+use crate::keys::environment::{self, APPLIED_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
+use crate::rows::{Keyspace, RowChange, RowView};
+use crate::tree::Tree;
+use crate::{CommitError, StoreError};
+
+/// The header of the tree's journal; `None` if it never had one.
+pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
+    let numbers = numbers(&tree.view()?, JOURNAL_KEY)?;
+    Ok(numbers.map(|[environment, capacity]| JournalHeader { environment, capacity }))
+}
+
+/// Reads where replay starts. Fails if the tree belongs to another journal.
+pub(super) fn read<T: Tree>(tree: &T, header: JournalHeader) -> Result<ReplayStart, JournalError> {
+    if journal_of(tree)?.is_some_and(|own| own != header) {
+        return Err(JournalError::Foreign);
+    }
+    let view = tree.view()?;
+    let [opening, sequence, written] = numbers(&view, APPLIED_KEY)?.unwrap_or_default();
+    let [openings] = numbers(&view, OPENING_KEY)?.unwrap_or_default();
+    Ok(ReplayStart { applied: RecordStamp { opening, sequence }, written, openings })
+}
+
+/// Records the journal's identity and the number of this opening.
+pub(super) fn write_opening<T: Tree>(
+    tree: &T,
+    header: JournalHeader,
+    opening: u64,
+) -> Result<(), CommitError> {
+    let journal = environment::encode_u64s([header.environment, header.capacity]);
+    let opening = environment::encode_u64s([opening]);
+    let rows = [mark(JOURNAL_KEY, &journal), mark(OPENING_KEY, &opening)];
+    tree.apply(&mut rows.into_iter())
+}
+
+/// Encodes the `applied` row: the last record that the tree holds completely, and the last of which it may hold some
+/// rows.
+pub(super) fn encode_applied(applied: RecordStamp, written: u64) -> Vec<u8> {
+    environment::encode_u64s([applied.opening, applied.sequence, written])
+}
+
+/// Applies rows in one transaction with the `applied` row and with the change of the checksums from `before` to
+/// `after`.
+pub(super) fn apply<'r, T: Tree>(
+    tree: &T,
+    rows: impl Iterator<Item = RowChange<'r>>,
+    applied: &'r [u8],
+    before: Option<&MetadataSums>,
+    after: Option<&MetadataSums>,
+) -> Result<(), CommitError> {
+    let sums = after.map(|after| after.rows_since(before)).unwrap_or_default();
+    let bound = after.map(|_| mark(SUMS_KEY, applied));
+    let sums = sums.iter().map(|(key, row)| mark(key, row));
+    // Shortens the rows' lifetime to that of the local ones.
+    let rows = rows.map(|row| RowChange { ..row });
+    tree.apply(&mut rows.chain([mark(APPLIED_KEY, applied)]).chain(bound).chain(sums))
+}
+
+/// Reads the metadata checksums, if they were written with the current `applied` row.
+pub(super) fn sums(view: &impl RowView) -> Result<Option<MetadataSums>, StoreError> {
+    let bound = view.row(Keyspace::Environment, SUMS_KEY)?;
+    let is_current = bound.is_some_and(|bound| bound == applied(view).unwrap_or_default());
+    is_current.then(|| MetadataSums::read(view)).transpose()
+}
+
+/// Writes all metadata checksums.
+pub(super) fn write_sums<T: Tree>(tree: &T, sums: &MetadataSums) -> Result<(), CommitError> {
+    let view = tree.view()?;
+    let (bound, sums) = (applied(&view)?, sums.rows_since(None));
+    let sums = sums.iter().map(|(key, row)| mark(key, row));
+    tree.apply(&mut std::iter::once(mark(SUMS_KEY, bound)).chain(sums))
+}
+
+fn applied(view: &impl RowView) -> Result<&[u8], StoreError> {
+    Ok(view.row(Keyspace::Environment, APPLIED_KEY)?.unwrap_or_default())
+}
+
+fn mark<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
+    RowChange { keyspace: Keyspace::Environment, key, value: Some(value) }
+}
+
+fn numbers<const N: usize>(view: &impl RowView, key: &[u8]) -> Result<Option<[u64; N]>, StoreError> {
+    let Some(row) = view.row(Keyspace::Environment, key)? else { return Ok(None) };
+    environment::decode_u64s(row).map(Some).ok_or_else(|| StoreError::corrupt(environment::NAME, key))
+}

@@ -1,0 +1,839 @@
+//! The journalled store: commits, checkpoints, and the background loops that pace them.
+
+use super::durability::Durability;
+use super::marks;
+use super::memtables::Memtables;
+use super::pace::{StepRows, rest, write_delay};
+use super::snapshot::JournalledSnapshot;
+use super::stats::{Commits, JournalStats};
+use crate::group::Group;
+use crate::integrity::metadata_sums::MetadataSums;
+use crate::integrity::rebuild::{mark_lost, restore};
+use crate::journal::log::Journal;
+use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
+use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
+use crate::memtable::{Memtable, ordered_key};
+use crate::rows::{Keyspace, RowChange};
+use crate::segments::{MetadataScan, SegmentDigests};
+use crate::tree::{SpaceNeed, Tree};
+use crate::write_set::WriteSet;
+use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write};
+use arc_swap::ArcSwap;
+use std::io;
+use std::ops::Bound;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use troupe_base::clock::monotonic_now;
+use troupe_base::coverage::{self, Situation};
+use troupe_base::limits::{
+    CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
+    DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
+};
+use troupe_base::mutation::{Mutation, is_on};
+
+/// A journal and memtables in front of a tree.
+#[derive(Debug)]
+pub struct JournalledStore<T, F> {
+    tree: T,
+    durability: Durability,
+    deleted_run_rows_min: usize,
+    /// The memtables as published to readers.
+    tables: ArcSwap<Memtables>,
+    digests: SegmentDigests,
+    /// Held while the journal is written and synced.
+    writer: Mutex<WriteState<F>>,
+    /// A copy of the writer's figures, for callers that must not wait for the disk.
+    progress: Mutex<WriteProgress>,
+    /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of two concurrent syncs.
+    syncing: Mutex<()>,
+    /// The checksums of the tree's metadata rows; `None` if they are not maintained.
+    sums: Mutex<Option<MetadataSums>>,
+    /// Held during a commit, so that groups become durable in order.
+    committing: Mutex<()>,
+    /// The checkpoint in progress. Lock it before `writer`, never after.
+    checkpoint: Mutex<Option<Checkpoint>>,
+    /// Wakes the checkpoint thread.
+    to_checkpointer: Condvar,
+    /// Wakes a writer that waits for journal space.
+    to_writer: Condvar,
+    /// Wakes sleeping background threads when they must stop.
+    to_background: Condvar,
+}
+
+/// The state shared by commits and checkpoints.
+#[derive(Debug)]
+struct WriteState<F> {
+    journal: Journal<F>,
+    active: Memtable,
+    /// The record up to which the tree holds everything.
+    applied: RecordStamp,
+    /// When the oldest row of the active memtable was inserted.
+    active_since: Option<Instant>,
+    /// Whether a writer waits for journal space.
+    is_urgent: bool,
+    /// Whether a thread runs checkpoints.
+    has_checkpointer: bool,
+    /// Set while the tree is full.
+    stalled: Option<CommitError>,
+    /// Set after a fatal error.
+    broken: Option<CommitError>,
+    last_checkpoint: Duration,
+    /// Statistics since the store was opened.
+    commits: Commits,
+    /// Whether background threads must return.
+    is_stopping: bool,
+}
+
+/// What [`WriteState`] reports.
+#[derive(Clone, Copy, Debug)]
+struct WriteProgress {
+    environment: u64,
+    last: RecordStamp,
+    last_durable: RecordStamp,
+    applied: RecordStamp,
+    journal_bytes: u64,
+    journal_bytes_max: u64,
+    active_since: Option<Instant>,
+    last_checkpoint: Duration,
+    commits: Commits,
+}
+
+/// A checkpoint in progress.
+#[derive(Debug)]
+struct Checkpoint {
+    table: Arc<Memtable>,
+    /// The last record whose rows are in the memtable.
+    last: RecordStamp,
+    /// The end of that record in the journal.
+    head: u64,
+    /// The last row written to the tree, as keyspace and key.
+    done: Option<Vec<u8>>,
+    /// Whether the memtable's records are durable.
+    is_synced: bool,
+}
+
+/// The result of one transaction of a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CheckpointStep {
+    /// The tree already holds everything.
+    Idle,
+    /// More rows of the frozen memtable remain.
+    Partial,
+    /// The frozen memtable is in the tree, and its space in the journal is free.
+    Finished,
+}
+
+/// The result of a background thread's wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Wakeup {
+    Work,
+    Stop,
+}
+
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    /// Opens the journal in `file`, whose header is `header`, in front of `tree`. Records that the tree lacks are
+    /// replayed into the active memtable. A tree without a journal adopts this one.
+    ///
+    /// # Errors
+    /// [`JournalError`]; the stored items are unchanged.
+    pub fn recover(
+        tree: T,
+        file: F,
+        header: JournalHeader,
+        durability: Durability,
+    ) -> Result<JournalledStore<T, F>, JournalError> {
+        let known = marks::read(&tree, header)?;
+        let mut active = Memtable::default();
+        let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
+        marks::write_opening(&tree, header, journal.last().opening)?;
+        let is_empty = active.is_empty();
+        let writer = WriteState {
+            journal,
+            active: active.clone(),
+            applied: known.applied,
+            active_since: (!is_empty).then(monotonic_now),
+            is_urgent: false,
+            has_checkpointer: false,
+            stalled: None,
+            broken: None,
+            last_checkpoint: Duration::ZERO,
+            commits: Commits::default(),
+            is_stopping: false,
+        };
+        let store = JournalledStore {
+            tree,
+            durability,
+            deleted_run_rows_min: DELETED_RUN_ROWS_MIN,
+            tables: ArcSwap::from_pointee(Memtables { active, frozen: None, generation: 0 }),
+            digests: SegmentDigests::default(),
+            progress: Mutex::new(writer.progress()),
+            writer: Mutex::new(writer),
+            syncing: Mutex::new(()),
+            sums: Mutex::new(None),
+            committing: Mutex::new(()),
+            checkpoint: Mutex::new(None),
+            to_checkpointer: Condvar::new(),
+            to_writer: Condvar::new(),
+            to_background: Condvar::new(),
+        };
+        store.load_metadata()?;
+        Ok(store)
+    }
+
+    /// Replaces [`DELETED_RUN_ROWS_MIN`], so that tests with few items have runs. `rows_min` is at least one, and the
+    /// same at every opening of a store.
+    #[must_use]
+    pub fn with_deleted_run_rows_min(self, rows_min: usize) -> JournalledStore<T, F> {
+        JournalledStore { deleted_run_rows_min: rows_min, ..self }
+    }
+
+    /// The tree behind the journal.
+    pub fn tree(&self) -> &T {
+        &self.tree
+    }
+
+    /// The random number that identifies this store and its journal.
+    pub fn environment_number(&self) -> u64 {
+        self.progress().environment
+    }
+
+    /// The newest group that may have been acknowledged. A group whose sync failed is excluded: a peer that learned of
+    /// it would conclude after the next start that this node lost data.
+    pub fn last_commit(&self) -> RecordStamp {
+        match self.durability {
+            Durability::Commit => self.progress().last_durable,
+            Durability::Relaxed => self.progress().last,
+        }
+    }
+
+    /// [`Store::snapshot`] with its concrete type.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub fn snapshot(&self) -> Result<JournalledSnapshot<T::View<'_>>, StoreError> {
+        JournalledSnapshot::take(&self.tables, &self.tree, self.deleted_run_rows_min)
+    }
+
+    /// How far the tree is behind. Never waits for the disk.
+    pub fn journal_stats(&self) -> JournalStats {
+        let (progress, tables) = (self.progress(), self.tables.load());
+        let age = |since| monotonic_now().saturating_duration_since(since);
+        JournalStats {
+            journal_bytes: progress.journal_bytes,
+            journal_bytes_max: progress.journal_bytes_max,
+            memtable_bytes: tables.bytes(),
+            last_checkpoint: progress.last_checkpoint,
+            lag_groups: progress.last.sequence - progress.applied.sequence,
+            lag: progress.active_since.map_or(Duration::ZERO, age),
+            commits: progress.commits,
+            is_checkpointing: tables.frozen.is_some(),
+        }
+    }
+
+    fn progress(&self) -> WriteProgress {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Call it after changing a figure of [`WriteProgress`], before the writer's lock is released.
+    fn publish(&self, writer: &WriteState<F>) {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = writer.progress();
+    }
+
+    fn writer(&self) -> MutexGuard<'_, WriteState<F>> {
+        // A panic in a lane or a checkpoint ends the process.
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
+        Ok(Box::new(JournalledStore::snapshot(self)?))
+    }
+
+    fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
+        if is_on(Mutation::BatchSplitOverTransactions) {
+            let writes: Vec<&Write> = writes.collect();
+            let (first, rest) = writes.split_at(writes.len() / 2);
+            return [first, rest].iter().try_for_each(|part| self.commit_group(&mut part.iter().copied()));
+        }
+        self.commit_group(writes)
+    }
+
+    fn check_free_space(&self) -> Result<(), CommitError> {
+        // A reservation allocates disk blocks, so it is skipped while space is plentiful.
+        if self.writer().stalled.is_none() && !self.tree.is_low_on_space() {
+            return Ok(());
+        }
+        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.reserve_space(SpaceNeed { shared_bytes: 0, own_bytes: FREE_SPACE_PROBE_BYTES })
+    }
+
+    fn digests(&self) -> &SegmentDigests {
+        &self.digests
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.tree.epoch()
+    }
+
+    fn end_epoch(&self) {
+        self.tree.end_epoch();
+    }
+}
+
+/// Commits.
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
+        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        let (group, began) = (Group::of(writes)?, monotonic_now());
+        // Only commits change rows, so what is read here stays valid while `committing` is held.
+        let snapshot = self.snapshot()?;
+        let rows = WriteSet::of(&group, &snapshot)?;
+        drop(snapshot);
+        if group.grows {
+            self.reserve_space(
+                rows.iter().map(|row| SpaceNeed::of(&row)).fold(SpaceNeed::default(), SpaceNeed::and),
+            )?;
+        }
+        let rows_bytes = rows.iter().map(|row| row_bytes(&row)).sum();
+        if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
+            coverage::reach(Situation::GroupBypassesJournal);
+            self.commit_to_tree(&rows)?;
+            self.digests.committed(&group, rows.listings());
+            return Ok(());
+        }
+        let mut record = RecordBuilder::with_capacity(rows_bytes);
+        rows.iter().for_each(|row| record.push(&row));
+        let mut writer = self.wait_for_space(rows_bytes)?;
+        let record = self.append(&mut writer, record, rows_bytes)?;
+        if writer.active.is_empty() {
+            writer.active_since = Some(monotonic_now());
+        }
+        writer.active.insert(&record);
+        self.tables.store(Arc::new(self.tables.load().with_active(writer.active.clone())));
+        self.digests.committed(&group, rows.listings());
+        writer.commits.groups += 1;
+        writer.commits.rows += rows.iter().count() as u64;
+        writer.commits.took += began.elapsed();
+        self.publish(&writer);
+        if writer.is_checkpoint_due() {
+            self.to_checkpointer.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Appends and syncs the record. Freezing takes the same lock, so a frozen memtable never holds part of a record.
+    fn append(
+        &self,
+        writer: &mut WriteState<F>,
+        record: RecordBuilder,
+        rows_bytes: usize,
+    ) -> Result<Arc<[u8]>, CommitError> {
+        let (mut bytes, stamp) = match writer.journal.append(record) {
+            Ok(Some(appended)) => appended,
+            Ok(None) => return Err(writer.mark_broken(FailureCause::JournalSpace)),
+            // A copy-on-write file system may need free space even to overwrite blocks.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(CommitError::DiskFull),
+            Err(error) => return Err(writer.mark_broken(FailureCause::Journal(error))),
+        };
+        if self.durability == Durability::Commit {
+            if is_on(Mutation::AcknowledgedBeforeTheSync) {
+                writer.journal.synced(stamp.sequence);
+            } else if let Err(error) = writer.journal.file().sync() {
+                return Err(writer.mark_broken(FailureCause::Journal(error)));
+            }
+            writer.journal.synced(stamp.sequence);
+        }
+        bytes.truncate(HEAD_BYTES + rows_bytes);
+        Ok(bytes.into())
+    }
+
+    /// Reserves space in the tree for `need` and for all acknowledged rows that the tree still lacks.
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
+        if let Some(cause) = &self.writer().stalled {
+            return Err(cause.clone());
+        }
+        match self.tree.reserve_space(self.pending_need().and(need)) {
+            // Pending rows are counted at their worst case, so a checkpoint may free up space.
+            Err(CommitError::MapFull | CommitError::DiskFull) if !self.tables.load().are_empty() => {
+                self.checkpoint()?;
+                self.tree.reserve_space(self.pending_need().and(need))
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn pending_need(&self) -> SpaceNeed {
+        self.tables.load().layers().map(Memtable::need).fold(SpaceNeed::default(), SpaceNeed::and)
+    }
+
+    /// Waits until a record fits into the journal. Adds a delay as back pressure when the journal is filling up.
+    fn wait_for_space(&self, rows_bytes: usize) -> Result<MutexGuard<'_, WriteState<F>>, CommitError> {
+        let mut writer = self.writer();
+        let delay = write_delay(writer.journal.used_bytes(), writer.journal.capacity());
+        if writer.has_checkpointer && !delay.is_zero() {
+            (writer, _) = self.to_writer.wait_timeout(writer, delay).unwrap_or_else(PoisonError::into_inner);
+        }
+        loop {
+            if let Some(broken) = &writer.broken {
+                return Err(broken.clone());
+            }
+            if writer.journal.has_space_for(rows_bytes) {
+                return Ok(writer);
+            }
+            if let Some(cause) = &writer.stalled {
+                return Err(cause.clone());
+            }
+            if writer.has_checkpointer {
+                writer.is_urgent = true;
+                self.to_checkpointer.notify_one();
+                writer = self.to_writer.wait(writer).unwrap_or_else(PoisonError::into_inner);
+            } else {
+                coverage::reach(Situation::CommitForcesCheckpoint);
+                drop(writer);
+                self.checkpoint()?;
+                writer = self.writer();
+            }
+        }
+    }
+
+    /// Commits a group that is too large for the journal: checkpoints everything before it, then writes its rows and
+    /// its sequence to the tree in one transaction.
+    fn commit_to_tree(&self, rows: &WriteSet<'_>) -> Result<(), CommitError> {
+        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        self.checkpoint_all(&mut running)?;
+        let mut writer = self.writer();
+        if let Some(broken) = &writer.broken {
+            return Err(broken.clone());
+        }
+        let stamp = writer.journal.next();
+        let (applied, sums) = (marks::encode_applied(stamp, stamp.sequence), self.sums_after(rows.iter())?);
+        let before = self.sums().clone();
+        let outcome = marks::apply(&self.tree, rows.iter(), &applied, before.as_ref(), sums.as_ref());
+        outcome.inspect_err(|error| writer.record_error(error))?;
+        *self.sums() = sums;
+        writer.journal.skip();
+        writer.applied = stamp;
+        self.publish(&writer);
+        Ok(())
+    }
+}
+
+/// Checkpoints.
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    /// Writes all rows of the memtables to the tree.
+    ///
+    /// # Errors
+    /// [`CommitError`]: the tree accepts no more rows. The remaining ones are still in the journal.
+    pub fn checkpoint(&self) -> Result<(), CommitError> {
+        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        self.checkpoint_all(&mut running)
+    }
+
+    /// Runs one checkpoint transaction of up to `rows_max` rows. Freezes the active memtable if no checkpoint is in
+    /// progress.
+    ///
+    /// # Errors
+    /// [`CommitError`]: the transaction was not applied and can be retried.
+    pub fn checkpoint_step(&self, rows_max: usize) -> Result<CheckpointStep, CommitError> {
+        let mut running = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        self.step(&mut running, rows_max)
+    }
+
+    fn checkpoint_all(&self, running: &mut Option<Checkpoint>) -> Result<(), CommitError> {
+        let mut rows = StepRows::most();
+        loop {
+            match self.step(running, rows.get()) {
+                Ok(CheckpointStep::Idle) => return Ok(()),
+                Ok(CheckpointStep::Partial | CheckpointStep::Finished) => {}
+                Err(error @ (CommitError::MapFull | CommitError::DiskFull)) => {
+                    rows = rows.after_no_space().ok_or(error)?;
+                }
+                Err(error @ CommitError::Broken(_)) => return Err(error),
+            }
+        }
+    }
+
+    fn step(&self, running: &mut Option<Checkpoint>, rows_max: usize) -> Result<CheckpointStep, CommitError> {
+        // It is unknown whether the failed transaction was applied, so further checksums could be wrong.
+        if let Some(broken) = &self.writer().broken {
+            return Err(broken.clone());
+        }
+        let checkpoint = match running {
+            Some(checkpoint) => checkpoint,
+            None => match self.freeze() {
+                Some(checkpoint) => running.insert(checkpoint),
+                None => return Ok(CheckpointStep::Idle),
+            },
+        };
+        self.sync_before(checkpoint)?;
+        if is_on(Mutation::JournalReusedBeforeTheCheckpoint) {
+            self.writer().journal.release(checkpoint.head);
+        }
+        let (rows, is_last) = next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
+        let applied = if is_last { checkpoint.last } else { self.writer().applied };
+        let mark = marks::encode_applied(applied, checkpoint.last.sequence);
+        let sums = self.sums_after(rows.iter().copied())?;
+        let before = self.sums().clone();
+        let outcome = marks::apply(&self.tree, rows.iter().copied(), &mark, before.as_ref(), sums.as_ref());
+        let mut writer = self.writer();
+        if let Err(error) = outcome {
+            writer.record_error(&error);
+            return Err(error);
+        }
+        writer.stalled = None;
+        *self.sums() = sums;
+        if !is_last {
+            checkpoint.done = rows.last().map(|row| ordered_key(row.keyspace, row.key));
+            return Ok(CheckpointStep::Partial);
+        }
+        // The tree holds everything durably, so readers do not need the memtable and recovery does not need the
+        // records.
+        writer.applied = checkpoint.last;
+        self.tables.store(Arc::new(self.tables.load().without_frozen()));
+        writer.journal.release(checkpoint.head);
+        writer.is_urgent = false;
+        self.publish(&writer);
+        self.to_writer.notify_all();
+        // Dropping a large memtable is slow, so the lock is released first.
+        drop(writer);
+        *running = None;
+        self.release_space();
+        Ok(CheckpointStep::Finished)
+    }
+
+    /// Releases the tree's reserved space if no row waits for it.
+    fn release_space(&self) {
+        // A running commit has reserved space for rows that are not in a memtable yet.
+        let Ok(_no_commit_runs) = self.committing.try_lock() else { return };
+        if self.tables.load().are_empty() {
+            self.tree.release_space();
+        }
+    }
+
+    /// Freezes the active memtable, unless it is empty.
+    fn freeze(&self) -> Option<Checkpoint> {
+        let mut writer = self.writer();
+        if writer.active.is_empty() {
+            return None;
+        }
+        let table = Arc::new(std::mem::take(&mut writer.active));
+        writer.active_since = None;
+        self.publish(&writer);
+        self.tables.store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
+        let (last, head) = (writer.journal.last(), writer.journal.head());
+        Some(Checkpoint { table, last, head, done: None, is_synced: self.durability == Durability::Commit })
+    }
+
+    /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave part of a group.
+    fn sync_before(&self, checkpoint: &mut Checkpoint) -> Result<(), CommitError> {
+        if !checkpoint.is_synced {
+            self.sync_journal()?;
+            checkpoint.is_synced = true;
+        }
+        Ok(())
+    }
+
+    /// Makes everything that was appended so far durable.
+    ///
+    /// # Errors
+    /// [`CommitError::Broken`]: the store accepts no more writes.
+    pub fn sync_journal(&self) -> Result<(), CommitError> {
+        let _syncing = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = self.writer();
+        // A sync after a failed one succeeds without storing what that one dropped.
+        if let Some(broken) = &writer.broken {
+            return Err(broken.clone());
+        }
+        let (file, sequence) = (Arc::clone(writer.journal.file()), writer.journal.last().sequence);
+        drop(writer);
+        let outcome = file.sync();
+        let mut writer = self.writer();
+        match outcome {
+            Ok(()) => {
+                writer.journal.synced(sequence);
+                self.publish(&writer);
+                Ok(())
+            }
+            Err(error) => Err(writer.mark_broken(FailureCause::Journal(error))),
+        }
+    }
+}
+
+/// Background loops.
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    /// Runs checkpoints until [`JournalledStore::stop_background`], paced so that the journal keeps most of the disk's
+    /// bandwidth. Needs a thread of its own.
+    ///
+    /// # Errors
+    /// [`CommitError::Broken`]: the tree failed, and the store accepts no more writes.
+    pub fn run_checkpoints(&self) -> Result<(), CommitError> {
+        let mut rows = StepRows::default();
+        self.writer().has_checkpointer = true;
+        let outcome = loop {
+            if self.wait_until_due() == Wakeup::Stop {
+                break Ok(());
+            }
+            if let Err(broken) = self.checkpoint_paced(&mut rows) {
+                break Err(broken);
+            }
+        };
+        self.writer().has_checkpointer = false;
+        self.to_writer.notify_all();
+        outcome
+    }
+
+    /// Syncs a relaxed journal every [`RELAXED_SYNC_INTERVAL_MS`] until [`JournalledStore::stop_background`]. Returns
+    /// at once with [`Durability::Commit`].
+    ///
+    /// # Errors
+    /// [`CommitError::Broken`]: the journal failed, and the store accepts no more writes.
+    pub fn run_syncs(&self) -> Result<(), CommitError> {
+        if self.durability == Durability::Commit {
+            return Ok(());
+        }
+        while self.sleep(Duration::from_millis(RELAXED_SYNC_INTERVAL_MS)) == Wakeup::Work {
+            if !self.writer().journal.is_synced() {
+                self.sync_journal()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the checkpoint and sync loops. Pending rows stay in the memtables and the journal.
+    pub fn stop_background(&self) {
+        self.writer().is_stopping = true;
+        self.to_checkpointer.notify_all();
+        self.to_background.notify_all();
+    }
+
+    /// Waits until a checkpoint is due or the oldest active row is [`CHECKPOINT_INTERVAL_MS`] old.
+    fn wait_until_due(&self) -> Wakeup {
+        let interval = Duration::from_millis(CHECKPOINT_INTERVAL_MS);
+        let mut writer = self.writer();
+        loop {
+            let age = writer.active_since.map(|since| monotonic_now().saturating_duration_since(since));
+            if writer.is_stopping {
+                return Wakeup::Stop;
+            }
+            if writer.is_checkpoint_due() || age.is_some_and(|age| age >= interval) {
+                return Wakeup::Work;
+            }
+            let left = age.map_or(interval, |age| interval.saturating_sub(age));
+            (writer, _) =
+                self.to_checkpointer.wait_timeout(writer, left).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    /// One checkpoint, with pauses.
+    fn checkpoint_paced(&self, rows: &mut StepRows) -> Result<(), CommitError> {
+        let began = monotonic_now();
+        loop {
+            let step_began = monotonic_now();
+            let step = self.checkpoint_step(rows.get());
+            let took = monotonic_now().saturating_duration_since(step_began);
+            let pause = match step {
+                Ok(CheckpointStep::Idle) => {
+                    self.writer().is_urgent = false;
+                    return Ok(());
+                }
+                Ok(CheckpointStep::Finished) => {
+                    let mut writer = self.writer();
+                    writer.last_checkpoint = monotonic_now().saturating_duration_since(began);
+                    self.publish(&writer);
+                    return Ok(());
+                }
+                Ok(CheckpointStep::Partial) => {
+                    *rows = rows.after(took);
+                    let writer = self.writer();
+                    rest(took, writer.journal.used_bytes(), writer.journal.capacity())
+                }
+                Err(cause @ (CommitError::MapFull | CommitError::DiskFull)) => match rows.after_no_space() {
+                    Some(fewer) => {
+                        *rows = fewer;
+                        Duration::ZERO
+                    }
+                    None => {
+                        self.stall(cause);
+                        Duration::from_millis(FULL_PROBE_INTERVAL_MS)
+                    }
+                },
+                Err(broken @ CommitError::Broken(_)) => {
+                    self.to_writer.notify_all();
+                    return Err(broken);
+                }
+            };
+            if self.sleep(pause) == Wakeup::Stop {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Records that the tree is full. Writers that wait for journal space get this error.
+    fn stall(&self, cause: CommitError) {
+        log::warn!("the store's tree cannot take what the journal holds: {cause}");
+        self.writer().stalled = Some(cause);
+        self.to_writer.notify_all();
+    }
+
+    fn sleep(&self, pause: Duration) -> Wakeup {
+        let writer = self.writer();
+        let is_asleep = |writer: &mut WriteState<F>| !writer.is_stopping;
+        let woken = self.to_background.wait_timeout_while(writer, pause, is_asleep);
+        let (writer, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        if writer.is_stopping { Wakeup::Stop } else { Wakeup::Work }
+    }
+}
+
+/// Metadata checksums.
+impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
+    /// Verifies the metadata rows against their checksums, rebuilds lost ones, and loads the digests. Afterwards each
+    /// transaction maintains the checksums.
+    fn load_metadata(&self) -> Result<(), JournalError> {
+        let (found, known) =
+            (self.digests.rebuild_from(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
+        let in_the_tree = self.without_memtables(found.sums)?;
+        let lost = known.as_ref().map(|known| known.differing(&in_the_tree)).unwrap_or_default();
+        if lost.is_empty() {
+            if let Some(error) = found.unreadable {
+                return Err(error.into());
+            }
+            if known.is_none()
+                && let Err(error) = marks::write_sums(&self.tree, &in_the_tree)
+            {
+                log::warn!(
+                    "cannot store the metadata checksums, so the next start cannot detect lost rows: {error}"
+                );
+                return Ok(());
+            }
+            *self.sums() = Some(in_the_tree);
+            return Ok(());
+        }
+        // The old checksums stay stored until the rebuild is complete, so that a crash restarts it.
+        self.sums().clone_from(&known);
+        self.checkpoint()?;
+        restore(&self.tree, &lost)?;
+        let restored = self.digests.rebuild_from(&self.snapshot()?)?;
+        let after = self.sums().take().unwrap_or_default();
+        let lost = after.differing(&restored.sums);
+        for shard in &lost {
+            log::error!("the disk lost a part of shard {shard}: it will recover from its other replicas");
+        }
+        mark_lost(&self.tree, &lost)?;
+        let MetadataScan { sums, unreadable } = self.digests.rebuild_from(&self.snapshot()?)?;
+        marks::write_sums(&self.tree, &sums)?;
+        *self.sums() = Some(sums);
+        unreadable.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Turns the checksums of a snapshot into those of the tree alone.
+    fn without_memtables(&self, mut sums: MetadataSums) -> Result<MetadataSums, StoreError> {
+        let (tables, view) = (self.tables.load(), self.tree.view()?);
+        let everything = (Bound::Unbounded, Bound::Unbounded);
+        for keyspace in [Keyspace::Partitions, Keyspace::Shards, Keyspace::Names] {
+            for table in tables.layers() {
+                sums.follow(&view, table.range(keyspace, &everything, false))?;
+            }
+        }
+        Ok(sums)
+    }
+
+    /// The tree's checksums after `changes`; `None` if they are not maintained.
+    fn sums_after<'r>(
+        &self,
+        changes: impl Iterator<Item = RowChange<'r>>,
+    ) -> Result<Option<MetadataSums>, CommitError> {
+        let mut sums = self.sums().clone();
+        if let Some(sums) = &mut sums {
+            sums.follow(&self.tree.view()?, changes)?;
+        }
+        Ok(sums)
+    }
+
+    /// Only the holder of the `checkpoint` lock changes them.
+    fn sums(&self) -> MutexGuard<'_, Option<MetadataSums>> {
+        self.sums.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<F: JournalFile> WriteState<F> {
+    fn progress(&self) -> WriteProgress {
+        WriteProgress {
+            environment: self.journal.environment(),
+            last: self.journal.last(),
+            last_durable: self.journal.last_durable(),
+            applied: self.applied,
+            journal_bytes: self.journal.used_bytes(),
+            journal_bytes_max: self.journal.capacity(),
+            active_since: self.active_since,
+            last_checkpoint: self.last_checkpoint,
+            commits: self.commits,
+        }
+    }
+
+    /// Whether a checkpoint should start before the interval has passed.
+    fn is_checkpoint_due(&self) -> bool {
+        self.is_urgent
+            || self.active.item_removals() >= CHECKPOINT_ITEM_REMOVALS
+            || self.journal.used_bytes() >= self.journal.capacity() / CHECKPOINT_JOURNAL_PARTS
+    }
+
+    /// Marks the store as broken, and returns the error.
+    fn mark_broken(&mut self, cause: FailureCause) -> CommitError {
+        let broken = CommitError::from(cause);
+        self.broken = Some(broken.clone());
+        broken
+    }
+
+    /// Marks the store as broken if the tree's error is fatal.
+    fn record_error(&mut self, error: &CommitError) {
+        if matches!(error, CommitError::Broken(_)) {
+            self.broken = Some(error.clone());
+        }
+    }
+}
+
+/// The memtable's next rows after `done`, and whether they are the last.
+fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (Vec<RowChange<'t>>, bool) {
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    for row in table.after(done) {
+        bytes += row_bytes(&row);
+        if !rows.is_empty() && (rows.len() >= rows_max || bytes > CHECKPOINT_STEP_BYTES_MAX) {
+            return (rows, false);
+        }
+        rows.push(row);
+    }
+    (rows, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::journalled::{JournalOptions, NodeStore};
+    use crate::lmdb::LmdbOptions;
+    use crate::{LaneId, Position};
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+    use troupe_causality::Item;
+
+    #[test]
+    fn many_removed_items_make_a_checkpoint_due_although_the_journal_has_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let options =
+            LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+        let journal = JournalOptions { bytes_max: 2 << 20, durability: Durability::Relaxed };
+        let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
+        let remove = |number: usize| {
+            let sort_key = SortKey::new(&number.to_string()).unwrap();
+            Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &Item::empty())
+        };
+        let removals: Vec<Write> = (0..CHECKPOINT_ITEM_REMOVALS).map(remove).collect();
+        store.commit(&mut removals[1..].iter()).unwrap();
+        assert!(!store.writer().is_checkpoint_due());
+        store.commit(&mut removals[..1].iter()).unwrap();
+        assert!(store.writer().is_checkpoint_due());
+        store.checkpoint().unwrap();
+        assert!(!store.writer().is_checkpoint_due());
+    }
+}

@@ -1,0 +1,66 @@
+//! The schedule of expiries: one row for each item and each second in which values of it expire.
+//!
+//! ```text
+//! Unix seconds u64 BE ‖ hash[16] ‖ sort key  →  entries ‖ conflicts ‖ values ‖ bytes      (zigzag varints)
+//! ```
+//!
+//! The row holds the change of the partition's counters in that second.
+
+use crate::counters::CountersDelta;
+use troupe_base::ids::PartitionHash;
+use troupe_causality::Expiry;
+
+pub(crate) const NAME: &str = "expiries";
+
+/// The key of a row.
+pub(crate) fn key(at: Expiry, partition: PartitionHash, sort_key: &str) -> Vec<u8> {
+    [&at.unix_seconds().to_be_bytes()[..], &partition.0, sort_key.as_bytes()].concat()
+}
+
+/// The parts of a key; `None` if it is damaged.
+pub(crate) fn split_key(key: &[u8]) -> Option<(Expiry, PartitionHash, &str)> {
+    let (at, item) = key.split_first_chunk()?;
+    let (hash, sort_key) = item.split_first_chunk()?;
+    Some((Expiry::at(u64::from_be_bytes(*at))?, PartitionHash(*hash), str::from_utf8(sort_key).ok()?))
+}
+
+/// The content of a row.
+pub(crate) fn encode(delta: CountersDelta) -> Vec<u8> {
+    let CountersDelta { entries, conflicts, values, bytes } = delta;
+    postcard::to_allocvec(&[entries, conflicts, values, bytes]).expect("postcard knows numbers")
+}
+
+/// Reads the content of a row; `None` if it is damaged.
+pub(crate) fn decode(row: &[u8]) -> Option<CountersDelta> {
+    let [entries, conflicts, values, bytes] = postcard::from_bytes::<[i64; 4]>(row).ok()?;
+    Some(CountersDelta { entries, conflicts, values, bytes })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use troupe_base::limits::EXPIRY_UNIX_S_MAX;
+
+    #[test]
+    fn the_bytes_of_a_row_never_change() {
+        let key = key(Expiry::at(300).unwrap(), PartitionHash([7; 16]), "sk");
+        assert_eq!(hex::encode(key), "000000000000012c07070707070707070707070707070707736b");
+        let delta = CountersDelta { entries: -1, conflicts: 0, values: -1, bytes: -100 };
+        assert_eq!(hex::encode(encode(delta)), "010001c701");
+    }
+
+    proptest! {
+        #[test]
+        fn a_row_survives_a_round_trip(
+            at in 0..=EXPIRY_UNIX_S_MAX, hash: [u8; 16], sort_key: String, numbers: [i64; 4],
+        ) {
+            let (at, hash) = (Expiry::at(at).unwrap(), PartitionHash(hash));
+            let raw = key(at, hash, &sort_key);
+            prop_assert_eq!(split_key(&raw), Some((at, hash, sort_key.as_str())));
+            let [entries, conflicts, values, bytes] = numbers;
+            let delta = CountersDelta { entries, conflicts, values, bytes };
+            prop_assert_eq!(decode(&encode(delta)), Some(delta));
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The bucket and key of every partition that has rows (tombstones included), by hash.
+//!
+//! ```text
+//! hash[16]  →  bucket[32] ‖ 0 ‖ partition key                                the rest is in its row in `partitions`
+//!              bucket[32] ‖ 2 ‖ rows u64 BE ‖ digest u64 BE ‖ stored bytes u64 BE ‖ partition key
+//!                                                                            it holds only tombstones, and has no such row
+//! ```
+//!
+//! A write to a partition that stays listed changes no row here. A listing never visits partitions with only
+//! tombstones, such as those a queue leaves behind.
+
+use super::partitions;
+use crate::StoreError;
+use crate::counters::PartitionCounters;
+use crate::partition::{PartitionState, StoredPartition};
+use crate::rows::{Keyspace, RowView};
+use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
+
+pub(crate) const NAME: &str = "names";
+
+const LISTED: u8 = 0;
+const UNLISTED: u8 = 2;
+
+/// A decoded row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct NamesRow {
+    pub(crate) partition: Partition,
+    /// The partition's state, if it has no index row.
+    pub(crate) unlisted: Option<PartitionState>,
+}
+
+/// Appends the row's content to `row`. The state's counters are zero, and are not stored.
+pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, row: &mut Vec<u8>) {
+    row.extend_from_slice(&partition.bucket.0);
+    match unlisted {
+        None => row.push(LISTED),
+        Some(state) => {
+            row.push(UNLISTED);
+            row.extend_from_slice(&state.rows.to_be_bytes());
+            row.extend_from_slice(&state.digest.to_be_bytes());
+            row.extend_from_slice(&state.stored_bytes.to_be_bytes());
+        }
+    }
+    row.extend_from_slice(partition.key.as_str().as_bytes());
+}
+
+/// The inverse of [`encode`]; `None` if the row is malformed.
+pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<NamesRow> {
+    let (bucket, row) = row.split_first_chunk::<32>()?;
+    let (unlisted, name) = split_state(row)?;
+    let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
+    Some(NamesRow { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
+}
+
+/// The partition hash in a row's key.
+pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
+    key.try_into().ok().map(PartitionHash)
+}
+
+fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
+    let (&kind, row) = row.split_first()?;
+    match kind {
+        LISTED => Some((None, row)),
+        UNLISTED => {
+            let (rows, row) = row.split_first_chunk()?;
+            let (digest, row) = row.split_first_chunk()?;
+            let (stored_bytes, row) = row.split_first_chunk()?;
+            let stored_bytes = u64::from_be_bytes(*stored_bytes);
+            let (rows, digest) = (u64::from_be_bytes(*rows), u64::from_be_bytes(*digest));
+            let state = PartitionState { counters: PartitionCounters::default(), rows, digest, stored_bytes };
+            Some((Some(state), row))
+        }
+        _ => None,
+    }
+}
+
+/// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) fn read_state(
+    view: &impl RowView,
+    partition: &Partition,
+) -> Result<Option<PartitionState>, StoreError> {
+    let mut key = Vec::with_capacity(64);
+    partitions::write_key(&mut key, partition);
+    if let Some(row) = view.row(Keyspace::Partitions, &key)? {
+        return partitions::decode(row).map(Some).ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
+    }
+    let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
+    match decode(partition.hash, row) {
+        Some(NamesRow { unlisted: Some(state), .. }) => Ok(Some(state)),
+        Some(NamesRow { unlisted: None, .. }) | None => Err(StoreError::corrupt(NAME, &partition.hash.0)),
+    }
+}
+
+/// Decodes a row of `names`, and reads the partition's state.
+///
+/// # Errors
+/// [`StoreError`].
+pub(crate) fn read_partition(
+    view: &impl RowView,
+    hash: PartitionHash,
+    row: &[u8],
+) -> Result<StoredPartition, StoreError> {
+    let names = decode(hash, row).ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
+    let state = match names.unlisted {
+        Some(state) => Some(state),
+        None => read_state(view, &names.partition)?,
+    };
+    let state = state.ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
+    Ok(StoredPartition { partition: names.partition, state })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn row(partition: &Partition, unlisted: Option<PartitionState>) -> Vec<u8> {
+        let mut row = Vec::new();
+        encode(partition, unlisted, &mut row);
+        row
+    }
+
+    #[test]
+    fn the_bytes_of_a_row_never_change() {
+        let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("mail").unwrap());
+        let bucket = "07".repeat(32);
+        assert_eq!(hex::encode(row(&partition, None)), format!("{bucket}006d61696c"));
+        let state = PartitionState { rows: 0x0102, digest: 3, stored_bytes: 4, ..PartitionState::default() };
+        assert_eq!(
+            hex::encode(row(&partition, Some(state))),
+            format!("{bucket}020000000000000102000000000000000300000000000000046d61696c")
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn a_row_is_read_as_it_was_written(
+            bucket: [u8; 32], name in "\\PC{1,200}", state in prop::option::of(any::<(u64, u64, u64)>()),
+        ) {
+            let partition = Partition::new(BucketId(bucket), PartitionKey::new(&name).unwrap());
+            let unlisted = state.map(|(rows, digest, stored_bytes)| PartitionState { rows, digest, stored_bytes, ..PartitionState::default() });
+            let row = row(&partition, unlisted);
+            let hash = partition.hash;
+            prop_assert_eq!(decode(hash, &row), Some(NamesRow { partition, unlisted }));
+            prop_assert_eq!(hash_of(&hash.0), Some(hash));
+        }
+
+        #[test]
+        fn no_bytes_make_the_row_decoder_panic(row in prop::collection::vec(any::<u8>(), 0..80)) {
+            let _ = (decode(PartitionHash([0; 16]), &row), hash_of(&row));
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The lane's shell: an actor on its own thread, which blocks during a commit.
+
+use super::core::{Effect, Event, LaneCore};
+use super::{Batch, Completion, PersistAll};
+use crate::{CommitError, Store};
+use actix::dev::channel::channel;
+use actix::{Actor, ActorFutureExt, Addr, ArbiterHandle, AsyncContext, Context, Handler, Message};
+use std::sync::Arc;
+use std::time::Instant;
+use troupe_base::clock::monotonic_now;
+use troupe_base::limits::LANE_BATCHES_MAX;
+
+/// Answered once everything that was queued before it is durable or refused.
+#[derive(Debug, Clone, Copy, Message)]
+#[rtype(result = "()")]
+pub struct Drain;
+
+/// Checks whether a growing write would be accepted. It queues behind earlier batches, so a hung disk also blocks the
+/// answer.
+#[derive(Debug, Clone, Copy, Message)]
+#[rtype(result = "Result<(), CommitError>")]
+pub struct CheckFreeSpace;
+
+/// Mailbox slots for messages other than batches.
+const DRAINS_MAX: usize = 16;
+
+/// Called when the store is broken. It should end the process.
+pub type OnBroken = Box<dyn Fn(&CommitError) + Send>;
+
+/// The single writer of a store.
+pub struct LaneActor {
+    core: LaneCore<Completion>,
+    store: Arc<dyn Store>,
+    on_broken: OnBroken,
+    started_at: Instant,
+    /// Batches that arrived so far.
+    arrived: u64,
+}
+
+impl LaneActor {
+    /// Starts the lane of `store` on an arbiter that nothing else runs on.
+    pub fn start_on(arbiter: &ArbiterHandle, store: Arc<dyn Store>, on_broken: OnBroken) -> Addr<LaneActor> {
+        // The mailbox is created at full capacity: `start_in_arbiter` starts with 16 slots, which rejected early
+        // senders.
+        let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
+        arbiter.spawn_fn(move || {
+            let (core, started_at) = (LaneCore::default(), monotonic_now());
+            Context::with_receiver(mailbox).run(LaneActor { core, store, on_broken, started_at, arrived: 0 });
+        });
+        Addr::new(sender)
+    }
+
+    fn step(&mut self, event: Event<Completion>, ctx: &mut Context<LaneActor>) {
+        let mut next = Some(event);
+        while let Some(event) = next.take() {
+            for effect in self.core.step(self.now_ms(), event) {
+                next = self.run(effect, ctx);
+            }
+        }
+    }
+
+    /// Runs one effect. A commit is the last effect of its step, and its outcome is the next event.
+    fn run(&mut self, effect: Effect<Completion>, ctx: &mut Context<LaneActor>) -> Option<Event<Completion>> {
+        match effect {
+            Effect::ScheduleFlush => {
+                // The context polls what was spawned only after it drained the mailbox: `ContextFut::poll` in actix.
+                let flush = actix::fut::ready(());
+                ctx.spawn(flush.map(|(), lane: &mut LaneActor, ctx| lane.step(Event::Flush, ctx)));
+                None
+            }
+            Effect::Commit(group) => {
+                let mut writes = group.iter().flat_map(|batch| &batch.writes);
+                group.iter().take(1).for_each(|batch| batch.payload.permit.commit_begins());
+                let began = monotonic_now();
+                let outcome = self.store.commit(&mut writes);
+                let ended = monotonic_now();
+                group.iter().for_each(|batch| batch.payload.permit.committed(began, ended));
+                Some(Event::Committed { group, outcome })
+            }
+            Effect::EndEpoch => {
+                self.store.end_epoch();
+                None
+            }
+            Effect::Answer(Batch { writes, payload: completion, .. }, outcome) => {
+                completion.permit.answered();
+                if outcome.is_ok() {
+                    completion.done.committed(&writes);
+                }
+                completion.send(outcome);
+                None
+            }
+            Effect::ReportBroken(failure) => {
+                log::error!("the store failed and takes no more writes: {failure}");
+                (self.on_broken)(&CommitError::Broken(failure));
+                None
+            }
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        let elapsed = monotonic_now().saturating_duration_since(self.started_at);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+impl Actor for LaneActor {
+    type Context = Context<LaneActor>;
+}
+
+impl Handler<PersistAll> for LaneActor {
+    type Result = ();
+
+    fn handle(&mut self, PersistAll(batches): PersistAll, ctx: &mut Context<LaneActor>) {
+        for batch in batches {
+            self.arrived += 1;
+            self.step(Event::Arrived(Batch { order: self.arrived, ..batch }), ctx);
+        }
+    }
+}
+
+impl Handler<Drain> for LaneActor {
+    type Result = ();
+
+    fn handle(&mut self, _: Drain, ctx: &mut Context<LaneActor>) {
+        while !self.core.is_idle() {
+            self.step(Event::Flush, ctx);
+        }
+    }
+}
+
+impl Handler<CheckFreeSpace> for LaneActor {
+    type Result = Result<(), CommitError>;
+
+    fn handle(&mut self, _: CheckFreeSpace, _: &mut Context<LaneActor>) -> Self::Result {
+        self.store.check_free_space()
+    }
+}

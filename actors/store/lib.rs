@@ -1,0 +1,442 @@
+//! Local storage: durable commits, snapshots, and the keyspaces they share.
+//!
+//! Writers go through a [`lane`], which commits everything queued as one group. Readers take a [`Snapshot`] and never
+//! wait for a writer.
+//!
+//! There is one implementation, [`journalled`]: a [`journal`] and memtables in front of a [`tree`]. A node uses a file
+//! and [`lmdb`] for them; tests and the simulator substitute their own, from `tests/kit`.
+
+#[cfg(test)]
+extern crate self as troupe_store;
+
+pub mod counters;
+mod deleted_runs;
+pub mod digest;
+pub mod epoch;
+mod error;
+mod group;
+pub mod integrity;
+pub mod journal;
+pub mod journalled;
+mod keys;
+pub mod lane;
+pub mod lmdb;
+// The test kit links another copy of this crate, whose types the unit tests cannot use. They compile its source instead.
+#[cfg(test)]
+#[expect(dead_code, unreachable_pub, reason = "the unit tests use a part of it")]
+#[path = "../../tests/kit/store.rs"]
+mod memory;
+mod memtable;
+mod out_of_line;
+pub mod partition;
+pub mod range;
+pub mod rows;
+pub mod schedule;
+pub mod segments;
+pub mod set;
+mod snapshot;
+pub mod totals;
+pub mod tree;
+mod write_set;
+
+pub use epoch::Epoch;
+pub use error::{CommitError, Failure, FailureCause, StoreError};
+pub use keys::environment::LaneId;
+pub use keys::items::ItemRow;
+
+use integrity::row_check::VerifiedRows;
+use partition::{PartitionDelta, PartitionState, StoredPartition};
+use range::KeyRange;
+use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
+use segments::{Segment, SegmentDigests};
+use serde::{Deserialize, Serialize};
+use std::ops::ControlFlow;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Expiry, Item};
+
+/// A position in the order in which a shard's items changed on this node. It is local: it is neither replicated nor
+/// part of a digest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Position(pub u64);
+
+/// An item as it is stored.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StoredItem<'s> {
+    /// The position of its last change on this node.
+    pub changed: Position,
+    /// Its state.
+    pub item: Item<'s>,
+}
+
+/// The state of this node's replica of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum ShardState {
+    /// The replica is complete.
+    #[default]
+    Live,
+    /// The replica is new and is being filled from the other replicas.
+    Receiving,
+    /// The replica's rows are being removed.
+    Dropping,
+    /// The replica lost data and is being repaired from the other replicas.
+    Recovering,
+    /// The replica also lost its shard clock, so its remaining rows no longer record what they overwrote.
+    Clockless,
+}
+
+/// A shard's metadata row.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ShardMeta {
+    /// The epoch in which the newest actor id was drawn.
+    pub epoch: Epoch,
+    /// Every actor id that the shard minted from on this node, oldest first.
+    pub actors: Vec<ActorId>,
+    /// No dot of the newest actor has a larger time.
+    pub watermark: u64,
+    /// The shard clock: for each actor, the time up to which all of its dots in this shard were stored here when this
+    /// row was written.
+    pub clock: Context,
+    /// The replica's state.
+    pub state: ShardState,
+    /// Tombstones up to this position may have been collected.
+    pub collected_upto: Position,
+}
+
+impl ShardMeta {
+    /// The metadata of a live shard with an empty clock.
+    pub fn new(epoch: Epoch, actors: Vec<ActorId>, watermark: u64) -> ShardMeta {
+        let (clock, state) = (Context::empty(), ShardState::Live);
+        ShardMeta { epoch, actors, watermark, clock, state, collected_upto: Position(0) }
+    }
+}
+
+/// One change to a store.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Write {
+    /// Replaces an item and updates its partition's state.
+    PutItem {
+        /// The partition, with the bucket and key that the index needs.
+        partition: Partition,
+        /// Which item.
+        sort_key: SortKey,
+        /// The new state. Its bytes are shared, and not copied before the commit.
+        row: ItemRow,
+        /// New state minus old state.
+        delta: PartitionDelta,
+        /// Whether the old state has out-of-line values.
+        replaces_out_of_line: bool,
+        /// The changes to the item's rows in the schedule of expiries.
+        schedule: Vec<ScheduleChange>,
+        /// Whether the write grows the store ([`Write::grows`]).
+        grows: bool,
+    },
+    /// Removes an item's row entirely, for example to collect tombstones that no replica needs any more.
+    RemoveItem {
+        /// The item's partition.
+        partition: Partition,
+        /// Which item.
+        sort_key: SortKey,
+        /// An empty state minus the old one.
+        delta: PartitionDelta,
+        /// As for [`Write::PutItem`].
+        replaces_out_of_line: bool,
+        /// As for [`Write::PutItem`].
+        schedule: Vec<ScheduleChange>,
+    },
+    /// Replaces a shard's metadata.
+    PutShardMeta {
+        /// Which shard.
+        shard: ShardIndex,
+        /// The new state.
+        meta: ShardMeta,
+    },
+    /// Replaces the register that orders a shard's conditional writes.
+    PutRegister {
+        /// Which shard.
+        shard: ShardIndex,
+        /// The encoded register.
+        register: Vec<u8>,
+        /// Whether it gains a proposal that adds values.
+        grows: bool,
+    },
+    /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
+    /// delta stays valid until it is applied.
+    Recount {
+        /// The partition.
+        partition: Partition,
+        /// The counted state minus the stored state.
+        delta: PartitionDelta,
+    },
+    /// Replaces a row of the control plane.
+    PutControl {
+        /// The row's key.
+        key: Vec<u8>,
+        /// The row's content.
+        value: Vec<u8>,
+        /// Whether the row is new or longer than the one that it replaces.
+        grows: bool,
+    },
+}
+
+impl Write {
+    /// The write that changes an item from `old` to `new` at position `changed`. If `new` is empty, the row is removed.
+    /// The new state is copied once, here.
+    pub fn put_item(
+        partition: Partition,
+        sort_key: SortKey,
+        changed: Position,
+        old: &Item<'_>,
+        new: &Item<'_>,
+    ) -> Write {
+        let delta = PartitionDelta::between(partition.hash, &sort_key, old, new);
+        let replaces_out_of_line = out_of_line::has_out_of_line_values(old);
+        let schedule = schedule::changes(old, new);
+        if new.is_empty() {
+            return Write::RemoveItem { partition, sort_key, delta, replaces_out_of_line, schedule };
+        }
+        let row = ItemRow::new(partition.hash, &sort_key, changed, new);
+        let grows = item_grows(old, new) || schedule::grows(old, new);
+        Write::PutItem { partition, sort_key, row, delta, replaces_out_of_line, schedule, grows }
+    }
+
+    /// Has the write of an item also remove the item's row for `at` from the schedule.
+    pub fn unschedule(&mut self, at: Expiry) {
+        if let Write::PutItem { schedule, .. } | Write::RemoveItem { schedule, .. } = self {
+            schedule.push((at, None));
+        }
+    }
+
+    /// Whether the write takes more space than it frees. A full store refuses such writes; the others may use the
+    /// reserve.
+    pub fn grows(&self) -> bool {
+        match self {
+            Write::PutItem { grows, .. }
+            | Write::PutControl { grows, .. }
+            | Write::PutRegister { grows, .. } => *grows,
+            // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
+            // deletions too.
+            Write::RemoveItem { .. } | Write::PutShardMeta { .. } | Write::Recount { .. } => false,
+        }
+    }
+
+    /// The approximate size of the written rows.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Write::PutItem { partition, sort_key, row, .. } => {
+                partition.key.as_str().len() + sort_key.as_str().len() + row.as_bytes().len()
+            }
+            Write::RemoveItem { partition, sort_key, .. } => {
+                partition.key.as_str().len() + sort_key.as_str().len()
+            }
+            Write::PutShardMeta { meta, .. } => 8 * meta.actors.len() + 16 * meta.clock.pairs().len(),
+            Write::PutRegister { register, .. } => register.len(),
+            Write::Recount { partition, .. } => partition.key.as_str().len(),
+            Write::PutControl { key, value, .. } => key.len() + value.len(),
+        }
+    }
+}
+
+/// A new or longer row grows the store, unless a tombstone replaces a value. That can lengthen the row of a very short
+/// value by a few bytes, but only once for each value that was admitted as growth.
+fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
+    let deletes = new.is_tombstone() && !old.is_tombstone();
+    if is_on(Mutation::NewTombstoneTakesReserve) && new.is_tombstone() {
+        return false;
+    }
+    if is_on(Mutation::DeletionCountsAsGrowth) {
+        return true;
+    }
+    old.is_empty() || (!deletes && new.encoded_bytes() > old.encoded_bytes())
+}
+
+/// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through [`Snapshot`].
+pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
+
+/// The store of one lane, with its tree and journal types erased. One thread commits while any number take snapshots.
+pub trait Store: Send + Sync + 'static {
+    /// Takes a snapshot. Drop it soon: it keeps replaced pages from being reused.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
+
+    /// Applies the writes in order and atomically. Blocks until they are as durable as configured.
+    ///
+    /// # Errors
+    /// [`CommitError`]; none of the writes is stored.
+    fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError>;
+
+    /// Checks whether a growing write would be accepted now. Only the committing thread may call this.
+    ///
+    /// # Errors
+    /// The [`CommitError`] that the write would be refused with.
+    fn check_free_space(&self) -> Result<(), CommitError>;
+
+    /// The digests of the store's segments, as of its last commit.
+    fn digests(&self) -> &SegmentDigests;
+
+    /// The epoch that opening the store began or resumed.
+    fn epoch(&self) -> Epoch;
+
+    /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is refused: its dots
+    /// were minted and perhaps sent to other replicas, but are not stored here.
+    fn end_epoch(&self);
+}
+
+/// Keys and values of the control plane, ascending by key.
+pub type ControlRows = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// An item visited by a scan, or [`StoreError::Corrupt`] if its row is damaged. The scan continues after it.
+pub type ScannedItem<'s> = Result<StoredItem<'s>, StoreError>;
+
+/// A consistent view of a store.
+///
+/// A damaged item row is reported as [`StoreError::Corrupt`]: the item's state is unknown here, and another replica's
+/// may replace it.
+pub trait Snapshot {
+    /// One item; `None` if it has no row.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn item(&self, key: &ItemKey) -> Result<Option<Item<'_>>, StoreError> {
+        Ok(self.stored_item(key)?.map(|stored| stored.item))
+    }
+
+    /// One item with the position of its last change; `None` if it has no row.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
+
+    /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow from the snapshot,
+    /// so a page can be kept without copying values.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_items<'s>(
+        &'s self,
+        partition: PartitionHash,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Like [`Snapshot::scan_items`], but skips all but the first few tombstones of each long run of them. Every item
+    /// that holds a value is visited.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_items_skipping_runs<'s>(
+        &'s self,
+        partition: PartitionHash,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Visits a segment's items after `after`, by partition hash and sort key, until `visit` breaks.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_segment<'s>(
+        &'s self,
+        segment: Segment,
+        after: Option<&ItemKey>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Like [`Snapshot::scan_segment`], for a whole shard.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_shard<'s>(
+        &'s self,
+        shard: ShardIndex,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// The partition with this hash, if it has any row, tombstones included.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError>;
+
+    /// Visits a segment's non-empty partitions after `after`, by hash, until `visit` breaks.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn scan_segment_partitions(
+        &self,
+        segment: Segment,
+        after: Option<PartitionHash>,
+        visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Like [`Snapshot::scan_segment_partitions`], for a whole shard.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn scan_shard_partitions(
+        &self,
+        shard: ShardIndex,
+        after: Option<PartitionHash>,
+        visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Checks a shard's partitions after `after` for missing rows. Stops after about `rows_max` rows.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn verify_rows(
+        &self,
+        shard: ShardIndex,
+        after: Option<PartitionHash>,
+        rows_max: usize,
+    ) -> Result<VerifiedRows, StoreError>;
+
+    /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn scan_partitions(
+        &self,
+        bucket: BucketId,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&str, PartitionState) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Visits the rows of the schedule after `after` that are due at `now`, the earliest first, until `visit` breaks.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn scan_due<'s>(
+        &'s self,
+        after: Option<&ScheduleKey>,
+        now: WallMs,
+        visit: &mut dyn FnMut(ScheduleRow<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Whether the schedule has this row.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError>;
+
+    /// A shard's metadata; `None` before its first write.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
+
+    /// A shard's encoded register; `None` before its first conditional write among several replicas.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError>;
+
+    /// Every row of the control plane, by key.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn control(&self) -> Result<ControlRows, StoreError>;
+}

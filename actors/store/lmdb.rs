@@ -1,0 +1,34 @@
+//! The tree of a node's store: one LMDB environment for each lane.
+//!
+//! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages, then writes and syncs
+//! one of two root pages, so a crash leaves either the old root or the new one. `NOSYNC` and `WRITEMAP` would give that
+//! up and are never used.
+//!
+//! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that has it open),
+//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `witness`).
+
+mod compact;
+mod copy;
+mod data_file;
+mod databases;
+mod destination;
+mod env;
+mod error;
+pub(crate) mod loss;
+mod open;
+mod packing;
+mod reserve;
+mod snapshot;
+mod stats;
+mod tree;
+pub(crate) mod witness;
+
+pub use compact::CompactionStep;
+pub use copy::CopyError;
+pub(crate) use copy::copy_rows;
+pub use env::LmdbOptions;
+pub use error::OpenError;
+pub use loss::FileLoss;
+pub use snapshot::LmdbSnapshot;
+pub use stats::StoreStats;
+pub use tree::LmdbTree;

@@ -1,0 +1,201 @@
+//! Compaction: returns free space to the disk. LMDB reuses free pages but never shrinks its file.
+//!
+//! The rows are copied to a new file in key order, step by step, while the store keeps running:
+//!
+//! ```text
+//! data.mdb             serves reads and writes
+//! compact/data.mdb     the same rows, up to the last one copied;
+//!                      a later change to one of them goes to both files, the old one first
+//! ```
+//!
+//! Once all rows are copied, both files have the same content. The new file replaces the old one at a clean close, when
+//! there are no readers or writers. After any other stop it is discarded.
+
+use super::copy::CopyError;
+use super::destination::Destination;
+use super::reserve::DiskReserve;
+use super::{OpenError, witness};
+use crate::keys::environment::{self, CLEAN_KEY};
+use crate::rows::{Keyspace, RowChange, RowView};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
+
+const FOLDER: &str = "compact";
+
+/// The result of one step of a compaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompactionStep {
+    /// Bytes of rows copied.
+    pub bytes: usize,
+    /// Whether the new file holds every row.
+    pub is_complete: bool,
+}
+
+/// The steps of replacing the old file with the new one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum InstallStep {
+    /// The new file has the mark of a clean close. The witness that confirms it is written after all steps.
+    Marked,
+    /// The new file is closed.
+    Closed,
+    /// The new file has the old one's name.
+    Renamed,
+    /// The compaction's folder is removed.
+    CleanedUp,
+}
+
+/// Runs the compactions of one environment.
+#[derive(Debug)]
+pub(super) struct Compactor {
+    /// The environment's folder.
+    dir: PathBuf,
+    running: Option<Compaction>,
+}
+
+/// A compaction in progress.
+#[derive(Debug)]
+struct Compaction {
+    file: Destination,
+    /// The last row that was copied.
+    last: Option<(Keyspace, Vec<u8>)>,
+    is_complete: bool,
+}
+
+impl Compactor {
+    /// An idle compactor for the environment in `dir`. Removes the files of an interrupted compaction.
+    pub(super) fn new(dir: &Path) -> io::Result<Compactor> {
+        remove_leftover(dir)?;
+        Ok(Compactor { dir: dir.to_path_buf(), running: None })
+    }
+
+    /// Copies more rows of `view`, which takes `used_bytes`. Starts a compaction if none runs, and cancels it on an error.
+    pub(super) fn step(
+        &mut self,
+        view: &impl RowView,
+        used_bytes: u64,
+        disk: &DiskReserve,
+    ) -> Result<CompactionStep, CopyError> {
+        let check_space = |bytes: u64| {
+            let needed = bytes.saturating_add(COPY_FREE_BYTES_MIN);
+            if disk.has_left(needed) { Ok(()) } else { Err(CopyError::NoSpace { needed }) }
+        };
+        let advance = |running| {
+            let compaction = match running {
+                Some(compaction) => compaction,
+                None => {
+                    check_space(used_bytes)?;
+                    Compaction::begin(&self.dir)?
+                }
+            };
+            check_space(CHECKPOINT_STEP_BYTES_MAX as u64)?;
+            if compaction.is_complete { Ok((compaction, 0)) } else { compaction.copy(view) }
+        };
+        let (advanced, bytes) = advance(self.running.take()).inspect_err(|_| discard(&self.dir))?;
+        Ok(CompactionStep { bytes, is_complete: self.running.insert(advanced).is_complete })
+    }
+
+    /// Cancels the running compaction, if there is one.
+    pub(super) fn cancel(&mut self) {
+        if self.running.take().is_some() {
+            discard(&self.dir);
+        }
+    }
+
+    /// Whether the copy has passed this row's key, so that a change to it must be mirrored.
+    pub(super) fn has_passed(&self, row: &RowChange<'_>) -> bool {
+        let is_before =
+            |(keyspace, key): &(Keyspace, Vec<u8>)| (row.keyspace, row.key) <= (*keyspace, key.as_slice());
+        self.running
+            .as_ref()
+            .is_some_and(|copy| copy.is_complete || copy.last.as_ref().is_some_and(is_before))
+    }
+
+    /// Applies committed changes to the new file too. Cancels the compaction if that fails.
+    pub(super) fn mirror(&mut self, changed: &[RowChange<'_>]) {
+        let Some(before) = self.running.take_if(|_| !changed.is_empty()) else { return };
+        match before.file.apply(changed) {
+            Ok(file) => self.running = Some(Compaction { file, ..before }),
+            Err(error) => {
+                log::warn!("the compaction is cancelled because its file cannot be written: {error}");
+                discard(&self.dir);
+            }
+        }
+    }
+
+    /// Replaces the old file with a complete new one, marked as closed with `nonce`. The old file must have no readers
+    /// or writers. Stops after the step `last`, so that tests can simulate a kill.
+    pub(super) fn install(&mut self, nonce: u64, last: InstallStep) -> Result<(), OpenError> {
+        let Some(complete) = self.running.take().filter(|compaction| compaction.is_complete) else {
+            discard(&self.dir);
+            return Ok(());
+        };
+        let clean = environment::encode_u64(nonce);
+        let clean = RowChange { keyspace: Keyspace::Environment, key: CLEAN_KEY, value: Some(&clean) };
+        let dir = self.dir.join(FOLDER);
+        let io = |error| OpenError::io(&dir, error);
+        let file = complete.file.apply(&[clean])?;
+        if last == InstallStep::Marked {
+            return Ok(());
+        }
+        file.close()?;
+        if last == InstallStep::Closed {
+            return Ok(());
+        }
+        fs::rename(dir.join("data.mdb"), self.dir.join("data.mdb")).map_err(io)?;
+        witness::sync_dir(&self.dir).map_err(io)?;
+        if last == InstallStep::Renamed {
+            return Ok(());
+        }
+        log::info!("{}: the compacted file took the place of the old one", self.dir.display());
+        remove_leftover(&self.dir).map_err(io)
+    }
+}
+
+impl Compaction {
+    fn begin(store: &Path) -> Result<Compaction, OpenError> {
+        let dir = store.join(FOLDER);
+        remove_leftover(store).map_err(|error| OpenError::io(&dir, error))?;
+        fs::create_dir_all(&dir).map_err(|error| OpenError::io(&dir, error))?;
+        // Unlike a backup, a compaction also copies the store's own metadata.
+        Ok(Compaction { file: Destination::create(&dir)?, last: None, is_complete: false })
+    }
+
+    fn copy(self, view: &impl RowView) -> Result<(Compaction, usize), CopyError> {
+        let (first, mut low) = match &self.last {
+            Some((keyspace, key)) => (*keyspace, Bound::Excluded(key.clone())),
+            None => (Keyspace::ALL[0], Bound::Unbounded),
+        };
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        'rows: for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace >= first) {
+            let bounds = (std::mem::replace(&mut low, Bound::Unbounded), Bound::Unbounded);
+            for row in view.range(keyspace, bounds, false)? {
+                if bytes >= CHECKPOINT_STEP_BYTES_MAX {
+                    break 'rows;
+                }
+                let (key, value) = row?;
+                rows.push((keyspace, key, value));
+                bytes += key.len() + value.len();
+            }
+        }
+        let file = self.file.append(&rows)?;
+        let last = rows.last().map(|(keyspace, key, _)| (*keyspace, key.to_vec())).or(self.last);
+        Ok((Compaction { file, last, is_complete: bytes < CHECKPOINT_STEP_BYTES_MAX }, bytes))
+    }
+}
+
+/// Removes the new file, which must be closed.
+fn discard(store: &Path) {
+    if let Err(error) = remove_leftover(store) {
+        log::warn!("{}: {error}", store.join(FOLDER).display());
+    }
+}
+
+fn remove_leftover(store: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(store.join(FOLDER)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

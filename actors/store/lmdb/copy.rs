@@ -1,0 +1,82 @@
+//! Backups: copies a snapshot row by row into a new environment.
+//!
+//! LMDB's own copy does not report which transaction it captured, so the journal's rows could not be added to it.
+//! Copying in key order also fills pages completely and omits free ones.
+
+use super::destination::Destination;
+use super::env::lock;
+use super::{OpenError, witness};
+use crate::StoreError;
+use crate::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, LaneId};
+use crate::rows::{Keyspace, RowChange, RowView};
+use std::fs;
+use std::ops::{Bound, ControlFlow};
+use std::path::Path;
+use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
+
+/// The format number of an unfinished copy. Every version refuses it.
+const UNFINISHED: u32 = 0;
+
+/// A copy or compaction failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CopyError {
+    /// The caller cancelled it.
+    #[error("it was cancelled")]
+    Cancelled,
+    /// The disk has too little free space.
+    #[error("the disk has too little free space: it takes up to {needed} bytes")]
+    NoSpace {
+        /// Its size plus the space that must stay free.
+        needed: u64,
+    },
+    /// The original cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] StoreError),
+    /// The copy cannot be written.
+    #[error(transparent)]
+    Unwritten(#[from] OpenError),
+}
+
+/// Writes the rows of `view` into a new environment in `dir`. The store's own metadata is omitted, so the copy
+/// opens with a new epoch and a new journal.
+pub(crate) fn copy_rows(
+    view: &impl RowView,
+    dir: &Path,
+    lane: LaneId,
+    on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
+) -> Result<(), CopyError> {
+    let io = |source| OpenError::io(dir, source);
+    fs::create_dir_all(dir).map_err(io)?;
+    let in_use = lock(dir)?;
+    let mut copy = Destination::create(dir)?.apply(&[
+        environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
+        environment_row(LANE_KEY, &environment::encode_lane(lane)),
+    ])?;
+
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace != Keyspace::Environment) {
+        for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false)? {
+            let (key, value) = row?;
+            rows.push((keyspace, key, value));
+            bytes += key.len() + value.len();
+            if bytes >= CHECKPOINT_STEP_BYTES_MAX {
+                copy = copy.append(&rows)?;
+                rows.clear();
+                if on_progress(std::mem::take(&mut bytes)).is_break() {
+                    return Err(CopyError::Cancelled);
+                }
+            }
+        }
+    }
+    let format = environment::encode_format(FORMAT);
+    copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
+    // The lock files belong to this process. Opening the copy creates new ones.
+    drop(in_use);
+    ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
+    witness::sync_dir(dir).map_err(io)?;
+    Ok(())
+}
+
+fn environment_row<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
+    RowChange { keyspace: Keyspace::Environment, key, value: Some(value) }
+}

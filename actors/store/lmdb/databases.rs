@@ -1,0 +1,58 @@
+//! The named LMDB databases of an environment, one for each keyspace.
+
+use super::error::OpenAbort;
+use crate::keys::{deleted_runs, environment, expiries, items, names, partitions, shards, values};
+use crate::rows::{Keyspace, RowChange};
+use heed::types::Bytes;
+use heed::{CommitOrAbort, Database, Env, RwTxn, WithoutTls};
+
+/// The database of one keyspace.
+pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
+
+/// The databases, in the order of [`Keyspace::ALL`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
+
+impl Databases {
+    /// Opens or creates the databases. `prepare` gets the keyspace `environment` within the same transaction.
+    pub(super) fn open(
+        env: &Env<WithoutTls>,
+        prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
+    ) -> Result<Databases, OpenAbort> {
+        let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+            let mut table = |name| opener.create_database::<Bytes, Bytes>(txn, Some(name));
+            let tables = [
+                table(items::NAME)?,
+                table(partitions::NAME)?,
+                table(shards::NAME)?,
+                table(environment::CONTROL)?,
+                table(environment::NAME)?,
+                table(names::NAME)?,
+                table(values::NAME)?,
+                table(deleted_runs::NAME)?,
+                table(expiries::NAME)?,
+            ];
+            prepare(txn, tables[Keyspace::Environment.index()])?;
+            Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))
+        })?;
+        Ok(Databases(created.unwrap_commit()))
+    }
+
+    /// The database of a keyspace.
+    pub(super) fn of(&self, keyspace: Keyspace) -> &RowTable<'static> {
+        &self.0[keyspace.index()]
+    }
+
+    /// Writes or removes one row.
+    pub(super) fn apply(&self, txn: &mut RwTxn<'_>, row: &RowChange<'_>) -> heed::Result<()> {
+        let table = self.of(row.keyspace);
+        let Some(value) = row.value else { return table.delete(txn, row.key).map(drop) };
+        // LMDB merges nearly empty pages only after a removal, never after a row shrinks.
+        let shrinks = row.keyspace == Keyspace::Items
+            && table.get(txn, row.key)?.is_some_and(|stored| stored.len() > value.len());
+        if shrinks {
+            table.delete(txn, row.key)?;
+        }
+        table.put(txn, row.key, value)
+    }
+}

@@ -1,0 +1,164 @@
+//! Errors of opening a store.
+
+use super::loss::FileLoss;
+use crate::journal::JournalError;
+use crate::keys::environment::LaneId;
+use crate::{CommitError, FailureCause, StoreError};
+use heed::MdbError;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The environment was not opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Another process has it open.
+    #[error("{} is in use by another process: stop that one, or choose another folder", dir.display())]
+    InUse {
+        /// The environment's folder.
+        dir: PathBuf,
+    },
+    /// A later version of this program wrote it.
+    #[error("{} has format {found}; this version reads format {supported}: install a newer one", dir.display())]
+    NewerFormat {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The format that is stored.
+        found: u32,
+        /// The format that this version reads.
+        supported: u32,
+    },
+    /// A development build wrote it in a format that was never released.
+    #[error(
+        "{} has a format from before the first release, which this version does not read: run the build that wrote it, \
+         save each bucket with `k2v-cli export`, and load it into a new node with `k2v-cli import`",
+        dir.display()
+    )]
+    OlderFormat {
+        /// The environment's folder.
+        dir: PathBuf,
+    },
+    /// It holds another slice of the shards than the one asked for.
+    #[error("{} is lane {} of {}, and was opened as lane {} of {}", dir.display(), found.lane, found.lanes, expected.lane, expected.lanes)]
+    OtherLane {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// What is stored.
+        found: LaneId,
+        /// What was asked for.
+        expected: LaneId,
+    },
+    /// Stored data is missing. No empty store was created in its place.
+    #[error(
+        "{}: {loss}. Restore it from a backup; to give up everything that is stored here and in the other lanes, the \
+         buckets and access keys included, remove {}",
+        dir.display(), home.display(),
+    )]
+    Lost {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// What is missing.
+        loss: FileLoss,
+        /// The folder to remove in order to start empty.
+        home: PathBuf,
+    },
+    /// Its rows cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] StoreError),
+    /// A row that every environment has is missing or unreadable.
+    #[error("{} is not a store, or is corrupt: row `{row}`", dir.display())]
+    Corrupt {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The row's key.
+        row: &'static str,
+    },
+    /// An operation on a file in the folder failed.
+    #[error("{}: {source}", dir.display())]
+    Io {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The journal cannot be opened.
+    #[error("{}: {source}", path.display())]
+    Journal {
+        /// The journal.
+        path: PathBuf,
+        /// What is wrong with it.
+        source: JournalError,
+    },
+    /// The system refused the memory map.
+    #[error(
+        "{}: a map of {map_size} bytes does not fit into the free address space of this process: lower `lmdb_map_size`, \
+         or raise the limit (`ulimit -v`, `LimitAS=`)",
+        dir.display()
+    )]
+    AddressSpace {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The size that was refused, in bytes.
+        map_size: usize,
+    },
+    /// LMDB failed.
+    #[error("{}: LMDB: {source}", dir.display())]
+    Lmdb {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// LMDB's error.
+        source: heed::Error,
+    },
+}
+
+/// Why the opening transaction was aborted.
+pub(super) enum OpenAbort {
+    Known(OpenError),
+    Lmdb(heed::Error),
+}
+
+impl OpenAbort {
+    pub(super) fn at(self, dir: &Path) -> OpenError {
+        match self {
+            OpenAbort::Known(error) => error,
+            OpenAbort::Lmdb(error) => OpenError::lmdb(dir, error),
+        }
+    }
+}
+
+impl From<heed::Error> for OpenAbort {
+    fn from(error: heed::Error) -> OpenAbort {
+        OpenAbort::Lmdb(error)
+    }
+}
+
+impl OpenError {
+    pub(crate) fn io(dir: &Path, source: io::Error) -> OpenError {
+        OpenError::Io { dir: dir.to_path_buf(), source }
+    }
+
+    pub(super) fn lmdb(dir: &Path, source: heed::Error) -> OpenError {
+        OpenError::Lmdb { dir: dir.to_path_buf(), source }
+    }
+}
+
+/// Classifies a failed step of a transaction. LMDB aborts the transaction, so nothing of it is stored.
+impl From<heed::Error> for CommitError {
+    fn from(error: heed::Error) -> CommitError {
+        match error {
+            heed::Error::Mdb(MdbError::MapFull) => CommitError::MapFull,
+            other => FailureCause::from(other).into(),
+        }
+    }
+}
+
+impl From<heed::Error> for StoreError {
+    fn from(error: heed::Error) -> StoreError {
+        StoreError::Unreadable(FailureCause::from(error).into())
+    }
+}
+
+impl From<heed::Error> for FailureCause {
+    fn from(error: heed::Error) -> FailureCause {
+        FailureCause::Lmdb(Box::new(error))
+    }
+}

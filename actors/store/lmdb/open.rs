@@ -1,0 +1,90 @@
+//! The first transaction after opening an environment: it checks the format and the lane, and chooses the epoch.
+
+use super::databases::{Databases, RowTable};
+use super::env::LmdbOptions;
+use super::error::{OpenAbort, OpenError};
+use super::witness;
+use crate::Epoch;
+use crate::epoch::{CloseEvidence, FileIdentity};
+use crate::keys::environment::{self, LaneId};
+use heed::{Env, RwTxn, WithoutTls};
+use std::path::Path;
+
+/// Runs the transaction. `data_file` is the identity of the file before it was opened.
+pub(super) fn set_up(
+    dir: &Path,
+    env: &Env<WithoutTls>,
+    options: &LmdbOptions,
+    data_file: Option<FileIdentity>,
+) -> Result<(Databases, Epoch), OpenAbort> {
+    let mut epoch = options.fresh_epoch;
+    let tables = Databases::open(env, |txn, environment| {
+        check_format(dir, txn, environment)?;
+        check_lane(dir, txn, environment, options.lane)?;
+        epoch = begin_epoch(dir, txn, environment, options.fresh_epoch, data_file)?;
+        Ok(())
+    })?;
+    Ok((tables, epoch))
+}
+
+/// Refuses a format that this version cannot read, before anything is changed. A new store gets the current one.
+fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
+    let found = match environment.get(txn, environment::FORMAT_KEY)? {
+        Some(row) => environment::decode_format(row).ok_or_else(|| corrupt(dir, "format"))?,
+        None => environment::FORMAT,
+    };
+    if found == 0 {
+        return Err(corrupt(dir, "format"));
+    }
+    if found > environment::FORMAT {
+        let (dir, supported) = (dir.to_path_buf(), environment::FORMAT);
+        return Err(OpenAbort::Known(OpenError::NewerFormat { dir, found, supported }));
+    }
+    if found < environment::FORMAT {
+        return Err(OpenAbort::Known(OpenError::OlderFormat { dir: dir.to_path_buf() }));
+    }
+    environment.put(txn, environment::FORMAT_KEY, &environment::encode_format(environment::FORMAT))?;
+    Ok(())
+}
+
+/// Refuses an environment that was created for another lane.
+fn check_lane(
+    dir: &Path,
+    txn: &mut RwTxn<'_>,
+    table: RowTable<'_>,
+    expected: LaneId,
+) -> Result<(), OpenAbort> {
+    let found = match table.get(txn, environment::LANE_KEY)? {
+        Some(row) => environment::decode_lane(row).ok_or_else(|| corrupt(dir, "lane"))?,
+        None => expected,
+    };
+    if found != expected {
+        return Err(OpenAbort::Known(OpenError::OtherLane { dir: dir.to_path_buf(), found, expected }));
+    }
+    table.put(txn, environment::LANE_KEY, &environment::encode_lane(expected))?;
+    Ok(())
+}
+
+/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both cases it removes the
+/// evidence of the clean close.
+fn begin_epoch(
+    dir: &Path,
+    txn: &mut RwTxn<'_>,
+    table: RowTable<'_>,
+    fresh: Epoch,
+    data_file: Option<FileIdentity>,
+) -> Result<Epoch, OpenAbort> {
+    let stored = table.get(txn, environment::EPOCH_KEY)?.and_then(environment::decode_u64);
+    let mark = table.get(txn, environment::CLEAN_KEY)?.and_then(environment::decode_u64);
+    let evidence =
+        CloseEvidence { epoch: stored.map(Epoch), mark, witness: witness::read(dir), file: data_file };
+    let epoch = evidence.epoch(fresh);
+    witness::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
+    table.delete(txn, environment::CLEAN_KEY)?;
+    table.put(txn, environment::EPOCH_KEY, &environment::encode_u64(epoch.0))?;
+    Ok(epoch)
+}
+
+fn corrupt(dir: &Path, row: &'static str) -> OpenAbort {
+    OpenAbort::Known(OpenError::Corrupt { dir: dir.to_path_buf(), row })
+}

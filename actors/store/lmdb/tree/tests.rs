@@ -1,0 +1,126 @@
+//! Opening an environment, and a process that is killed at each step of a compaction.
+
+use super::*;
+use crate::journalled::{Durability, JournalOptions, NodeStore};
+use crate::range::KeyRange;
+use crate::{LaneId, Position, Snapshot, Store, Write};
+use std::ops::ControlFlow;
+use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Dot, Item, Value};
+
+fn open(dir: &Path, epoch: u64) -> NodeStore {
+    let lane = LaneId { lane: 0, lanes: 1 };
+    let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(epoch), lane };
+    NodeStore::open(dir, &options, JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit })
+        .unwrap()
+}
+
+fn partition() -> Partition {
+    Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap())
+}
+
+fn put(store: &NodeStore, name: &str) {
+    let (old, mut new) = (Item::empty(), Item::empty());
+    new.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Bytes(vec![7; 2000].into()));
+    let write = Write::put_item(partition(), SortKey::new(name).unwrap(), Position(1), &old, &new);
+    store.commit(&mut std::iter::once(&write)).unwrap();
+}
+
+fn names(store: &NodeStore) -> Vec<String> {
+    let (snapshot, mut names) = (store.snapshot().unwrap(), Vec::new());
+    let scanned = snapshot.scan_items(partition().hash, &KeyRange::all(), &mut |name, item| {
+        assert!(item.is_ok());
+        names.push(name.to_owned());
+        ControlFlow::Continue(())
+    });
+    scanned.unwrap();
+    names
+}
+
+/// Compacts a store, installs the new file up to the step `last`, and opens what a kill at that point leaves.
+fn check(last: Option<InstallStep>) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 1);
+    ["a", "b"].iter().for_each(|name| put(&store, name));
+    store.checkpoint().unwrap();
+    while !store.tree().compact_step().unwrap().is_complete {}
+    put(&store, "c");
+    if let Some(last) = last {
+        store.checkpoint().unwrap();
+        store.tree().mark_clean().unwrap();
+        store.tree().compactor().install(store.tree().nonce, last).unwrap();
+    }
+    drop(store);
+
+    let store = open(dir.path(), 2);
+    assert_eq!(store.epoch(), Epoch(2), "{last:?}: the close is not proven to be clean");
+    assert_eq!(names(&store), ["a", "b", "c"], "{last:?}");
+    assert!(!dir.path().join("compact").exists(), "{last:?}");
+    put(&store, "d");
+    store.close_clean().unwrap();
+    drop(store);
+    let store = open(dir.path(), 3);
+    assert_eq!((store.epoch(), names(&store).len()), (Epoch(2), 4), "{last:?}");
+}
+
+#[test]
+fn a_store_that_is_killed_at_any_step_of_a_compaction_opens_with_all_that_it_held() {
+    check(None);
+    for last in [InstallStep::Marked, InstallStep::Closed, InstallStep::Renamed, InstallStep::CleanedUp] {
+        check(Some(last));
+    }
+}
+
+fn options() -> LmdbOptions {
+    LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
+}
+
+/// Creates a store, overwrites one of its own metadata rows, and opens it again. A refusal must not change the file.
+fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
+    let dir = tempfile::tempdir().unwrap();
+    let store = LmdbTree::open(dir.path(), &options()).unwrap();
+    let mut txn = store.env.write_txn().unwrap();
+    store.tables.of(Keyspace::Environment).put(&mut txn, key, row).unwrap();
+    txn.commit().unwrap();
+    drop(store);
+    let file = || fs::read(dir.path().join("data.mdb")).unwrap();
+    let before = file();
+    LmdbTree::open(dir.path(), &options()).inspect_err(|_| assert!(file() == before, "the file changed"))
+}
+
+#[test]
+fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
+    for older in (1..environment::FORMAT).map(environment::encode_format) {
+        let error = reopen_with(environment::FORMAT_KEY, &older).unwrap_err();
+        assert!(matches!(error, OpenError::OlderFormat { .. }), "{error}");
+        let message = error.to_string();
+        assert!(message.contains("`k2v-cli export`") && message.contains("`k2v-cli import`"), "{message}");
+    }
+}
+
+#[test]
+fn a_newer_format_is_refused_and_left_alone() {
+    let newer = environment::encode_format(environment::FORMAT + 1);
+    let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
+    assert!(matches!(error, OpenError::NewerFormat { found: 7, supported: 6, .. }), "{error}");
+    assert!(error.to_string().contains("format 7"), "{error}");
+}
+
+#[test]
+fn a_row_that_no_version_writes_is_refused() {
+    for (key, row) in [(environment::FORMAT_KEY, &b"x"[..]), (environment::FORMAT_KEY, &[0; 4])] {
+        let error = reopen_with(key, row).unwrap_err();
+        assert!(matches!(error, OpenError::Corrupt { row: "format", .. }), "{error}");
+    }
+    let error = reopen_with(environment::LANE_KEY, b"x").unwrap_err();
+    assert!(matches!(error, OpenError::Corrupt { row: "lane", .. }), "{error}");
+}
+
+#[test]
+fn a_clean_mark_without_its_witness_proves_nothing() {
+    let mark = environment::encode_u64(1);
+    let store = reopen_with(environment::CLEAN_KEY, &mark).unwrap();
+    assert_eq!(store.epoch, Epoch(1));
+    let txn = store.env.read_txn().unwrap();
+    assert_eq!(store.tables.of(Keyspace::Environment).get(&txn, environment::CLEAN_KEY).unwrap(), None);
+}

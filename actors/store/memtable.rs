@@ -1,0 +1,280 @@
+//! The memtable: sorted rows that are in the journal and not yet in the tree.
+//!
+//! A memtable keeps the journal records that hold its rows, and an index of them by key. Both only grow, and all clones
+//! of a memtable share them. A clone is a snapshot: it remembers how many records there were, and ignores the later
+//! ones. So neither a snapshot nor the next insert copies anything.
+//!
+//! Most lookups are for new items, and a Bloom filter answers those without a search.
+
+mod filter;
+mod index;
+
+use super::journal::record::{self, HEAD_BYTES};
+use super::rows::{Keyspace, RawRow, RowBounds, RowChange};
+use super::tree::SpaceNeed;
+use filter::BloomFilter;
+use imbl::OrdMap;
+use index::{IndexKey, RowIndex, RowPlace};
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Memory per key in addition to its records: the key, a place, and a share of nodes that are two thirds full.
+const KEY_OVERHEAD_BYTES: u64 = 128;
+
+/// Memory for each further state of a row.
+const VERSION_OVERHEAD_BYTES: u64 = 16;
+
+/// The newest state of each row, by key. Only the newest of a memtable's clones may insert.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Memtable {
+    shared: Arc<SharedRows>,
+    /// How many of the shared records this clone sees.
+    records: u32,
+    /// The rows of deleted runs once more, without removals. A long run may have absorbed thousands of shorter ones,
+    /// and a search for its beginning must not pass them all.
+    deleted_runs: OrdMap<Vec<u8>, RowPlace>,
+    /// Bloom filter of the item keys.
+    items: BloomFilter,
+    /// Whether a keyspace has rows, by [`Keyspace::index`].
+    is_used: [bool; Keyspace::ALL.len()],
+    item_removals: usize,
+    bytes: u64,
+    need: SpaceNeed,
+}
+
+#[derive(Debug, Default)]
+struct SharedRows {
+    records: boxcar::Vec<Arc<[u8]>>,
+    /// By [`Keyspace::index`].
+    indexes: [RowIndex; Keyspace::ALL.len()],
+}
+
+impl Memtable {
+    /// Inserts the rows of an unpadded record, replacing older states.
+    pub(crate) fn insert(&mut self, record: &Arc<[u8]>) {
+        let number = self.shared.records.push(Arc::clone(record));
+        assert_eq!(number, self.records as usize, "a snapshot does not insert");
+        let mut at = HEAD_BYTES;
+        while let Some((row, next)) = record::row_at(record, at) {
+            self.insert_row(row, RowPlace { record: self.records, at: at as u32 });
+            at = next;
+        }
+        self.records += 1;
+        self.bytes += record.len() as u64;
+    }
+
+    fn insert_row(&mut self, row: RowChange<'_>, place: RowPlace) {
+        self.need = self.need.and(SpaceNeed::of(&row));
+        if row.keyspace == Keyspace::Items {
+            self.items.add(row.key);
+            self.item_removals += usize::from(row.value.is_none());
+        }
+        if row.keyspace == Keyspace::DeletedRuns {
+            match row.value {
+                Some(_) => self.deleted_runs.insert(row.key.to_vec(), place),
+                None => self.deleted_runs.remove(row.key),
+            };
+        }
+        self.is_used[row.keyspace.index()] = true;
+        let is_new = self.shared.indexes[row.keyspace.index()].insert(IndexKey::new(row.key), place);
+        self.bytes += if is_new { KEY_OVERHEAD_BYTES } else { VERSION_OVERHEAD_BYTES };
+    }
+
+    /// Whether no row is in the table.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.is_used.contains(&true)
+    }
+
+    /// How often the row of an item was removed.
+    pub(crate) fn item_removals(&self) -> usize {
+        self.item_removals
+    }
+
+    /// Approximate memory use.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes + self.deleted_runs.len() as u64 * KEY_OVERHEAD_BYTES
+    }
+
+    /// The worst-case space that the rows take in the tree.
+    pub(crate) fn need(&self) -> SpaceNeed {
+        self.need
+    }
+
+    /// `None` if the memtable has no entry for the row, `Some(None)` if the row was removed.
+    pub(crate) fn row(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<&[u8]>> {
+        let index = self.index(keyspace)?;
+        if keyspace == Keyspace::Items && !self.items.may_contain(key) {
+            return None;
+        }
+        self.change(index.get(&IndexKey::new(key), self.records)?).map(|change| change.value)
+    }
+
+    /// The rows of a keyspace between two bounds, ascending or descending.
+    pub(crate) fn range<'t>(
+        &'t self,
+        keyspace: Keyspace,
+        bounds: &RowBounds,
+        descending: bool,
+    ) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
+        let key = |bound: &Bound<Vec<u8>>| bound.as_ref().map(|key| IndexKey::new(key));
+        let scan =
+            |index: &'t RowIndex| index.scan((key(&bounds.0), key(&bounds.1)), descending, self.records);
+        self.index(keyspace).map(scan).into_iter().flatten().filter_map(|place| self.change(place))
+    }
+
+    /// The last row of a deleted run between two bounds that this table does not remove.
+    pub(crate) fn last_deleted_run(&self, bounds: &RowBounds) -> Option<RawRow<'_>> {
+        let bounds = (bounds.0.as_ref(), bounds.1.as_ref());
+        let change = self.change(*self.deleted_runs.range::<_, Vec<u8>>(bounds).next_back()?.1)?;
+        Some((change.key, change.value?))
+    }
+
+    /// The rows of all keyspaces after the [`ordered_key`] `after`, or all rows.
+    pub(crate) fn after<'t>(&'t self, after: Option<&[u8]>) -> impl Iterator<Item = RowChange<'t>> + use<'t> {
+        let (first, key) = after.and_then(<[u8]>::split_first).unwrap_or((&0, &[]));
+        let (first, key) = (*first, key.to_vec());
+        let keyspaces = Keyspace::ALL.into_iter().filter(move |keyspace| *keyspace as u8 >= first);
+        keyspaces.flat_map(move |keyspace| {
+            let low = if keyspace as u8 == first { Bound::Excluded(key.clone()) } else { Bound::Unbounded };
+            self.range(keyspace, &(low, Bound::Unbounded), false)
+        })
+    }
+
+    fn index(&self, keyspace: Keyspace) -> Option<&RowIndex> {
+        self.is_used[keyspace.index()].then(|| &self.shared.indexes[keyspace.index()])
+    }
+
+    fn change(&self, place: RowPlace) -> Option<RowChange<'_>> {
+        let record = self.shared.records.get(place.record as usize)?;
+        record::row_at(record, place.at as usize).map(|(change, _)| change)
+    }
+}
+
+/// Concatenates a keyspace and a key into the bytes that rows are ordered by.
+pub(crate) fn ordered_key(keyspace: Keyspace, key: &[u8]) -> Vec<u8> {
+    let mut ordered = Vec::with_capacity(1 + key.len());
+    ordered.push(keyspace as u8);
+    ordered.extend_from_slice(key);
+    ordered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::index::INLINE_BYTES;
+    use super::*;
+    use crate::journal::RecordStamp;
+    use crate::journal::record::RecordBuilder;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    type Key = (Keyspace, Vec<u8>);
+    type Model = BTreeMap<Key, Option<Vec<u8>>>;
+
+    fn records() -> impl Strategy<Value = Vec<Vec<(Key, Option<Vec<u8>>)>>> {
+        let lengths = prop::sample::select(vec![
+            0,
+            1,
+            2,
+            INLINE_BYTES - 1,
+            INLINE_BYTES,
+            INLINE_BYTES + 1,
+            INLINE_BYTES + 2,
+        ]);
+        let bytes = (lengths, 0..3u8, 0..3u8).prop_map(|(length, first, others)| {
+            let mut key = vec![others; length];
+            key.iter_mut().take(1).for_each(|byte| *byte = first);
+            key
+        });
+        let key = (prop::sample::select(&Keyspace::ALL[..]), bytes);
+        let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..4));
+        prop::collection::vec(prop::collection::vec((key, value), 0..8), 0..8)
+    }
+
+    fn record(rows: &[(Key, Option<Vec<u8>>)]) -> Arc<[u8]> {
+        let mut builder = RecordBuilder::with_capacity(0);
+        for ((keyspace, key), value) in rows {
+            builder.push(&RowChange { keyspace: *keyspace, key, value: value.as_deref() });
+        }
+        let mut record = builder.finish(1, RecordStamp::default(), 0);
+        record.truncate(record::RecordHead::decode(&record).unwrap().bytes());
+        record.into()
+    }
+
+    fn owned(change: RowChange<'_>) -> (Key, Option<Vec<u8>>) {
+        ((change.keyspace, change.key.to_vec()), change.value.map(<[u8]>::to_vec))
+    }
+
+    #[test]
+    fn a_scan_keeps_its_snapshot_while_rows_are_inserted_and_replaced_around_it() {
+        let row =
+            |number: u16, value: u8| ((Keyspace::Items, number.to_be_bytes().to_vec()), Some(vec![value]));
+        let old: Vec<_> = (0..500).map(|number| row(200 + 2 * number, 0)).collect();
+        for descending in [false, true] {
+            let mut table = Memtable::default();
+            table.insert(&record(&old));
+            let snapshot = table.clone();
+            let mut scan = snapshot.range(Keyspace::Items, &(Bound::Unbounded, Bound::Unbounded), descending);
+            let mut scanned = Vec::new();
+            for value in 1..=10 {
+                table.insert(&record(&(0..1400).map(|number| row(number, value)).collect::<Vec<_>>()));
+                scanned.extend(scan.by_ref().take(50).map(owned));
+            }
+            assert_eq!(scan.next(), None);
+            if descending {
+                scanned.reverse();
+            }
+            assert_eq!(scanned, old);
+        }
+    }
+
+    #[test]
+    fn bounds_that_exclude_each_other_select_nothing() {
+        let mut table = Memtable::default();
+        table.insert(&record(&[((Keyspace::Items, vec![1]), None)]));
+        let (one, two) = (vec![1], vec![2]);
+        let excluded = Bound::Excluded(one.clone());
+        for bounds in [(excluded.clone(), excluded), (Bound::Included(two), Bound::Included(one))] {
+            assert_eq!(table.range(Keyspace::Items, &bounds, false).count(), 0);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_table_holds_the_newest_state_of_each_row(records in records(), low in 0..3u8, high in 0..3u8) {
+            let (mut table, mut model) = (Memtable::default(), Model::new());
+            let mut snapshots = Vec::new();
+            for rows in &records {
+                snapshots.push((table.clone(), model.clone()));
+                table.insert(&record(rows));
+                model.extend(rows.iter().cloned());
+            }
+            snapshots.push((table, model));
+            for (table, model) in snapshots {
+                prop_assert_eq!(table.is_empty(), model.is_empty());
+                let all: Model = table.after(None).map(owned).collect();
+                prop_assert_eq!(&all, &model);
+                for ((keyspace, key), value) in &model {
+                    prop_assert_eq!(table.row(*keyspace, key), Some(value.as_deref()));
+                }
+                for keyspace in Keyspace::ALL {
+                    prop_assert_eq!(table.row(keyspace, &[9]), None);
+                    let bounds = (Bound::Included(vec![low.min(high)]), Bound::Excluded(vec![low.max(high), 1]));
+                    let scanned: Vec<_> = table.range(keyspace, &bounds, false).map(owned).collect();
+                    let of_keyspace = model.iter().filter(|((other, key), _)| {
+                        *other == keyspace && *key >= vec![low.min(high)] && *key < vec![low.max(high), 1]
+                    });
+                    let expected: Vec<_> = of_keyspace.map(|(key, value)| (key.clone(), value.clone())).collect();
+                    prop_assert_eq!(&scanned, &expected);
+                    let descending = table.range(keyspace, &bounds, true).map(owned);
+                    prop_assert!(descending.eq(expected.into_iter().rev()));
+                    let all = table.range(keyspace, &(Bound::Unbounded, Bound::Unbounded), true).count();
+                    prop_assert_eq!(all, model.keys().filter(|(other, _)| *other == keyspace).count());
+                }
+                if let Some((key, _)) = model.iter().nth(model.len() / 2) {
+                    let after = ordered_key(key.0, &key.1);
+                    prop_assert_eq!(table.after(Some(&after)).count(), model.range(key..).count() - 1);
+                }
+            }
+        }
+    }
+}

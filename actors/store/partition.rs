@@ -1,0 +1,176 @@
+//! A partition's state: its counters, the number and size of its rows, and its digest.
+//!
+//! The state changes in the same commit as the items. Which row holds it depends on the partition's content:
+//!
+//! | the partition has | row in `names` | row in `partitions` |
+//! |---|---|---|
+//! | an item that is not only tombstones | its names | counters, rows, digest, size |
+//! | rows, but only tombstones | its names, rows, digest, size | none: a listing does not come across it |
+//! | no row | none | none |
+
+use super::counters::{CountersDelta, PartitionCounters};
+use super::digest::item_digest;
+use serde::{Deserialize, Serialize};
+use troupe_base::ids::{Partition, PartitionHash, SortKey};
+use troupe_causality::Item;
+
+/// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the store's format.
+const SIBLING_BYTES: usize = 16;
+
+/// The totals over a partition's items.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PartitionState {
+    /// The counters that the index reports.
+    pub counters: PartitionCounters,
+    /// Rows of items, tombstones included.
+    pub rows: u64,
+    /// XOR of the items' digests ([`item_digest`]).
+    #[serde(with = "postcard::fixint::le")]
+    pub digest: u64,
+    /// The size of the rows: sort keys and all siblings, including duplicates and tombstones.
+    pub stored_bytes: u64,
+}
+
+/// A change of a [`PartitionState`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PartitionDelta {
+    /// Change of the counters.
+    pub counters: CountersDelta,
+    /// Change of `rows`.
+    pub rows: i64,
+    /// XOR of the digests before and after.
+    pub digest: u64,
+    /// Change of `stored_bytes`.
+    pub stored_bytes: i64,
+}
+
+impl PartitionState {
+    /// One item's contribution to its partition.
+    pub fn of(partition: PartitionHash, sort_key: &str, item: &Item<'_>) -> PartitionState {
+        PartitionState {
+            counters: PartitionCounters::of(item),
+            rows: u64::from(!item.is_empty()),
+            digest: item_digest(partition, sort_key, item),
+            stored_bytes: stored_bytes(sort_key, item),
+        }
+    }
+
+    /// Applies a delta. `None` if a number would become negative or counters would remain without rows, which means
+    /// that a write was miscounted.
+    pub fn checked_add(self, delta: PartitionDelta) -> Option<PartitionState> {
+        let state = PartitionState {
+            counters: self.counters.checked_add(delta.counters)?,
+            rows: self.rows.checked_add_signed(delta.rows)?,
+            digest: self.digest ^ delta.digest,
+            stored_bytes: self.stored_bytes.checked_add_signed(delta.stored_bytes)?,
+        };
+        (state.rows > 0 || !state.is_listed()).then_some(state)
+    }
+
+    /// The delta from this state to `other`.
+    pub fn to(self, other: PartitionState) -> PartitionDelta {
+        let change = |new: u64, old: u64| new.wrapping_sub(old).cast_signed();
+        PartitionDelta {
+            counters: self.counters.to(other.counters),
+            rows: change(other.rows, self.rows),
+            stored_bytes: change(other.stored_bytes, self.stored_bytes),
+            digest: self.digest ^ other.digest,
+        }
+    }
+
+    /// The state of the union of two disjoint sets of items.
+    #[must_use]
+    pub fn and(self, other: PartitionState) -> PartitionState {
+        PartitionState {
+            counters: self.counters.and(other.counters),
+            rows: self.rows.saturating_add(other.rows),
+            stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
+            digest: self.digest ^ other.digest,
+        }
+    }
+
+    /// How many items hold no value.
+    pub fn tombstones(&self) -> u64 {
+        self.rows.saturating_sub(self.counters.entries)
+    }
+
+    /// Whether the index lists the partition.
+    pub fn is_listed(&self) -> bool {
+        self.counters != PartitionCounters::default()
+    }
+}
+
+impl PartitionDelta {
+    /// The sum of two deltas; `None` on overflow.
+    pub fn checked_add(self, other: PartitionDelta) -> Option<PartitionDelta> {
+        Some(PartitionDelta {
+            counters: self.counters.checked_add(other.counters)?,
+            rows: self.rows.checked_add(other.rows)?,
+            stored_bytes: self.stored_bytes.checked_add(other.stored_bytes)?,
+            digest: self.digest ^ other.digest,
+        })
+    }
+
+    /// The delta for an item that changes from `old` to `new`. An empty item has no row.
+    pub fn between(
+        partition: PartitionHash,
+        sort_key: &SortKey,
+        old: &Item<'_>,
+        new: &Item<'_>,
+    ) -> PartitionDelta {
+        let digest = |item: &Item<'_>| item_digest(partition, sort_key.as_str(), item);
+        let size = |item: &Item<'_>| stored_bytes(sort_key.as_str(), item).cast_signed();
+        PartitionDelta {
+            counters: CountersDelta::between(old, new),
+            rows: i64::from(!new.is_empty()) - i64::from(!old.is_empty()),
+            digest: digest(old) ^ digest(new),
+            stored_bytes: size(new) - size(old),
+        }
+    }
+}
+
+/// A partition that has rows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredPartition {
+    /// Its bucket, key and hash.
+    pub partition: Partition,
+    /// Its stored state.
+    pub state: PartitionState,
+}
+
+/// Leaves out the item's context, which differs between replicas that hold the same values.
+fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
+    let siblings = item.siblings().map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
+    if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>()) as u64 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::{ActorId, BucketId, PartitionKey};
+    use troupe_causality::{Dot, Value};
+
+    #[test]
+    fn a_delta_takes_a_partition_from_the_old_item_to_the_new_one() {
+        let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("p").unwrap());
+        let sort_key = SortKey::new("s").unwrap();
+        let mut item = Item::empty();
+        let mut state = PartitionState::default();
+        for (time, value) in
+            [(1, Value::Bytes(b"abc".into())), (2, Value::Tombstone), (3, Value::Bytes(b"".into()))]
+        {
+            let old = item.clone();
+            let context = old.token_context();
+            item.write(Dot { actor: ActorId(1), time }, &context, value);
+            let delta = PartitionDelta::between(partition.hash, &sort_key, &old, &item);
+            state = state.checked_add(delta).unwrap();
+            assert_eq!(state, PartitionState::of(partition.hash, "s", &item));
+            assert_eq!((state.rows, state.is_listed()), (1, !item.is_tombstone()));
+        }
+        let gone = PartitionDelta::between(partition.hash, &sort_key, &item, &Item::empty());
+        assert_eq!(state.checked_add(gone), Some(PartitionState::default()));
+        assert_eq!(PartitionState::default().checked_add(gone), None, "a row too few");
+        let row_only = PartitionDelta { rows: -1, ..PartitionDelta::default() };
+        assert_eq!(state.checked_add(row_only), None, "counters without a row");
+    }
+}

@@ -1,0 +1,189 @@
+//! The schedule: which items have values that expire, ordered by time. It changes in the same commit as the items.
+
+use super::counters::{CountersDelta, PartitionCounters};
+use super::keys::expiries;
+use super::rows::{Keyspace, RowView};
+use super::{Snapshot, StoreError};
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ItemKey, Partition, PartitionHash};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Expiry, Item, Value};
+
+/// Names a row of the schedule.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScheduleKey {
+    /// When values of the item expire.
+    pub at: Expiry,
+    /// The item.
+    pub item: ItemKey,
+}
+
+/// A row of the schedule.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ScheduleRow<'s> {
+    /// When values of the item expire.
+    pub at: Expiry,
+    /// The item's partition.
+    pub partition: PartitionHash,
+    /// The item within the partition.
+    pub sort_key: &'s str,
+    /// How the partition's counters change then.
+    pub delta: CountersDelta,
+}
+
+/// A change to one of an item's rows in the schedule: its new [`ScheduleRow::delta`], or `None` to remove it.
+pub type ScheduleChange = (Expiry, Option<CountersDelta>);
+
+/// Those of `rows` that the schedule still has, each with its partition.
+///
+/// # Errors
+/// [`StoreError`].
+pub fn still_scheduled(
+    snapshot: &impl Snapshot,
+    rows: Vec<ScheduleKey>,
+) -> Result<Vec<(Partition, ScheduleKey)>, StoreError> {
+    let mut named: Vec<(Partition, ScheduleKey)> = Vec::with_capacity(rows.len());
+    for row in rows {
+        if !snapshot.is_scheduled(&row)? {
+            continue;
+        }
+        let hash = row.item.partition;
+        match named
+            .last()
+            .map(|(last, _)| last)
+            .filter(|last| last.hash == hash && **last != Partition::unnamed(hash))
+            .cloned()
+        {
+            Some(partition) => named.push((partition, row)),
+            None => match snapshot.partition(hash)? {
+                Some(stored) => named.push((stored.partition, row)),
+                // An item whose partition has lost its names cannot be counted. The row check removes it.
+                None if snapshot.item(&row.item)?.is_some() => {}
+                None => named.push((Partition::unnamed(hash), row)),
+            },
+        }
+    }
+    Ok(named)
+}
+
+/// The changes to the schedule when an item changes from `old` to `new`. There are none if no value expires.
+pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
+    if old.next_expiry().is_none() && new.next_expiry().is_none() {
+        return Vec::new();
+    }
+    let (old, new) = (rows_of(old), rows_of(new));
+    let removed = old
+        .keys()
+        .filter(|at| !new.contains_key(at) && !is_on(Mutation::ScheduleRowKept))
+        .map(|at| (*at, None));
+    let put = new.iter().filter(|(at, delta)| old.get(at) != Some(delta));
+    removed.chain(put.map(|(at, delta)| (*at, Some(*delta)))).collect()
+}
+
+/// Whether more values of the item expire than before, so that the schedule may grow.
+pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
+    let expiring = |item: &Item<'_>| item.siblings().filter(|(_, value)| value.expiry().is_some()).count();
+    expiring(new) > expiring(old)
+}
+
+/// For each second in which values of the item expire, the change of its counters.
+fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
+    // The values and bytes that end. Of equal values only the last to expire counts.
+    let times = item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::scheduled);
+    let mut ending: BTreeMap<Expiry, (u64, u64)> = times.map(|at| (at, (0, 0))).collect();
+    for (at, value) in item.values().into_iter().filter_map(|value| value.expiry().zip(value.bytes())) {
+        let (values, bytes) = ending.entry(at.scheduled()).or_default();
+        (*values, *bytes) = (*values + 1, *bytes + value.len() as u64);
+    }
+    let mut counters = PartitionCounters::of(item);
+    let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
+    let row = |(at, (values, bytes)): (Expiry, (u64, u64))| {
+        let (values, bytes) = (counters.values - values, counters.bytes - bytes);
+        let (entries, conflicts) = (u64::from(values > 0), u64::from(values + u64::from(has_deletion) > 1));
+        let after = PartitionCounters { entries, conflicts, values, bytes };
+        (at, std::mem::replace(&mut counters, after).to(after))
+    };
+    ending.into_iter().map(row).collect()
+}
+
+/// See [`super::Snapshot::scan_due`].
+pub(super) fn scan_due<'v>(
+    view: &'v impl RowView,
+    after: Option<&ScheduleKey>,
+    now: WallMs,
+    visit: &mut dyn FnMut(ScheduleRow<'v>) -> ControlFlow<()>,
+) -> Result<(), StoreError> {
+    let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.raw()));
+    let high = Bound::Excluded((now.0 / 1000 + 1).to_be_bytes().to_vec());
+    for row in view.range(Keyspace::Expiries, (low, high), false)? {
+        let (key, row) = row?;
+        // Reads go by the items, so a damaged row here hides nothing and fails no request.
+        let Some((at, partition, sort_key)) = expiries::split_key(key) else { continue };
+        let delta = expiries::decode(row).unwrap_or_default();
+        if visit(ScheduleRow { at, partition, sort_key, delta }).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl ScheduleKey {
+    pub(super) fn raw(&self) -> Vec<u8> {
+        expiries::key(self.at, self.item.partition, self.item.sort_key.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use troupe_base::ids::ActorId;
+    use troupe_causality::{Context, Dot};
+
+    fn item() -> impl Strategy<Value = Item<'static>> {
+        let value = prop::option::of(("[ab]{0,2}", prop::option::of(1..5_u64)));
+        prop::collection::vec(value, 0..6).prop_map(|values| {
+            let mut item = Item::empty();
+            for (time, value) in (1..).zip(values) {
+                let value = value.map_or(Value::Tombstone, |(text, at)| {
+                    Value::until(text.into_bytes().into(), at.and_then(Expiry::at))
+                });
+                item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+            }
+            item
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn the_rows_that_are_due_take_the_counters_to_those_of_the_expired_item(mut item in item(), now in 0..6000_u64) {
+            let due = rows_of(&item).into_iter().filter(|(at, _)| at.is_due(WallMs(now)));
+            let counted = due.map(|(_, delta)| delta).try_fold(PartitionCounters::of(&item), PartitionCounters::checked_add);
+            item.expire(WallMs(now));
+            prop_assert_eq!(counted, Some(PartitionCounters::of(&item)));
+        }
+
+        #[test]
+        fn the_changes_take_the_rows_of_the_old_item_to_those_of_the_new_one(old in item(), new in item()) {
+            let mut rows = rows_of(&old);
+            for (at, change) in changes(&old, &new) {
+                match change {
+                    Some(delta) => rows.insert(at, delta),
+                    None => rows.remove(&at),
+                };
+            }
+            prop_assert_eq!(rows, rows_of(&new));
+        }
+
+        /// A full disk accepts only writes that add nothing.
+        #[test]
+        fn expiring_only_removes_rows(old in item(), now in 0..6000_u64) {
+            let mut new = old.clone();
+            new.expire(WallMs(now));
+            prop_assert!(changes(&old, &new).iter().all(|(_, delta)| delta.is_none()));
+            prop_assert!(new.encoded_bytes() <= old.encoded_bytes());
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! The totals of each bucket in a store, kept in memory so that no request scans the partitions.
+//!
+//! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
+//! cluster's total can only be summed by shard.
+
+use super::counters::{CountersDelta, PartitionCounters};
+use super::partition::{PartitionDelta, PartitionState};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use troupe_base::ids::{BucketId, Partition, ShardIndex};
+use troupe_base::limits::QUOTA_ITEM_BYTES;
+
+/// A bucket's totals in one or more shards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BucketTotal {
+    /// Partitions that the index lists.
+    pub partitions: u64,
+    /// The sums of their counters.
+    pub counters: PartitionCounters,
+    /// Items, including deleted ones until their tombstones are collected.
+    pub stored_items: u64,
+    /// Their keys, values and overhead.
+    pub stored_bytes: u64,
+}
+
+/// A change of the totals that quotas limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Growth {
+    /// Change of [`BucketTotal::stored_items`].
+    pub items: i64,
+    /// Change of [`BucketTotal::stored_bytes`].
+    pub bytes: i64,
+}
+
+impl Growth {
+    /// The growth that a partition's delta causes. Each item is charged for the partition key.
+    pub fn of(partition: &Partition, delta: PartitionDelta) -> Growth {
+        let per_item = QUOTA_ITEM_BYTES + partition.key.as_str().len() as i64;
+        Growth {
+            items: delta.rows,
+            bytes: delta.rows.saturating_mul(per_item).saturating_add(delta.stored_bytes),
+        }
+    }
+
+    /// The sum, saturating.
+    pub fn and(self, other: Growth) -> Growth {
+        Growth {
+            items: self.items.saturating_add(other.items),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct BucketEntry {
+    sum: BucketTotal,
+    shards: BTreeMap<ShardIndex, BucketTotal>,
+}
+
+/// By bucket.
+#[derive(Debug, Default)]
+pub(super) struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>);
+
+/// Whether a commit adds a partition to the index or removes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum IndexChange {
+    Begins,
+    Stays,
+    Ends,
+}
+
+/// By bucket and shard: how the counters change when some expired values are deleted.
+pub type ExpiredTotals = BTreeMap<(BucketId, ShardIndex), CountersDelta>;
+
+/// The sums, as of the store's last commit, and without the expired values that are known to await their deletion.
+#[derive(Debug, Default)]
+pub struct BucketTotals {
+    stored: RwLock<TotalsByBucket>,
+    expired: RwLock<ExpiredTotals>,
+}
+
+impl BucketTotals {
+    /// A bucket's total.
+    pub fn of(&self, bucket: BucketId) -> BucketTotal {
+        let stored = self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default();
+        self.without_expired(bucket, stored, |_| true)
+    }
+
+    /// A bucket's total in the selected shards.
+    pub fn of_shards(&self, bucket: BucketId, is_asked: impl Fn(ShardIndex) -> bool) -> BucketTotal {
+        let totals = self.read();
+        let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
+        let asked = shards.filter(|(shard, _)| is_asked(**shard)).map(|(_, total)| *total);
+        self.without_expired(bucket, asked.fold(BucketTotal::default(), BucketTotal::and), &is_asked)
+    }
+
+    /// Leaves these expired values out of the totals from now on.
+    pub fn hide(&self, values: &ExpiredTotals) {
+        let mut expired = self.expired.write().unwrap_or_else(PoisonError::into_inner);
+        for (key, delta) in values {
+            let sum = expired.entry(*key).or_default();
+            *sum = sum.checked_add(*delta).unwrap_or(*sum);
+        }
+    }
+
+    /// Undoes [`BucketTotals::hide`] for values that are about to be deleted, so that they are not left out twice.
+    pub fn unhide(&self, values: &ExpiredTotals) {
+        self.hide(&values.iter().map(|(key, delta)| (*key, delta.negated())).collect());
+    }
+
+    /// Undoes every [`BucketTotals::hide`].
+    pub fn unhide_all(&self) {
+        self.expired.write().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    fn without_expired(
+        &self,
+        bucket: BucketId,
+        stored: BucketTotal,
+        is_asked: impl Fn(ShardIndex) -> bool,
+    ) -> BucketTotal {
+        let expired = self.expired.read().unwrap_or_else(PoisonError::into_inner);
+        let of_bucket = expired.range((bucket, ShardIndex::FIRST)..).take_while(|((of, _), _)| *of == bucket);
+        // A value that was written when it had expired already is unhidden without having been hidden.
+        let deltas = of_bucket.filter(|((_, shard), delta)| is_asked(*shard) && delta.bytes <= 0);
+        deltas.fold(stored, |total, (_, delta)| BucketTotal {
+            counters: total.counters.checked_add(*delta).unwrap_or(total.counters),
+            stored_bytes: total.stored_bytes.saturating_add_signed(delta.bytes),
+            ..total
+        })
+    }
+
+    /// What is stored of each bucket, expired values included.
+    pub fn all(&self) -> Vec<(BucketId, BucketTotal)> {
+        self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
+    }
+
+    pub(super) fn replace(&self, totals: TotalsByBucket) {
+        *self.write() = totals;
+    }
+
+    /// Applies the changes of a committed group.
+    pub(super) fn committed<'p>(
+        &self,
+        changes: impl Iterator<Item = (&'p Partition, PartitionDelta, IndexChange)>,
+    ) {
+        let mut totals = self.write();
+        for (partition, delta, listing) in changes {
+            totals.change(partition, delta, listing);
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, TotalsByBucket> {
+        self.stored.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, TotalsByBucket> {
+        self.stored.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TotalsByBucket {
+    /// Counts a partition that has rows.
+    pub(super) fn add(&mut self, partition: &Partition, state: PartitionState) {
+        self.change(
+            partition,
+            PartitionState::default().to(state),
+            IndexChange::between(false, state.is_listed()),
+        );
+    }
+
+    fn change(&mut self, partition: &Partition, delta: PartitionDelta, listing: IndexChange) {
+        let (bucket, shard, growth) = (partition.bucket, partition.shard(), Growth::of(partition, delta));
+        let of_bucket = self.0.entry(bucket).or_default();
+        let of_shard = of_bucket.shards.entry(shard).or_default();
+        for total in [&mut of_bucket.sum, of_shard] {
+            // The commit checked each partition's counters, so their sum cannot become negative.
+            total.counters = total.counters.checked_add(delta.counters).unwrap_or_default();
+            total.stored_items = total.stored_items.saturating_add_signed(growth.items);
+            total.stored_bytes = total.stored_bytes.saturating_add_signed(growth.bytes);
+            total.partitions = match listing {
+                IndexChange::Begins => total.partitions + 1,
+                IndexChange::Stays => total.partitions,
+                IndexChange::Ends => total.partitions.saturating_sub(1),
+            };
+        }
+        if *of_shard == BucketTotal::default() {
+            of_bucket.shards.remove(&shard);
+        }
+        if of_bucket.shards.is_empty() {
+            self.0.remove(&bucket);
+        }
+    }
+}
+
+impl BucketTotal {
+    /// The sum, saturating.
+    #[must_use]
+    pub fn and(self, other: BucketTotal) -> BucketTotal {
+        BucketTotal {
+            partitions: self.partitions.saturating_add(other.partitions),
+            counters: self.counters.and(other.counters),
+            stored_items: self.stored_items.saturating_add(other.stored_items),
+            stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
+        }
+    }
+}
+
+impl IndexChange {
+    pub(super) fn between(was_listed: bool, is_listed: bool) -> IndexChange {
+        match (was_listed, is_listed) {
+            (false, true) => IndexChange::Begins,
+            (true, false) => IndexChange::Ends,
+            (true, true) | (false, false) => IndexChange::Stays,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::PartitionKey;
+
+    #[test]
+    fn expired_values_are_left_out_of_their_bucket_and_shard_until_they_are_deleted() {
+        let [partition, other] =
+            [1, 2].map(|id| Partition::new(BucketId([id; 32]), PartitionKey::new("p").unwrap()));
+        let values =
+            |count| CountersDelta { entries: count, conflicts: 0, values: count, bytes: 100 * count };
+        let totals = BucketTotals::default();
+        let commit = |partition, count| {
+            let delta = PartitionDelta {
+                counters: values(count),
+                stored_bytes: 100 * count,
+                ..PartitionDelta::default()
+            };
+            totals.committed([(partition, delta, IndexChange::Stays)].into_iter());
+        };
+        let expired =
+            |count: i64| ExpiredTotals::from([((partition.bucket, partition.shard()), values(-count))]);
+        let shown = |total: BucketTotal| (total.counters.entries, total.stored_bytes);
+        commit(&partition, 10);
+        commit(&other, 10);
+        totals.hide(&expired(6));
+        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
+        assert_eq!(shown(totals.of_shards(partition.bucket, |shard| shard == partition.shard())), (4, 400));
+        assert_eq!(shown(totals.of(other.bucket)), (10, 1000));
+        totals.unhide(&expired(2));
+        commit(&partition, -2);
+        assert_eq!(shown(totals.of(partition.bucket)), (4, 400));
+        totals.unhide(&expired(5));
+        assert_eq!(shown(totals.of(partition.bucket)), (8, 800), "never more than what is stored");
+    }
+}

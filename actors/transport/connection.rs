@@ -1,0 +1,300 @@
+//! The protocol of one link after the handshake: what each frame means, and when the link ends. It does no I/O.
+//!
+//! ```text
+//! frames ──▶ receive ──▶ effect        tick ──▶ ping, expired requests, silence
+//! ```
+
+use super::frame::{self, Frame, FrameError, Head};
+use super::hello::Goodbye;
+use super::outbox::{Encoded, OutgoingMessage};
+use super::pending::Pending;
+use super::round_trip::RoundTrip;
+use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use bytes::Bytes;
+use std::time::{Duration, Instant};
+use troupe_base::ids::ClusterId;
+use troupe_base::limits::{
+    LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, LINK_SUSPECT_MS,
+    MESSAGE_BYTES_MAX, PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
+    PING_TIMEOUT_MS,
+};
+
+/// Bytes of a message's head, in addition to its body.
+const HEAD_BYTES_MAX: usize = 64;
+
+/// The action that a frame causes. `A` is the recipient of a request's outcome.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) enum Effect<A> {
+    /// Serve a request, then call [`LinkProtocol::served`] with its size. The peer waits at most `deadline`.
+    Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
+    /// Deliver a one-way message.
+    Tell { subsystem: Subsystem, body: Bytes },
+    /// Deliver the outcome of a request.
+    Ended { recipient: A, outcome: Result<Bytes, RequestError> },
+    /// Send this back.
+    Reply(OutgoingMessage<A>),
+    /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
+    Pinged {
+        sent_us: u64,
+        cluster: Option<ClusterId>,
+        environments: Vec<Environment>,
+        condition: NodeCondition,
+    },
+    /// The ping with this number was answered, and the round trip measured.
+    Measured { sent_us: u64 },
+    /// The peer skipped a frame of this kind, because it runs an older version.
+    NotUnderstood { kind: u8 },
+}
+
+/// Why a link ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    /// The received bytes are not valid frames.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// A frame has another wire version than was agreed on.
+    #[error("a frame of wire version {0}")]
+    Version(u8),
+    /// The pieces of a message exceed the message limit.
+    #[error("a message of more than {MESSAGE_BYTES_MAX} bytes")]
+    MessageTooLong,
+    /// A frame that is not allowed after the handshake.
+    #[error("an unexpected frame")]
+    OutOfPlace,
+    /// The peer closed the link with a reason.
+    #[error("{0}")]
+    Goodbye(Goodbye),
+    /// The peer was silent for too long, or answered no ping.
+    #[error("the peer answered no ping for {PING_TIMEOUT_MS} ms, or was silent for {LINK_SILENCE_MS_MAX} ms")]
+    Silent,
+}
+
+/// The work that is due at a tick.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Due<A> {
+    /// A ping with this number.
+    pub(crate) ping: Option<u64>,
+    /// These requests have not been answered in time.
+    pub(crate) expired: Vec<A>,
+}
+
+/// The protocol state of one link.
+pub(crate) struct LinkProtocol<A> {
+    version: u8,
+    opened: Instant,
+    last_received: Instant,
+    pinged: Option<Instant>,
+    ticked: Instant,
+    /// When the oldest unanswered ping was sent, plus the time for which this node has been paused since.
+    unanswered: Option<Instant>,
+    pending: Pending<A>,
+    round_trip: RoundTrip,
+    /// The pieces of a long message received so far.
+    assembly: Vec<u8>,
+    served: usize,
+    /// Bytes of the short and of the long requests that are being served.
+    served_bytes: [usize; 2],
+    /// The error of the requests that are pending when the link ends.
+    unanswered_error: RequestError,
+}
+
+impl<A> LinkProtocol<A> {
+    /// A link on which both sides have agreed on the wire version `version`.
+    pub(crate) fn new(now: Instant, version: u8) -> LinkProtocol<A> {
+        LinkProtocol {
+            version,
+            opened: now,
+            last_received: now,
+            pinged: None,
+            ticked: now,
+            unanswered: None,
+            pending: Pending::new(),
+            round_trip: RoundTrip::default(),
+            assembly: Vec::new(),
+            served: 0,
+            served_bytes: [0; 2],
+            unanswered_error: UnknownOutcome::LinkLost.into(),
+        }
+    }
+
+    /// The wire version.
+    pub(crate) fn version(&self) -> u8 {
+        self.version
+    }
+
+    /// Requests that wait for their answers.
+    pub(crate) fn pending(&mut self) -> &mut Pending<A> {
+        &mut self.pending
+    }
+
+    /// The peer's response times.
+    pub(crate) fn round_trip(&self) -> &RoundTrip {
+        &self.round_trip
+    }
+
+    /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
+    pub(crate) fn receive(
+        &mut self,
+        now: Instant,
+        frame: Frame<'_>,
+        answer_bytes: usize,
+    ) -> Result<Option<Effect<A>>, LinkError> {
+        self.last_received = now;
+        if frame.version != self.version {
+            return Err(LinkError::Version(frame.version));
+        }
+        let Head::Piece { is_last } = frame.head else {
+            return self.message(now, frame.head, frame.body, answer_bytes);
+        };
+        if self.assembly.len() + frame.body.len() > MESSAGE_BYTES_MAX + HEAD_BYTES_MAX {
+            return Err(LinkError::MessageTooLong);
+        }
+        self.assembly.extend_from_slice(frame.body);
+        if !is_last {
+            return Ok(None);
+        }
+        let message = std::mem::take(&mut self.assembly);
+        let (head, body) = frame::read_message(&message)?;
+        self.message(now, head, body, answer_bytes)
+    }
+
+    /// Handles a frame of a kind that this version does not know.
+    pub(crate) fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
+        self.last_received = now;
+        Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
+    }
+
+    fn message(
+        &mut self,
+        now: Instant,
+        head: Head,
+        body: &[u8],
+        answer_bytes: usize,
+    ) -> Result<Option<Effect<A>>, LinkError> {
+        // Bodies are copied, so that keeping a small one does not pin the whole read buffer.
+        let body = || Bytes::copy_from_slice(body);
+        match head {
+            Head::Request { id, deadline_ms, subsystem } => {
+                Ok(Some(self.request(id, deadline_ms, subsystem, body(), answer_bytes)))
+            }
+            Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
+            Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
+            Head::Tell { subsystem } => {
+                Ok(Subsystem::from_number(subsystem)
+                    .map(|subsystem| Effect::Tell { subsystem, body: body() }))
+            }
+            Head::Ping { sent_us, cluster, mut environments, mut condition } => {
+                environments.truncate(PEER_ENVIRONMENTS_MAX);
+                condition.truncate();
+                Ok(Some(Effect::Pinged { sent_us, cluster, environments, condition }))
+            }
+            Head::Pong { sent_us } => {
+                let sent = self.opened + Duration::from_micros(sent_us.min(self.micros(now)));
+                self.unanswered = None;
+                self.round_trip.pong(now.saturating_duration_since(sent));
+                Ok(Some(Effect::Measured { sent_us }))
+            }
+            Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
+            Head::Goodbye(goodbye) => {
+                // A stopping peer has answered every request that it began, unless the deadline passed. It counts
+                // deadlines in whole milliseconds.
+                if goodbye == Goodbye::Stopping && !self.pending.is_any_due_by(now + Duration::from_millis(1))
+                {
+                    self.unanswered_error = Refusal::Stopping.into();
+                }
+                Err(LinkError::Goodbye(goodbye))
+            }
+            Head::Hello(_) | Head::Piece { .. } => Err(LinkError::OutOfPlace),
+        }
+    }
+
+    fn request(
+        &mut self,
+        id: u64,
+        deadline_ms: u32,
+        subsystem: u8,
+        body: Bytes,
+        answer_bytes: usize,
+    ) -> Effect<A> {
+        let refuse = |refusal| Effect::Reply(OutgoingMessage::Answer { id, answer: Err(refusal) });
+        // A refusal also counts, until it is encoded like any answer.
+        self.served += 1;
+        let held_bytes = &mut self.served_bytes[usize::from(body.len() > PIECE_BYTES_MAX)];
+        let is_too_much = *held_bytes > 0 && *held_bytes + body.len() > LINK_SERVED_BYTES_MAX;
+        if self.served > LINK_SERVED_MAX || is_too_much || answer_bytes > LINK_ANSWER_BYTES_MAX {
+            return refuse(Refusal::Busy);
+        }
+        let Some(subsystem) = Subsystem::from_number(subsystem) else { return refuse(Refusal::NotServed) };
+        *held_bytes += body.len();
+        Effect::Serve { id, subsystem, body, deadline: Duration::from_millis(deadline_ms.into()) }
+    }
+
+    /// Records that a request of `body_bytes` was answered or timed out.
+    pub(crate) fn served(&mut self, body_bytes: usize, is_answered: bool) {
+        self.served_bytes[usize::from(body_bytes > PIECE_BYTES_MAX)] -= body_bytes;
+        if !is_answered {
+            self.served -= 1;
+        }
+    }
+
+    /// Records that queued messages were encoded as frames.
+    pub(crate) fn record_encoded(&mut self, encoded: &Encoded<A>) {
+        self.served -= encoded.answers;
+    }
+
+    fn ended(&mut self, now: Instant, id: u64, outcome: Result<Bytes, RequestError>) -> Option<Effect<A>> {
+        let (recipient, time) = self.pending.answered(now, id)?;
+        if outcome.is_ok() {
+            self.round_trip.answer(time);
+        }
+        Some(Effect::Ended { recipient, outcome })
+    }
+
+    /// Returns the work that is due, or an error if the link timed out. Ticks are at most [`PING_INTERVAL_MS`] apart,
+    /// unless this node is paused.
+    pub(crate) fn tick(&mut self, now: Instant) -> Result<Due<A>, LinkError> {
+        let since = |moment| now.saturating_duration_since(moment);
+        // The answer to a ping may have arrived while this node could not read it.
+        let paused = since(std::mem::replace(&mut self.ticked, now))
+            .saturating_sub(Duration::from_millis(PING_INTERVAL_MS));
+        self.unanswered = self.unanswered.map(|sent| sent + paused);
+        if self.unanswered.is_some_and(|sent| since(sent) >= Duration::from_millis(PING_TIMEOUT_MS))
+            || since(self.last_received) >= Duration::from_millis(LINK_SILENCE_MS_MAX)
+        {
+            return Err(LinkError::Silent);
+        }
+        let is_busy = self.pending.is_any_waiting();
+        let interval = Duration::from_millis(if is_busy { PING_INTERVAL_BUSY_MS } else { PING_INTERVAL_MS });
+        let is_due = self.pinged.is_none_or(|pinged| since(pinged) >= interval);
+        let ping = is_due.then(|| self.ping(now));
+        Ok(Due { ping, expired: self.pending.expired(now).collect() })
+    }
+
+    /// Whether a ping has been unanswered for [`LINK_SUSPECT_MS`].
+    pub(crate) fn is_suspected(&self, now: Instant) -> bool {
+        self.unanswered
+            .is_some_and(|sent| now.saturating_duration_since(sent) >= Duration::from_millis(LINK_SUSPECT_MS))
+    }
+
+    /// Records a ping and returns its number. The numbers ascend.
+    pub(crate) fn ping(&mut self, now: Instant) -> u64 {
+        self.pinged = Some(now);
+        self.unanswered.get_or_insert(now);
+        self.micros(now)
+    }
+
+    /// Closes the link. Returns the recipients of all pending requests, and the error for them.
+    pub(crate) fn close(self) -> (impl Iterator<Item = A>, RequestError) {
+        (self.pending.into_recipients(), self.unanswered_error)
+    }
+
+    fn micros(&self, now: Instant) -> u64 {
+        u64::try_from(now.saturating_duration_since(self.opened).as_micros()).unwrap_or(u64::MAX)
+    }
+}
+
+/// The error for a request that timed out in the queue.
+pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,256 @@
+use super::*;
+use crate::outbox::Outbox;
+use troupe_base::limits::{LINK_TICK_MS, PIECE_BYTES_MAX};
+
+type Conn = LinkProtocol<&'static str>;
+
+struct Linked {
+    connection: Conn,
+    now: Instant,
+}
+
+impl Linked {
+    fn new() -> Linked {
+        let now = troupe_base::clock::monotonic_now();
+        Linked { connection: LinkProtocol::new(now, 1), now }
+    }
+
+    fn receive(&mut self, head: Head, body: &[u8]) -> Result<Option<Effect<&'static str>>, LinkError> {
+        self.connection.receive(self.now, Frame { version: 1, head, body, bytes: 0 }, 0)
+    }
+
+    fn request(&mut self, subsystem: u8, body: &[u8]) -> Effect<&'static str> {
+        self.receive(Head::Request { id: 7, deadline_ms: 50, subsystem }, body).unwrap().unwrap()
+    }
+
+    /// Ticks for `time_ms`, with a peer that answers pings or does not. The error is the time until the link was lost.
+    fn run(&mut self, time_ms: u64, answers_pings: bool) -> Result<(), u64> {
+        for tick in 1..=time_ms / LINK_TICK_MS {
+            self.now += Duration::from_millis(LINK_TICK_MS);
+            let due = self.connection.tick(self.now).map_err(|_| tick * LINK_TICK_MS)?;
+            if let Some(sent_us) = due.ping.filter(|_| answers_pings) {
+                self.receive(Head::Pong { sent_us }, b"").unwrap();
+            }
+        }
+        Ok(())
+    }
+
+    fn with_a_waiting_request() -> Linked {
+        let mut linked = Linked::new();
+        linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(60), "asker");
+        linked
+    }
+}
+
+fn refused(refusal: Refusal) -> Effect<&'static str> {
+    Effect::Reply(OutgoingMessage::Answer { id: 7, answer: Err(refusal) })
+}
+
+#[test]
+fn a_request_is_served_and_an_answer_ends_one() {
+    let mut linked = Linked::new();
+    let deadline = Duration::from_millis(50);
+    let body = Bytes::from_static(b"hi");
+    let expected = Effect::Serve { id: 7, subsystem: Subsystem::Merge, body: body.clone(), deadline };
+    assert_eq!(linked.request(3, b"hi"), expected);
+    let id = linked.connection.pending().ask(linked.now, linked.now + deadline, "asker");
+    let ended = Effect::Ended { recipient: "asker", outcome: Ok(body) };
+    assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(Some(ended)));
+    assert_eq!(linked.receive(Head::Answer { id }, b"hi"), Ok(None), "the request is no longer pending");
+}
+
+#[test]
+fn what_is_not_known_is_refused_and_the_link_stays() {
+    let mut linked = Linked::new();
+    assert_eq!(linked.request(99, b""), refused(Refusal::NotServed));
+    assert_eq!(linked.receive(Head::Tell { subsystem: 99 }, b""), Ok(None));
+    let effect = linked.connection.receive_unknown(linked.now, 42);
+    assert_eq!(effect, Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind: 42 })));
+}
+
+#[test]
+fn a_peer_that_asks_too_much_at_once_is_refused_until_answers_are_sent() {
+    let mut linked = Linked::new();
+    for _ in 0..LINK_SERVED_MAX {
+        assert!(matches!(linked.request(3, b""), Effect::Serve { .. }));
+    }
+    assert_eq!(linked.request(3, b""), refused(Refusal::Busy));
+    linked.connection.record_encoded(&Encoded { late: Vec::new(), answers: 1, frames: 0 });
+    assert_eq!(linked.request(3, b""), refused(Refusal::Busy), "the refusal has to be sent, too");
+    linked.connection.record_encoded(&Encoded { late: Vec::new(), answers: 2, frames: 0 });
+    assert!(matches!(linked.request(3, b""), Effect::Serve { .. }));
+}
+
+#[test]
+fn the_bytes_that_a_peer_has_served_are_bounded_and_a_long_request_is_taken_alone() {
+    let mut linked = Linked::new();
+    let too_long = vec![0; LINK_SERVED_BYTES_MAX + 1];
+    let long = vec![0; PIECE_BYTES_MAX + 1];
+    assert!(matches!(linked.request(3, &too_long), Effect::Serve { .. }));
+    assert_eq!(linked.request(3, &long), refused(Refusal::Busy));
+    assert!(matches!(linked.request(3, b"short"), Effect::Serve { .. }), "it is not held up by long ones");
+    linked.connection.served(too_long.len(), true);
+    assert!(matches!(linked.request(3, &long), Effect::Serve { .. }));
+    let frame = Frame {
+        version: 1,
+        head: Head::Request { id: 7, deadline_ms: 1, subsystem: 3 },
+        body: b"x",
+        bytes: 0,
+    };
+    let effect = linked.connection.receive(linked.now, frame, LINK_ANSWER_BYTES_MAX + 1);
+    assert_eq!(effect, Ok(Some(refused(Refusal::Busy))), "unsent answers count");
+}
+
+#[test]
+fn pieces_make_up_a_message_between_others() {
+    let mut sender = Linked::new();
+    let body = Bytes::from((0..=255).cycle().take(3 * PIECE_BYTES_MAX).collect::<Vec<u8>>());
+    let mut outbox = Outbox::new();
+    let until = sender.now + Duration::from_secs(1);
+    outbox
+        .push(OutgoingMessage::Request { subsystem: 5, body: body.clone(), until, recipient: "x" })
+        .unwrap();
+    outbox.push(OutgoingMessage::Tell { subsystem: 2, body: Bytes::from_static(b"told") }).unwrap();
+    let mut bytes = Vec::new();
+    outbox.fill(sender.now, 1, sender.connection.pending(), &mut bytes);
+    let mut receiver = Linked::new();
+    let mut rest = bytes.as_slice();
+    let mut effects = Vec::new();
+    while let Ok(frame::Read::Frame(frame)) = frame::read(rest) {
+        rest = &rest[frame.bytes..];
+        effects.extend(receiver.connection.receive(receiver.now, frame, 0).unwrap());
+    }
+    let deadline = Duration::from_secs(1);
+    let tell = Effect::Tell { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
+    let serve = Effect::Serve { id: 1, subsystem: Subsystem::AntiEntropy, body, deadline };
+    assert_eq!(effects, [tell, serve]);
+}
+
+#[test]
+fn pieces_without_end_end_the_link() {
+    let mut linked = Linked::new();
+    let piece = vec![0; PIECE_BYTES_MAX];
+    for _ in 0..MESSAGE_BYTES_MAX / PIECE_BYTES_MAX {
+        assert_eq!(linked.receive(Head::Piece { is_last: false }, &piece), Ok(None));
+    }
+    let outcome = linked.receive(Head::Piece { is_last: false }, &piece);
+    assert_eq!(outcome, Err(LinkError::MessageTooLong));
+}
+
+#[test]
+fn frames_out_of_place_end_the_link() {
+    let mut linked = Linked::new();
+    let goodbye = linked.receive(Head::Goodbye(Goodbye::Removed), b"");
+    assert_eq!(goodbye, Err(LinkError::Goodbye(Goodbye::Removed)));
+    let piece = frame::head_bytes(&Head::Piece { is_last: true });
+    let nested = linked.receive(Head::Piece { is_last: true }, &piece);
+    assert_eq!(nested, Err(LinkError::OutOfPlace));
+    let other = Frame { version: 2, head: Head::Pong { sent_us: 0 }, body: b"", bytes: 0 };
+    assert_eq!(linked.connection.receive(linked.now, other, 0), Err(LinkError::Version(2)));
+}
+
+#[test]
+fn a_link_pings_more_often_while_a_request_waits_and_is_lost_in_silence() {
+    let mut linked = Linked::new();
+    linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(1), "late");
+    let (mut pings, mut expired) = (Vec::new(), Vec::new());
+    let mut waited_ms = 0;
+    let silent = loop {
+        match linked.connection.tick(linked.now) {
+            Ok(due) => {
+                pings.extend(due.ping);
+                expired.extend(due.expired);
+            }
+            Err(error) => break error,
+        }
+        linked.now += Duration::from_millis(LINK_TICK_MS);
+        waited_ms += LINK_TICK_MS;
+    };
+    assert_eq!((silent, waited_ms), (LinkError::Silent, PING_TIMEOUT_MS));
+    assert_eq!(pings, [0, 500_000, 1_000_000, 2_000_000, 3_000_000]);
+    assert_eq!(expired, ["late"]);
+}
+
+#[test]
+fn a_link_is_lost_if_the_peer_sends_but_answers_no_ping() {
+    let mut linked = Linked::new();
+    let step = Duration::from_millis(PING_INTERVAL_MS);
+    for second in 0..20 {
+        assert!(linked.connection.tick(linked.now).is_ok(), "{second} s");
+        let sent_us = linked.connection.micros(linked.now);
+        linked.receive(Head::Pong { sent_us }, b"").unwrap();
+        linked.now += step;
+    }
+    let lost = (0..).find(|_| {
+        linked.receive(Head::Tell { subsystem: 2 }, b"").unwrap();
+        let is_lost = linked.connection.tick(linked.now).is_err();
+        linked.now += step;
+        is_lost
+    });
+    assert_eq!(lost, Some(4));
+}
+
+#[test]
+fn a_request_waits_for_a_slow_peer_and_fails_within_five_seconds_of_a_hang() {
+    for hangs_after_ms in (30_000..31_000).step_by(100) {
+        let mut linked = Linked::with_a_waiting_request();
+        assert_eq!(linked.run(hangs_after_ms, true), Ok(()));
+        let lost_after_ms = linked.run(10_000, false).unwrap_err();
+        // The rest of the five seconds is for the next replica: `actors/tests/replicas/hangs.rs`.
+        assert!((4000..=4500).contains(&lost_after_ms), "{lost_after_ms} ms");
+    }
+}
+
+#[test]
+fn a_pause_of_this_node_is_not_held_against_the_peer_unless_the_link_was_silent_too_long() {
+    for (pause_ms, is_kept) in [(PING_TIMEOUT_MS + 500, true), (LINK_SILENCE_MS_MAX, false)] {
+        let mut linked = Linked::with_a_waiting_request();
+        assert_eq!(linked.run(LINK_TICK_MS, false), Ok(()));
+        linked.now += Duration::from_millis(pause_ms);
+        assert_eq!(linked.connection.tick(linked.now).is_ok(), is_kept, "{pause_ms} ms");
+    }
+}
+
+#[test]
+fn a_pong_measures_the_round_trip_and_a_false_one_does_no_harm() {
+    let mut linked = Linked::new();
+    linked.now += Duration::from_micros(500);
+    assert_eq!(linked.receive(Head::Pong { sent_us: 100 }, b""), Ok(Some(Effect::Measured { sent_us: 100 })));
+    assert_eq!(linked.connection.round_trip().smoothed_us(), Some(400));
+    assert_eq!(
+        linked.receive(Head::Pong { sent_us: u64::MAX }, b""),
+        Ok(Some(Effect::Measured { sent_us: u64::MAX }))
+    );
+    assert_eq!(linked.connection.round_trip().smoothed_us(), Some(350));
+}
+
+#[test]
+fn a_lost_link_ends_its_requests_as_unknown() {
+    let mut linked = Linked::new();
+    linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(1), "asker");
+    let (recipients, error) = linked.connection.close();
+    assert_eq!(recipients.collect::<Vec<_>>(), ["asker"]);
+    assert_eq!(error, RequestError::Unknown(UnknownOutcome::LinkLost));
+}
+
+#[test]
+fn what_a_stopping_peer_has_not_answered_was_not_executed_unless_its_deadline_passed() {
+    for (deadline, expected) in [(1, Refusal::Stopping.into()), (0, UnknownOutcome::LinkLost.into())] {
+        let mut linked = Linked::new();
+        linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(deadline), "asker");
+        linked.receive(Head::Goodbye(Goodbye::Stopping), b"").unwrap_err();
+        let expected: RequestError = expected;
+        assert_eq!(linked.connection.close().1, expected);
+    }
+}
+
+#[test]
+fn a_peer_is_suspected_while_a_ping_stays_unanswered() {
+    let mut linked = Linked::new();
+    let sent_us = linked.connection.ping(linked.now);
+    assert!(!linked.connection.is_suspected(linked.now + Duration::from_millis(LINK_SUSPECT_MS - 1)));
+    linked.now += Duration::from_millis(LINK_SUSPECT_MS);
+    assert!(linked.connection.is_suspected(linked.now));
+    linked.receive(Head::Pong { sent_us }, b"").unwrap();
+    assert!(!linked.connection.is_suspected(linked.now));
+}

@@ -1,0 +1,188 @@
+//! The hello exchange, with which two nodes authenticate each other.
+//!
+//! ```text
+//! dialer                   listener
+//!   ── Hello, proof ──▶        admits or rejects
+//!   ◀── Hello, proof ──        the link is up
+//! ```
+//!
+//! Before the hellos, TLS has given each side the other's node id. The proof is an HMAC of the TLS session under
+//! `rpc_secret`. It is valid for one session and one side, so it can be neither replayed nor reflected. During a
+//! rotation a node proves both of its secrets, and two nodes link if they have one in common.
+
+use super::{Duplicate, Environment, Link};
+use hmac::{Hmac, KeyInit, Mac};
+use serde::{Deserialize, Serialize};
+use sha2::Sha256;
+use std::ops::RangeInclusive;
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::limits::{PEER_ADDR_BYTES_MAX, PEER_ENVIRONMENTS_MAX};
+
+/// The wire versions that this build supports. A release supports its own and the previous one, which allows rolling
+/// upgrades. Versions 1 to 3 were never released.
+pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 6..=6;
+
+/// A node's first message on a connection. Fields are only ever appended.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    /// The oldest wire version that it supports.
+    pub(crate) version_oldest: u8,
+    /// The newest wire version that it supports.
+    pub(crate) version_newest: u8,
+    /// Proof that it knows `rpc_secret`: HMAC-SHA256 over its side and this TLS session.
+    pub(crate) proof: [u8; 32],
+    /// Its cluster, once it has one.
+    pub(crate) cluster: Option<ClusterId>,
+    /// Its boot number, which increases with each start.
+    pub(crate) boot: u64,
+    /// A random id of its process.
+    pub(crate) run: u64,
+    /// The uptime of its process in microseconds. Of two processes with one key, the older one stays.
+    pub(crate) uptime_us: u64,
+    /// What the connection is for.
+    pub(crate) link: Link,
+    /// Its advertised address as `host:port`, if one is configured.
+    pub(crate) public_addr: Option<String>,
+    /// Its stores.
+    pub(crate) environments: Vec<Environment>,
+    /// Set if the receiver is rejected because an older process with its key is running. The receiver must exit.
+    pub(crate) duplicate: Option<Box<Duplicate>>,
+    /// The same proof under `rpc_secret_previous`, while the secret is rotated.
+    pub(crate) previous_proof: Option<[u8; 32]>,
+}
+
+/// Why a node rejects another. The variant order is the wire format: append only.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+pub enum Goodbye {
+    /// The proof is not that of this node's `rpc_secret`.
+    #[error("the nodes have different values of `rpc_secret`")]
+    WrongSecret,
+    /// The nodes belong to different clusters.
+    #[error(
+        "the nodes belong to different clusters: to have one of the two join the other's, stop it, empty its `metadata_dir` (what only \
+         it holds is lost) and start it"
+    )]
+    OtherCluster,
+    /// The nodes have no wire version in common.
+    #[error("the nodes have no protocol version in common: upgrade the older one")]
+    OtherVersion,
+    /// The node was removed from the cluster.
+    #[error("the node was removed from the cluster: `node connect` readmits it")]
+    Removed,
+    /// The node has connected to itself.
+    #[error("the address is the node's own")]
+    Oneself,
+    /// The hello is invalid.
+    #[error("the hello cannot be read")]
+    Malformed,
+    /// The node is stopping.
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+/// One end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ConnectionSide {
+    /// The side that connected.
+    Dialer,
+    /// The side that accepted.
+    Listener,
+}
+
+/// The secret that all nodes of a cluster share: `rpc_secret`.
+#[derive(Clone)]
+pub struct RpcSecret {
+    current: [u8; 32],
+    previous: Option<[u8; 32]>,
+}
+
+impl RpcSecret {
+    /// The secret with these bytes.
+    pub fn new(bytes: [u8; 32]) -> RpcSecret {
+        RpcSecret { current: bytes, previous: None }
+    }
+
+    /// The same, with a second secret that is valid during a rotation.
+    #[must_use]
+    pub fn with_previous(self, previous: Option<[u8; 32]>) -> RpcSecret {
+        RpcSecret { previous, ..self }
+    }
+
+    /// The proof of `side` for the TLS session that exports `session`.
+    pub(crate) fn prove(&self, side: ConnectionSide, session: &[u8; 32]) -> [u8; 32] {
+        mac(&self.current, side, session).finalize().into_bytes().into()
+    }
+
+    /// The same under the previous secret.
+    pub(crate) fn prove_previous(&self, side: ConnectionSide, session: &[u8; 32]) -> Option<[u8; 32]> {
+        self.previous.map(|previous| RpcSecret::new(previous).prove(side, session))
+    }
+
+    /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong proof.
+    pub(crate) fn is_proven(&self, side: ConnectionSide, session: &[u8; 32], hello: &Hello) -> bool {
+        [self.current].iter().chain(&self.previous).any(|secret| {
+            let is_right = |proof: &[u8; 32]| mac(secret, side, session).verify_slice(proof).is_ok();
+            is_right(&hello.proof) || hello.previous_proof.as_ref().is_some_and(is_right)
+        })
+    }
+}
+
+fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha256> {
+    // An HMAC takes keys of every length.
+    let mut mac = match Hmac::<Sha256>::new_from_slice(secret) {
+        Ok(mac) => mac,
+        Err(impossible) => unreachable!("{impossible}"),
+    };
+    mac.update(match side {
+        ConnectionSide::Dialer => b"troupe rpc dialer",
+        ConnectionSide::Listener => b"troupe rpc listener",
+    });
+    mac.update(session);
+    mac
+}
+
+/// The local facts against which a peer's hello is checked.
+pub(crate) struct HelloCheck<'a> {
+    /// This node.
+    pub(crate) own: NodeId,
+    /// The id of its process.
+    pub(crate) run: u64,
+    /// `rpc_secret`.
+    pub(crate) secret: &'a RpcSecret,
+    /// This node's cluster, once it has one.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The keying material that TLS exports for this session.
+    pub(crate) session: [u8; 32],
+}
+
+impl HelloCheck<'_> {
+    /// Checks the hello that `peer` sent from `side`, and returns the wire version to use.
+    pub(crate) fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
+        if !self.secret.is_proven(side, &self.session, hello) {
+            return Err(Goodbye::WrongSecret);
+        }
+        let is_malformed = hello.environments.len() > PEER_ENVIRONMENTS_MAX
+            || hello.public_addr.as_ref().is_some_and(|addr| addr.len() > PEER_ADDR_BYTES_MAX);
+        if is_malformed {
+            return Err(Goodbye::Malformed);
+        }
+        if peer == self.own && hello.run == self.run {
+            return Err(Goodbye::Oneself);
+        }
+        match (self.cluster, hello.cluster) {
+            (Some(own), Some(other)) if own != other => return Err(Goodbye::OtherCluster),
+            (Some(_) | None, Some(_) | None) => {}
+        }
+        common_version(WIRE_VERSIONS, hello.version_oldest..=hello.version_newest)
+            .ok_or(Goodbye::OtherVersion)
+    }
+}
+
+/// The newest version that both sides support.
+fn common_version(own: RangeInclusive<u8>, other: RangeInclusive<u8>) -> Option<u8> {
+    let newest = *own.end().min(other.end());
+    (own.contains(&newest) && other.contains(&newest)).then_some(newest)
+}
+
+#[cfg(test)]
+mod tests;

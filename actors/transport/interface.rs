@@ -1,0 +1,112 @@
+use super::{Link, LinkState, Refusal, Subsystem};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, ready};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use troupe_base::ids::NodeId;
+use troupe_base::request_timing::TimedPeerRequest;
+
+/// Why a request has no answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The peer never sees the request, so it is safe to ask another one.
+    #[error("the request was not sent: {0}")]
+    NotSent(#[from] NotSent),
+    /// The peer may have executed the request, may be executing it, or may never see it.
+    #[error("the request was sent and its outcome is unknown: {0}")]
+    Unknown(#[from] UnknownOutcome),
+    /// The peer refused the request.
+    #[error("the peer refused: {0}")]
+    Refused(#[from] Refusal),
+}
+
+/// Why a message was not sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotSent {
+    /// There is no link to this peer, or the peer is not known.
+    #[error("there is no link to the peer")]
+    NoLink,
+    /// The link's queue is at its message or byte limit.
+    #[error("the link's send queue is full")]
+    QueueFull,
+    /// The body is longer than [`troupe_base::limits::MESSAGE_BYTES_MAX`].
+    #[error("the message is too long")]
+    TooLong,
+    /// This node is stopping.
+    #[error("this node is stopping")]
+    Stopping,
+}
+
+/// Why an outcome is unknown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UnknownOutcome {
+    /// The link went down before the answer came.
+    #[error("the link was lost")]
+    LinkLost,
+    /// The deadline passed before the answer came.
+    #[error("the deadline passed")]
+    Deadline,
+}
+
+/// Receives the outcome of a request. It runs on a transport thread and must not block.
+pub type OnOutcome = Box<dyn FnOnce(Result<Bytes, RequestError>) + Send>;
+
+/// Sends messages to other nodes. Every method may be called from any thread, and none blocks.
+pub trait Transport: Send + Sync + 'static {
+    /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome. If the transport
+    /// fails, `on_outcome` is dropped instead.
+    ///
+    /// After `deadline` the outcome is unknown, and the peer stops working on the answer. Messages on one link may be
+    /// reordered.
+    ///
+    /// # Errors
+    /// [`NotSent`]; `on_outcome` is not called.
+    fn ask(
+        &self,
+        to: NodeId,
+        link: Link,
+        subsystem: Subsystem,
+        body: Bytes,
+        deadline: Duration,
+        on_outcome: OnOutcome,
+    ) -> Result<(), NotSent>;
+
+    /// Like [`Transport::ask`], but returns a future. The request is queued or refused by this call, not by the first
+    /// poll. Dropping the future does not cancel it.
+    fn request(
+        &self,
+        to: NodeId,
+        link: Link,
+        subsystem: Subsystem,
+        body: Bytes,
+        deadline: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, RequestError>> {
+        let (recipient, outcome) = oneshot::channel();
+        // The caller may have stopped waiting.
+        let on_outcome = Box::new(|outcome| _ = recipient.send(outcome));
+        if let Err(why) = self.ask(to, link, subsystem, body, deadline, on_outcome) {
+            return ready(Err(why.into())).boxed();
+        }
+        let timing = TimedPeerRequest::begin(to);
+        let answered = move |outcome: Result<_, _>| {
+            drop(timing);
+            outcome.unwrap_or(Err(UnknownOutcome::LinkLost.into()))
+        };
+        outcome.map(answered).boxed()
+    }
+
+    /// Sends a one-way message to `subsystem` of node `to` over the request link. Delivery is not confirmed.
+    ///
+    /// # Errors
+    /// [`NotSent`] if the message certainly does not arrive.
+    fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent>;
+
+    /// A cheap snapshot of every known peer and the state of its request link.
+    fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>>;
+}
+
+/// A shared handle to the transport.
+pub type Peers = Arc<dyn Transport>;

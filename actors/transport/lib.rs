@@ -1,0 +1,39 @@
+//! Requests between nodes.
+//!
+//! ```text
+//! caller ─ request ─▶ Transport ═ link ═▶ PeerService of the same subsystem at the peer
+//!                            ◀─ answer ──
+//! ```
+//!
+//! One test suite checks these guarantees for every implementation:
+//! - A request ends in exactly one way: an answer, a refusal, *not sent*, or *outcome unknown*.
+//! - *Not sent* is certain: the peer never sees the request. A request with an unknown outcome must not be repeated
+//!   blindly.
+//! - A link that goes down ends its requests at once.
+//! - Nothing from an old link is processed once a newer one is up.
+//! - Every queue is bounded in messages and bytes, and refuses when it is full.
+
+mod condition;
+mod connection;
+mod frame;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod hello;
+mod interface;
+mod link;
+mod no_peers;
+mod outbox;
+mod peer_addr;
+mod pending;
+mod roster;
+mod round_trip;
+mod service;
+pub mod tcp;
+
+pub use condition::{DiskState, Duplicate, NodeCondition};
+pub use hello::{Goodbye, RpcSecret};
+pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
+pub use link::{Environment, Link, LinkState};
+pub use no_peers::NoPeers;
+pub use peer_addr::{NotAPeerAddr, PeerAddr};
+pub use service::{PeerService, Refusal, Services, Subsystem};

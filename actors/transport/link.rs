@@ -1,0 +1,47 @@
+use super::NodeCondition;
+use serde::{Deserialize, Serialize};
+
+/// One of the two connections to a peer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Link {
+    /// Requests that a client waits for.
+    Request,
+    /// Large background transfers, kept apart so that they never delay requests.
+    Bulk,
+}
+
+impl Link {
+    /// Both links.
+    pub const ALL: [Link; 2] = [Link::Request, Link::Bulk];
+}
+
+/// One store of a node: its random id and its newest commit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Environment {
+    /// A random number, generated when the store is created.
+    pub id: u64,
+    /// Its commit sequence. It increases with every commit, and decreases only if an older image of the store was
+    /// restored.
+    pub sequence: u64,
+}
+
+/// The state of a peer and of the request link to it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct LinkState {
+    /// Whether the request link is up.
+    pub is_up: bool,
+    /// Whether a ping has been unanswered for [`troupe_base::limits::LINK_SUSPECT_MS`].
+    pub is_suspected: bool,
+    /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
+    pub addr: Option<String>,
+    /// The smoothed ping round-trip time in microseconds. `None` before the first pong.
+    pub round_trip_us: Option<u64>,
+    /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the first answer.
+    pub answer_p95_us: Option<u64>,
+    /// The peer's boot number, which increases with each of its starts. 0 before the first contact.
+    pub boot: u64,
+    /// The peer's stores as of its latest hello or ping: at most a few seconds old while the link is up.
+    pub environments: Vec<Environment>,
+    /// The health that the peer reported in its latest ping.
+    pub condition: NodeCondition,
+}

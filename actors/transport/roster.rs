@@ -1,0 +1,431 @@
+//! The known peers and addresses: when to dial each, and which of two connections to keep. It does no I/O.
+//!
+//! ```text
+//! address ──▶ due ──▶ dialed ──▶ link up ──▶ link down ─┐
+//!                └──▶ failed: later ◀───────────────────┘
+//! ```
+//!
+//! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
+//! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
+//! of its older one. If the older one is still running, the node was copied: see [`PeerProcess`].
+
+use super::hello::{Goodbye, Hello};
+use super::{Duplicate, Link, LinkState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{DIAL_PAUSE_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX};
+
+/// A connection to be made.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Dial {
+    /// The address.
+    pub(crate) addr: String,
+    /// The node that must answer there.
+    pub(crate) expects: Option<NodeId>,
+    /// The kind of link.
+    pub(crate) link: Link,
+}
+
+/// A link that has completed its handshake.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct EstablishedLink {
+    /// Unique among the links of this process.
+    pub(crate) serial: u64,
+    /// The node that dialed.
+    pub(crate) dialer: NodeId,
+    /// The peer's process.
+    pub(crate) run: u64,
+}
+
+/// A process with a peer's key, as described by its hello. Two that run at once are a node and its copy, and the one
+/// that has run longer stays. Every peer that sees both reaches the same decision independently.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct PeerProcess {
+    /// The process's random id.
+    pub(crate) id: u64,
+    /// Its location, for display.
+    pub(crate) location: String,
+    /// When its hello arrived.
+    pub(crate) seen_at: Instant,
+    /// Its uptime at that moment.
+    pub(crate) uptime: Duration,
+}
+
+impl PeerProcess {
+    /// The process that sent `hello` from this address.
+    pub(crate) fn of(now: Instant, hello: &Hello, from: IpAddr) -> PeerProcess {
+        let location = match &hello.public_addr {
+            // Copies of a configuration name the same address.
+            Some(addr) if from.is_loopback() || addr.contains(&from.to_string()) => addr.clone(),
+            Some(addr) => format!("{addr} (connected from {from})"),
+            None => from.to_string(),
+        };
+        let uptime = Duration::from_micros(hello.uptime_us);
+        PeerProcess { id: hello.run, location, seen_at: now, uptime }
+    }
+
+    /// Whether this process has run longer than `other`.
+    pub(crate) fn is_older_than(&self, other: &PeerProcess) -> bool {
+        let now = self.seen_at.max(other.seen_at);
+        let age = |run: &PeerProcess| run.uptime.saturating_add(now.saturating_duration_since(run.seen_at));
+        (age(self), self.id) > (age(other), other.id)
+    }
+
+    /// The report about this process and `other` as duplicates of `node`.
+    pub(crate) fn duplicate_with(&self, node: NodeId, other: &PeerProcess) -> Duplicate {
+        let (older, newer) = if self.is_older_than(other) { (self, other) } else { (other, self) };
+        Duplicate { node, older: older.location.clone(), newer: newer.location.clone() }
+    }
+}
+
+/// How a new link relates to the existing link of the same kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LinkConflict {
+    /// There is no other link.
+    First,
+    /// It replaces the link with this serial, which is dead.
+    Replaces(u64),
+    /// It was dialed at the same time as the link with this serial, and is kept.
+    Wins(u64),
+    /// It was dialed at the same time as another link, which is kept instead.
+    Loses,
+}
+
+/// An address to dial.
+struct DialTarget {
+    /// The node that must answer there, as configured or given by an operator.
+    pinned: Option<NodeId>,
+    /// The node that was last seen there.
+    learned: Option<NodeId>,
+    attempts: [Attempt; 2],
+    problem: Option<DialError>,
+}
+
+/// Why there is no link to an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct DialError {
+    /// A description for display.
+    pub(crate) text: String,
+    /// The reason, if a node there rejected this one.
+    pub(crate) goodbye: Option<Goodbye>,
+    /// Whether a node answered there.
+    pub(crate) is_from_node: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Attempt {
+    is_under_way: bool,
+    failures: u32,
+    due: Instant,
+}
+
+impl DialTarget {
+    fn node(&self) -> Option<NodeId> {
+        self.pinned.or(self.learned)
+    }
+}
+
+#[derive(Default)]
+struct KnownPeer {
+    links: [Option<EstablishedLink>; 2],
+    /// The process that the links lead to.
+    run: Option<PeerProcess>,
+    state: LinkState,
+}
+
+/// Peers and addresses.
+pub(crate) struct Roster {
+    own: NodeId,
+    targets: BTreeMap<String, DialTarget>,
+    peers: BTreeMap<NodeId, KnownPeer>,
+    removed: BTreeSet<NodeId>,
+}
+
+impl Roster {
+    /// The roster of node `own`, which refuses the nodes in `removed`.
+    pub(crate) fn new(own: NodeId, removed: BTreeSet<NodeId>) -> Roster {
+        Roster { own, targets: BTreeMap::new(), peers: BTreeMap::new(), removed }
+    }
+
+    /// Adds an address to dial, with the node last seen there if known. Returns whether the address was new.
+    pub(crate) fn learn(&mut self, now: Instant, addr: &str, node: Option<NodeId>) -> bool {
+        if let Some(target) = self.targets.get_mut(addr) {
+            target.learned = node.or(target.learned);
+            return false;
+        }
+        let is_removed = node.is_some_and(|node| self.removed.contains(&node));
+        let is_usable = node != Some(self.own) && !is_removed && addr.len() <= PEER_ADDR_BYTES_MAX;
+        if !is_usable || self.targets.len() >= PEER_ADDRS_MAX {
+            return false;
+        }
+        let attempt = Attempt { is_under_way: false, failures: 0, due: now };
+        let target = DialTarget { pinned: None, learned: node, attempts: [attempt; 2], problem: None };
+        self.targets.insert(addr.to_owned(), target);
+        if let Some(node) = node {
+            self.peers.entry(node).or_default().state.addr.get_or_insert_with(|| addr.to_owned());
+        }
+        true
+    }
+
+    /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the previous pin.
+    pub(crate) fn pin(&mut self, addr: &str, node: Option<NodeId>) -> Option<NodeId> {
+        let target = self.targets.get_mut(addr)?;
+        std::mem::replace(&mut target.pinned, node)
+    }
+
+    /// Stops dialing `addr`, and drops any node that was known only through it.
+    pub(crate) fn forget_addr(&mut self, addr: &str) {
+        self.targets.remove(addr);
+        let named: BTreeSet<NodeId> = self.targets.values().filter_map(DialTarget::node).collect();
+        self.peers.retain(|node, peer| peer.run.is_some() || named.contains(node));
+    }
+
+    /// Dials `addr` as soon as possible, and clears its last error.
+    pub(crate) fn retry_now(&mut self, now: Instant, addr: &str) {
+        if let Some(target) = self.targets.get_mut(addr) {
+            target.problem = None;
+            target.attempts.iter_mut().for_each(|attempt| attempt.due = now);
+        }
+    }
+
+    /// The result of dialing `addr`: the linked node or an error. `None` until a node answers there.
+    pub(crate) fn outcome(&self, addr: &str) -> Option<Result<NodeId, String>> {
+        let Some(target) = self.targets.get(addr) else {
+            return Some(Err(
+                "the address is refused: it is too long, or this node knows too many addresses".to_owned(),
+            ));
+        };
+        if let Some(problem) = &target.problem {
+            // A closed port, a silent one and another service must look alike, also in time: callers could scan ports.
+            return problem.is_from_node.then(|| Err(problem.text.clone()));
+        }
+        let node = target.node()?;
+        if node == self.own {
+            // While a dial is in progress, a copy of this node may still answer.
+            return (!target.attempts[Link::Request as usize].is_under_way).then_some(Ok(node));
+        }
+        if self.removed.contains(&node) {
+            let text = format!(
+                "node {node} was removed from the layout: `troupe node connect {node}@{addr}` readmits it"
+            );
+            return Some(Err(text));
+        }
+        let is_up = self.peers.get(&node).is_some_and(|peer| peer.links[Link::Request as usize].is_some());
+        is_up.then_some(Ok(node))
+    }
+
+    /// Accepts a removed node again.
+    pub(crate) fn readmit(&mut self, node: NodeId) {
+        self.removed.remove(&node);
+    }
+
+    /// Refuses `node` from now on. Returns the serials of its links, which the caller must end.
+    pub(crate) fn remove(&mut self, node: NodeId) -> Vec<u64> {
+        self.removed.insert(node);
+        self.targets.retain(|_, target| target.node() != Some(node));
+        let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
+        links.into_iter().flatten().map(|up| up.serial).collect()
+    }
+
+    /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
+    pub(crate) fn due(&mut self, now: Instant) -> Vec<Dial> {
+        let mut busy = BTreeSet::new();
+        for target in self.targets.values() {
+            let links = Link::ALL.into_iter().filter(|link| target.attempts[*link as usize].is_under_way);
+            busy.extend(links.filter_map(|link| Some((target.node()?, link))));
+        }
+        let mut dials = Vec::new();
+        for (addr, target) in &mut self.targets {
+            let node = target.node();
+            for link in Link::ALL {
+                let attempt = &mut target.attempts[link as usize];
+                let is_wanted = match node {
+                    Some(node) => {
+                        let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
+                        node != self.own
+                            && !self.removed.contains(&node)
+                            && is_missing(self.own, &links, link)
+                    }
+                    None => link == Link::Request,
+                };
+                if !is_wanted || attempt.is_under_way || attempt.due > now {
+                    continue;
+                }
+                // One address of a node at a time.
+                if node.is_none_or(|node| busy.insert((node, link))) {
+                    attempt.is_under_way = true;
+                    dials.push(Dial { addr: addr.clone(), expects: target.pinned, link });
+                }
+            }
+        }
+        dials
+    }
+
+    /// Whether no other node and no address is known.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.targets.is_empty() && self.peers.is_empty()
+    }
+
+    /// Records that `peer` answered at the address of `dial`. Returns whether the link is needed.
+    pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
+        if let Some(target) = self.targets.get_mut(&dial.addr) {
+            target.learned = Some(peer);
+        }
+        let is_linked =
+            |peer: &KnownPeer| peer.links[dial.link as usize].is_some_and(|up| up.dialer <= self.own);
+        peer != self.own && !self.removed.contains(&peer) && !self.peers.get(&peer).is_some_and(is_linked)
+    }
+
+    /// Records that a dial succeeded or was not needed.
+    pub(crate) fn dialed(&mut self, dial: &Dial) {
+        if let Some(target) = self.targets.get_mut(&dial.addr) {
+            let attempt = &mut target.attempts[dial.link as usize];
+            (attempt.is_under_way, attempt.failures) = (false, 0);
+            target.problem = None;
+        }
+    }
+
+    /// Records a failed dial and schedules a retry, with `jitter` as jitter. Returns whether the problem is new.
+    pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: DialError, jitter: u32) -> bool {
+        let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
+        let attempt = &mut target.attempts[dial.link as usize];
+        attempt.is_under_way = false;
+        attempt.due = now + pause(attempt.failures, jitter);
+        attempt.failures = attempt.failures.saturating_add(1);
+        let is_new = target.problem.as_ref() != Some(&problem);
+        target.problem = Some(problem);
+        is_new
+    }
+
+    /// The addresses at which a node rejected this one, with the reason.
+    pub(crate) fn rejections(&self) -> Vec<(String, Goodbye)> {
+        let is_linked = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.links[0].is_some());
+        let apart = self.targets.iter().filter(|(_, target)| !target.node().is_some_and(is_linked));
+        apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
+    }
+
+    /// A linked process of `peer` other than `run`, and the serial of its link.
+    pub(crate) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, u64)> {
+        let peer = self.peers.get(&peer)?;
+        let other = peer.links.iter().flatten().find(|up| up.run != run)?;
+        Some((peer.run.clone()?, other.serial))
+    }
+
+    /// The serials of the links to processes of `peer` other than `run`.
+    pub(crate) fn others_than(&self, peer: NodeId, run: u64) -> Vec<u64> {
+        let links = self.peers.get(&peer).map_or([None, None], |peer| peer.links);
+        links.into_iter().flatten().filter(|up| up.run != run).map(|up| up.serial).collect()
+    }
+
+    /// Registers a link that has completed its handshake. Any other linked process of `peer` must be known to be dead
+    /// or newer.
+    ///
+    /// # Errors
+    /// The reason for rejecting the link.
+    pub(crate) fn link_up(
+        &mut self,
+        peer: NodeId,
+        link: Link,
+        up: EstablishedLink,
+    ) -> Result<LinkConflict, Goodbye> {
+        if self.removed.contains(&peer) {
+            return Err(Goodbye::Removed);
+        }
+        let present = &mut self.peers.entry(peer).or_default().links[link as usize];
+        let conflict =
+            present.map_or(LinkConflict::First, |present| resolve_conflict(self.own, peer, present, up));
+        if conflict != LinkConflict::Loses {
+            *present = Some(up);
+        }
+        Ok(conflict)
+    }
+
+    /// Records the process that an accepted link to `peer` leads to.
+    pub(crate) fn set_process(&mut self, peer: NodeId, run: PeerProcess) {
+        self.peers.entry(peer).or_default().run = Some(run);
+    }
+
+    /// Records that a link ended. Returns whether it was the current one.
+    pub(crate) fn link_down(&mut self, now: Instant, peer: NodeId, link: Link, serial: u64) -> bool {
+        let Some(entry) = self.peers.get_mut(&peer) else { return false };
+        let present = &mut entry.links[link as usize];
+        if present.is_none_or(|present| present.serial != serial) {
+            return false;
+        }
+        *present = None;
+        let stagger_ms = if peer < self.own { DIAL_STAGGER_MS } else { 0 };
+        let due = now + Duration::from_millis(stagger_ms);
+        for target in self.targets.values_mut().filter(|target| target.node() == Some(peer)) {
+            let attempt = &mut target.attempts[link as usize];
+            attempt.due = attempt.due.max(due);
+        }
+        true
+    }
+
+    /// Updates the published state of `peer`, if it is known.
+    pub(crate) fn note(&mut self, peer: NodeId, change: impl FnOnce(&mut LinkState)) {
+        if let Some(peer) = self.peers.get_mut(&peer) {
+            change(&mut peer.state);
+        }
+    }
+
+    /// The published state of every peer.
+    pub(crate) fn states(&self) -> BTreeMap<NodeId, LinkState> {
+        let peers = self.peers.iter().filter(|(node, _)| !self.removed.contains(node));
+        let states = peers.map(|(node, peer)| {
+            let is_up = peer.links[Link::Request as usize].is_some();
+            (*node, LinkState { is_up, ..peer.state.clone() })
+        });
+        states.collect()
+    }
+
+    /// The addresses whose node is known.
+    pub(crate) fn addrs(&self) -> Vec<(NodeId, String)> {
+        let known = self.targets.iter().filter_map(|(addr, target)| Some((target.node()?, addr.clone())));
+        known.filter(|(node, _)| *node != self.own).collect()
+    }
+
+    /// Nodes that were removed.
+    pub(crate) fn removed(&self) -> &BTreeSet<NodeId> {
+        &self.removed
+    }
+}
+
+/// Whether node `own` should dial `link`, given the existing `links`. The node that dialed the request link also dials
+/// the bulk link, as it is known to get through.
+fn is_missing(own: NodeId, links: &[Option<EstablishedLink>; 2], link: Link) -> bool {
+    let is_ready = match link {
+        Link::Request => true,
+        Link::Bulk => links[Link::Request as usize].is_some_and(|up| up.dialer == own),
+    };
+    is_ready && links[link as usize].is_none()
+}
+
+/// Decides between the links `present` and `new` of nodes `own` and `peer`.
+fn resolve_conflict(
+    own: NodeId,
+    peer: NodeId,
+    present: EstablishedLink,
+    new: EstablishedLink,
+) -> LinkConflict {
+    // A node dials again only if its earlier link is dead.
+    if new.run != present.run || new.dialer == present.dialer {
+        LinkConflict::Replaces(present.serial)
+    } else if new.dialer == own.min(peer) {
+        LinkConflict::Wins(present.serial)
+    } else {
+        LinkConflict::Loses
+    }
+}
+
+/// The retry delay. It doubles with each failure, and `jitter` adds up to half as jitter.
+fn pause(failures: u32, jitter: u32) -> Duration {
+    let doubled_ms = DIAL_PAUSE_MS.start().saturating_mul(1 << failures.min(16));
+    let pause_ms = doubled_ms.min(*DIAL_PAUSE_MS.end());
+    Duration::from_millis(pause_ms + pause_ms * u64::from(jitter % 512) / 1024)
+}
+
+#[cfg(test)]
+mod tests;

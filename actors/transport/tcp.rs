@@ -1,0 +1,318 @@
+//! Nodes linked over TCP: TLS 1.3, a request and a bulk connection to each peer, all on one thread.
+//!
+//! ```text
+//! any thread ── request ─▶ outbox of the link ─▶ ┌──────────────────────────┐
+//!                                                │ link task: read, serve,  │ ═ TLS ═ peer
+//! subsystem  ◀── serve, on_tell, link ─────────  │ write; one per link      │
+//!                                                └──────────────────────────┘
+//! dial ── TLS, hellos ─────────────────────────────────────────▶ link task
+//! accept ── TLS, proof (on the thread `handshakes`) ── hello ──▶ link task
+//! ```
+
+mod accept;
+mod buffers;
+mod handle;
+mod handshake;
+mod hub;
+mod link;
+mod run;
+mod serving;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod traffic;
+
+pub use traffic::Traffic;
+
+use super::outbox::OutgoingMessage;
+use super::{
+    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, RpcSecret,
+    Services, Subsystem, Transport,
+};
+use bytes::Bytes;
+use handshake::Handshake;
+use hub::Hub;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tls::Tls;
+use tokio::sync::{mpsc, watch};
+use troupe_base::clock;
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::limits::{CONNECT_MS_MAX, REQUEST_DEADLINE_MS_MAX};
+
+/// The identity and initial peers of a node's transport.
+pub struct TcpOptions {
+    /// The node's id.
+    pub node: NodeId,
+    /// The secret key of that id.
+    pub key: [u8; 32],
+    /// The secret that all nodes of the cluster share.
+    pub secret: RpcSecret,
+    /// The cluster, once there is one. Nodes of other clusters are rejected.
+    pub cluster: Option<ClusterId>,
+    /// The boot number: higher than that of every earlier start.
+    pub boot: u64,
+    /// A random id of this process.
+    pub run: u64,
+    /// The advertised address as `host:port`, if one is configured.
+    pub public_addr: Option<String>,
+    /// Returns the current state of the node's stores. Called for every ping.
+    pub environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
+    /// Returns the current state of the node's disk. Called for every ping.
+    pub disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
+    /// The peers to dial. If an address has an id, no other node is accepted there.
+    pub peers: Vec<PeerAddr>,
+    /// The peers that the node was connected to before its restart.
+    pub remembered: Vec<PeerAddr>,
+    /// The nodes to refuse.
+    pub removed: BTreeSet<NodeId>,
+}
+
+/// Why the transport cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum TcpError {
+    /// The node's key is not an Ed25519 key.
+    #[error("the node's key is not an Ed25519 key")]
+    Key,
+    /// TLS cannot be set up.
+    #[error("TLS cannot be set up: {0}")]
+    Tls(#[from] rustls::Error),
+    /// The port or the thread cannot be used.
+    #[error("the transport between nodes cannot be started: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// The peers that a node persists, to find the cluster again after a restart.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KnownPeers {
+    /// Nodes and their addresses.
+    pub addrs: Vec<(NodeId, String)>,
+    /// Nodes that were removed.
+    pub removed: BTreeSet<NodeId>,
+}
+
+/// The links of one node.
+pub struct Tcp {
+    hub: Arc<Hub>,
+    /// Held until the transport starts.
+    port: Mutex<Option<(Tls, TcpListener)>>,
+    stopped: watch::Sender<bool>,
+}
+
+impl Tcp {
+    /// Creates the transport. It neither accepts nor dials before [`Tcp::start`].
+    ///
+    /// # Errors
+    /// [`TcpError`] if the key or the listener is unusable.
+    pub fn new(options: TcpOptions, listener: TcpListener) -> Result<Arc<Tcp>, TcpError> {
+        listener.set_nonblocking(true)?;
+        let tls = Tls::new(options.node, &options.key)?;
+        let port = Mutex::new(Some((tls, listener)));
+        Ok(Arc::new(Tcp { hub: Arc::new(Hub::new(options)), port, stopped: watch::Sender::new(true) }))
+    }
+
+    /// Serves peers with `services` and connects to them, on threads of its own. A second call changes nothing.
+    ///
+    /// # Errors
+    /// If a thread cannot be started.
+    pub fn start(self: &Arc<Self>, services: Services) -> io::Result<()> {
+        let port = self.port.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let Some((tls, listener)) = port else { return Ok(()) };
+        let handshake = Handshake::new(Arc::clone(&self.hub), services, tls);
+        self.stopped.send_replace(false);
+        let stopped = Arc::new(Stopped(Arc::clone(self)));
+        let (hand_over, proven) = mpsc::channel(1);
+        spawn_thread(
+            "handshakes",
+            Arc::clone(&stopped),
+            accept::run(handshake.clone(), listener, hand_over),
+        )?;
+        spawn_thread("transport", stopped, run::run(handshake, proven))
+    }
+
+    /// Connects to a peer and stays connected, also to one that was removed. Returns once there is a link, or after
+    /// [`CONNECT_MS_MAX`]. This node itself is always connected.
+    ///
+    /// # Errors
+    /// A message for the operator. An address that was new is dropped again.
+    pub async fn connect(&self, peer: &PeerAddr) -> Result<NodeId, String> {
+        let hub = &self.hub;
+        if let Some(own) = peer.node.filter(|node| *node == hub.own()) {
+            return Ok(own);
+        }
+        let changes = hub.subscribe_changes();
+        let (is_new, expected) = {
+            let (mut roster, now) = (hub.roster(), clock::monotonic_now());
+            if let Some(node) = peer.node {
+                roster.readmit(node);
+            }
+            let is_new = roster.learn(now, &peer.addr, peer.node);
+            let expected = peer.node.and_then(|node| roster.pin(&peer.addr, Some(node)));
+            roster.retry_now(now, &peer.addr);
+            (is_new, expected)
+        };
+        hub.changed();
+        hub.want_dial();
+        let timeout = Duration::from_millis(CONNECT_MS_MAX);
+        let outcome = tokio::time::timeout(timeout, self.outcome_at(&peer.addr, changes)).await;
+        let outcome = outcome.unwrap_or_else(|_| {
+            Err(format!("no node answers there within {timeout:?}: this node's log has the reason"))
+        });
+        if outcome.is_err() {
+            let mut roster = hub.roster();
+            if is_new {
+                roster.forget_addr(&peer.addr);
+            } else if peer.node.is_some() {
+                roster.pin(&peer.addr, expected);
+            }
+            hub.publish(&roster);
+            drop(roster);
+            hub.changed();
+        }
+        outcome
+    }
+
+    async fn outcome_at(&self, addr: &str, mut changes: watch::Receiver<u64>) -> Result<NodeId, String> {
+        loop {
+            if let Some(outcome) = self.hub.roster().outcome(addr) {
+                return outcome;
+            }
+            if changes.changed().await.is_err() {
+                return Err("this node is stopping".to_owned());
+            }
+        }
+    }
+
+    /// Returns once a peer reports that an older process with this node's key is running. This process must then exit.
+    pub async fn superseded(&self) -> Duplicate {
+        let mut superseded = self.hub.subscribe_superseded();
+        match superseded.wait_for(Option::is_some).await.map(|duplicate| duplicate.clone()) {
+            Ok(Some(duplicate)) => duplicate,
+            Ok(None) | Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// The duplicate nodes that this node saw in the last minutes.
+    pub fn duplicates(&self) -> Vec<Duplicate> {
+        self.hub.duplicates()
+    }
+
+    /// The addresses at which a node rejected this one, with the reason.
+    pub fn rejections(&self) -> Vec<(String, Goodbye)> {
+        self.hub.roster().rejections()
+    }
+
+    /// Keeps dialing `node` at `addr`, an address learned from another node.
+    pub fn learn(&self, node: NodeId, addr: &str) {
+        if self.hub.roster().learn(clock::monotonic_now(), addr, Some(node)) {
+            self.hub.changed();
+            self.hub.want_dial();
+        }
+    }
+
+    /// Ends the links to `node`, drops its addresses and rejects it from now on.
+    pub fn forget(&self, node: NodeId) {
+        let serials = self.hub.roster().remove(node);
+        self.hub.end(serials, node);
+        self.hub.publish_soon();
+        self.hub.changed();
+    }
+
+    /// Accepts `node` again after [`Tcp::forget`].
+    pub fn readmit(&self, node: NodeId) {
+        self.hub.roster().readmit(node);
+        self.hub.changed();
+        self.hub.want_dial();
+    }
+
+    /// Rejects nodes of other clusters from now on.
+    pub fn set_cluster(&self, cluster: ClusterId) {
+        self.hub.set_cluster(cluster);
+    }
+
+    /// The peers to persist.
+    pub fn known(&self) -> KnownPeers {
+        let roster = self.hub.roster();
+        KnownPeers { addrs: roster.addrs(), removed: roster.removed().clone() }
+    }
+
+    /// The traffic on all links since the start.
+    pub fn traffic(&self) -> Traffic {
+        self.hub.traffic().snapshot()
+    }
+
+    /// Subscribes to changes of [`Tcp::known`]. Spurious notifications are possible.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.hub.subscribe_changes()
+    }
+
+    /// Refuses new requests, answers those already accepted, and ends all links.
+    pub async fn stop(&self) {
+        self.hub.stop();
+        // If the transport never started, dropping the listener closes the port.
+        drop(self.port.lock().unwrap_or_else(PoisonError::into_inner).take());
+        let mut stopped = self.stopped.subscribe();
+        // An error means that the threads are already gone.
+        let _ = stopped.wait_for(|is_stopped| *is_stopped).await;
+    }
+}
+
+/// Runs `work` on a new thread with its own runtime.
+fn spawn_thread(
+    name: &str,
+    stopped: Arc<Stopped>,
+    work: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let (made, is_made) = std::sync::mpsc::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // Dropped last, also after a panic.
+        let _stopped = stopped;
+        // Built on the new thread: if the spawn failed, the caller's async context could not drop a runtime.
+        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return drop(made.send(Err(error))),
+        };
+        drop(made.send(Ok(())));
+        runtime.block_on(work);
+        // Closes the connections that are left.
+        drop(runtime);
+    })?;
+    is_made.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+}
+
+/// Signals on drop that the transport's threads have ended.
+struct Stopped(Arc<Tcp>);
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        self.0.stopped.send_replace(true);
+    }
+}
+
+impl Transport for Tcp {
+    fn ask(
+        &self,
+        to: NodeId,
+        link: Link,
+        subsystem: Subsystem,
+        body: Bytes,
+        deadline: Duration,
+        recipient: OnOutcome,
+    ) -> Result<(), NotSent> {
+        let until = clock::monotonic_now() + deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
+        let request = OutgoingMessage::Request { subsystem: subsystem as u8, body, until, recipient };
+        self.hub.route(to, link)?.send(request)
+    }
+
+    fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
+        let message = OutgoingMessage::Tell { subsystem: subsystem as u8, body };
+        self.hub.route(to, Link::Request)?.send(message)
+    }
+
+    fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
+        self.hub.states()
+    }
+}

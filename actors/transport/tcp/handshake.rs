@@ -1,0 +1,329 @@
+//! From a connection to a link: TLS, then hellos.
+
+use super::buffers::{Incoming, Unsent};
+use super::handle::LinkHandle;
+use super::hub::Hub;
+use super::link::{LinkSocket, LinkTask};
+use super::tls::Tls;
+use crate::frame::{self, Head, Read};
+use crate::hello::{ConnectionSide, Goodbye, Hello, WIRE_VERSIONS};
+use crate::roster::{Dial, PeerProcess};
+use crate::{Duplicate, Link, NodeCondition, Services};
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
+use troupe_base::blocking;
+use troupe_base::clock;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HandshakeError {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("the address names no host")]
+    NoHost,
+    #[error("it took longer than {HANDSHAKE_MS_MAX} ms")]
+    TooSlow,
+    #[error("node {0} is there instead")]
+    OtherNode(NodeId),
+    #[error("the peer does not follow the node protocol")]
+    NoNode,
+    #[error("the peer rejected this node: {0}")]
+    Rejected(Goodbye),
+    #[error("{0}")]
+    NotAdmitted(Goodbye),
+    #[error("{0}")]
+    Duplicate(Duplicate),
+}
+
+impl HandshakeError {
+    /// The reason, if either side rejected the other.
+    pub(super) fn goodbye(&self) -> Option<Goodbye> {
+        match self {
+            HandshakeError::Rejected(goodbye) | HandshakeError::NotAdmitted(goodbye) => Some(*goodbye),
+            HandshakeError::Io(_)
+            | HandshakeError::NoHost
+            | HandshakeError::TooSlow
+            | HandshakeError::OtherNode(_)
+            | HandshakeError::NoNode
+            | HandshakeError::Duplicate(_) => None,
+        }
+    }
+}
+
+/// The state that dialing and accepting share.
+#[derive(Clone)]
+pub(super) struct Handshake {
+    hub: Arc<Hub>,
+    services: Services,
+    tls: Tls,
+}
+
+/// An accepted connection whose dialer has proven that it knows the cluster's secret.
+pub(super) struct ProvenConnection {
+    from: SocketAddr,
+    opened: TlsSession,
+    peer: NodeId,
+    hello: Box<Hello>,
+    /// This node's hello, not sent yet.
+    own: Hello,
+    version: u8,
+}
+
+impl ProvenConnection {
+    /// The address that the connection comes from.
+    pub(super) fn remote_addr(&self) -> SocketAddr {
+        self.from
+    }
+}
+
+impl Handshake {
+    pub(super) fn new(hub: Arc<Hub>, services: Services, tls: Tls) -> Handshake {
+        Handshake { hub, services, tls }
+    }
+
+    pub(super) fn hub(&self) -> &Arc<Hub> {
+        &self.hub
+    }
+
+    /// Dials a peer. Returns `None` if a link already exists, or if the address is this process's own.
+    pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
+        in_time(async {
+            let tcp = connect(&dial.addr).await?;
+            tcp.set_nodelay(true)?;
+            let there = tcp.peer_addr()?.ip();
+            let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
+            if dial.expects.is_some_and(|expected| expected != peer) {
+                return Err(HandshakeError::OtherNode(peer));
+            }
+            // A peer with this node's key is either this process or a copy of it.
+            if !self.hub.roster().found(dial, peer) && peer != self.hub.own() {
+                return Ok(None);
+            }
+            let mut opened = TlsSession { stream, incoming: Incoming::default() };
+            let own = self.hub.hello(ConnectionSide::Dialer, &session, dial.link);
+            opened.send(&Head::Hello(Box::new(own))).await?;
+            let hello = match opened.receive_hello().await? {
+                Ok(hello) if hello.link == dial.link => hello,
+                Ok(_) => return Err(HandshakeError::NoNode),
+                Err(Goodbye::Oneself) => return Ok(None),
+                Err(goodbye) => return Err(HandshakeError::Rejected(goodbye)),
+            };
+            let version = self.hub.hello_check(session).admit(peer, ConnectionSide::Listener, &hello);
+            let version = version.map_err(HandshakeError::NotAdmitted)?;
+            if let Some(duplicate) =
+                hello.duplicate.as_deref().filter(|duplicate| duplicate.node == self.hub.own())
+            {
+                // A peer without a role must not be able to stop this node.
+                if peer == self.hub.own() || self.services.trusts(peer) {
+                    self.hub.supersede(duplicate.clone());
+                }
+                return Err(HandshakeError::Duplicate(duplicate.clone()));
+            }
+            self.settle(peer, &hello, there).await?;
+            let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
+            let handle = self.hub.link_up(&self.services, peer, ConnectionSide::Dialer, &hello, run);
+            let handle = handle.map_err(HandshakeError::NotAdmitted)?;
+            Ok(Some(self.link(opened, peer, dial.link, version, handle, Unsent::default())))
+        })
+        .await
+    }
+
+    /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
+    pub(super) async fn verify(&self, tcp: TcpStream) -> Result<ProvenConnection, HandshakeError> {
+        tcp.set_nodelay(true)?;
+        let from = tcp.peer_addr()?;
+        let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
+        let mut opened = TlsSession { stream, incoming: Incoming::default() };
+        let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
+        let own = self.hub.hello(ConnectionSide::Listener, &session, hello.link);
+        let version = match self.hub.hello_check(session).admit(peer, ConnectionSide::Dialer, &hello) {
+            Ok(version) => version,
+            Err(goodbye) => return Err(opened.reject(goodbye).await),
+        };
+        Ok(ProvenConnection { from, opened, peer, hello, own, version })
+    }
+
+    /// Turns an authenticated connection into a link. Runs on the transport's thread.
+    pub(super) async fn answer(&self, proven: ProvenConnection) -> Result<LinkTask, HandshakeError> {
+        let ProvenConnection { from, mut opened, peer, hello, own, version } = proven;
+        let there = from.ip();
+        opened.move_to_this_thread()?;
+        in_time(async {
+            if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
+                // The hello may have been queued since before its sender died.
+                opened.probe_peer().await?;
+            }
+            match self.settle(peer, &hello, there).await {
+                Err(HandshakeError::Duplicate(duplicate)) => {
+                    let rejection = Hello { duplicate: Some(Box::new(duplicate.clone())), ..own };
+                    opened.send(&Head::Hello(Box::new(rejection))).await?;
+                    return Err(HandshakeError::Duplicate(duplicate));
+                }
+                Err(HandshakeError::NotAdmitted(goodbye)) => return Err(opened.reject(goodbye).await),
+                outcome => outcome?,
+            }
+            let run = PeerProcess::of(clock::monotonic_now(), &hello, there);
+            match self.hub.link_up(&self.services, peer, ConnectionSide::Listener, &hello, run) {
+                Ok(handle) => {
+                    // The hello must precede every message queued for the link.
+                    let mut unsent = Unsent::default();
+                    frame::write(unsent.next(), *WIRE_VERSIONS.start(), &Head::Hello(Box::new(own)), b"");
+                    Ok(self.link(opened, peer, hello.link, version, handle, unsent))
+                }
+                Err(goodbye) => Err(opened.reject(goodbye).await),
+            }
+        })
+        .await
+    }
+
+    /// Resolves a conflict between the sender of `hello`, which is known to be running, and another process with the
+    /// key of `peer`. The older process stays. If that is the sender, the links to the other one end.
+    ///
+    /// # Errors
+    /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
+    async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
+        let (hub, newcomer) = (&self.hub, PeerProcess::of(clock::monotonic_now(), hello, there));
+        let rival = if peer == hub.own() {
+            hub.own_run()
+        } else {
+            let Some((rival, handle)) = hub.rival(peer, hello.run) else { return Ok(()) };
+            if !handle.is_answered_within(Duration::from_millis(RIVAL_ANSWER_MS_MAX)).await {
+                hub.displace_others(peer, hello.run);
+                return Ok(());
+            }
+            rival
+        };
+        let duplicate = newcomer.duplicate_with(peer, &rival);
+        hub.record_duplicate(&duplicate);
+        if rival.is_older_than(&newcomer) {
+            return Err(HandshakeError::Duplicate(duplicate));
+        }
+        if peer == hub.own() {
+            hub.supersede(duplicate);
+            return Err(HandshakeError::NotAdmitted(Goodbye::Stopping));
+        }
+        // The displaced process learns the reason when it dials again.
+        hub.displace_others(peer, hello.run);
+        Ok(())
+    }
+
+    fn link(
+        &self,
+        opened: TlsSession,
+        peer: NodeId,
+        link: Link,
+        version: u8,
+        handle: Arc<LinkHandle>,
+        unsent: Unsent,
+    ) -> LinkTask {
+        let socket = LinkSocket { stream: opened.stream, incoming: opened.incoming, unsent };
+        LinkTask::new(Arc::clone(&self.hub), self.services.clone(), peer, link, version, handle, socket)
+    }
+}
+
+/// A TLS session before both hellos.
+struct TlsSession {
+    stream: TlsStream<TcpStream>,
+    incoming: Incoming,
+}
+
+impl TlsSession {
+    /// Registers the socket with the current runtime. Otherwise the thread that accepted it would deliver all of its
+    /// events.
+    fn move_to_this_thread(&mut self) -> io::Result<()> {
+        let (tcp, _) = self.stream.get_mut();
+        *tcp = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
+    }
+
+    async fn send(&mut self, head: &Head) -> io::Result<()> {
+        let mut unsent = Unsent::default();
+        frame::write(unsent.next(), *WIRE_VERSIONS.start(), head, b"");
+        poll_fn(|cx| unsent.poll_write(&mut self.stream, cx)).await
+    }
+
+    /// Sends the peer the reason for its rejection.
+    async fn reject(&mut self, goodbye: Goodbye) -> HandshakeError {
+        match self.send(&Head::Goodbye(goodbye)).await {
+            Ok(()) => HandshakeError::NotAdmitted(goodbye),
+            Err(error) => error.into(),
+        }
+    }
+
+    /// Pings the peer, and returns once it has proven that its process is running.
+    async fn probe_peer(&mut self) -> Result<(), HandshakeError> {
+        let (environments, condition) = (Vec::new(), NodeCondition::default());
+        self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
+        match self.receive().await? {
+            Head::Pong { .. } => Ok(()),
+            _ => Err(HandshakeError::NoNode),
+        }
+    }
+
+    /// Receives the reply to this node's hello, and answers the peer's liveness probes meanwhile.
+    async fn receive_hello(&mut self) -> Result<Result<Box<Hello>, Goodbye>, HandshakeError> {
+        loop {
+            match self.receive().await? {
+                Head::Hello(hello) => return Ok(Ok(hello)),
+                Head::Goodbye(goodbye) => return Ok(Err(goodbye)),
+                Head::Ping { sent_us, .. } => self.send(&Head::Pong { sent_us }).await?,
+                _ => return Err(HandshakeError::NoNode),
+            }
+        }
+    }
+
+    async fn receive(&mut self) -> Result<Head, HandshakeError> {
+        loop {
+            match frame::read(self.incoming.bytes()) {
+                Ok(Read::Frame(frame)) => {
+                    let (bytes, head) = (frame.bytes, frame.head);
+                    self.incoming.take(bytes);
+                    return Ok(head);
+                }
+                Ok(Read::Incomplete) => {}
+                Ok(Read::Unknown { .. }) | Err(_) => return Err(HandshakeError::NoNode),
+            }
+            let read_bytes = poll_fn(|cx| self.incoming.poll_read(&mut self.stream, cx)).await?;
+            if read_bytes == 0 {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+        }
+    }
+}
+
+pub(super) async fn in_time<T>(
+    handshake: impl Future<Output = Result<T, HandshakeError>>,
+) -> Result<T, HandshakeError> {
+    let outcome = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
+    outcome.unwrap_or(Err(HandshakeError::TooSlow))
+}
+
+/// Resolves `host:port`. A lookup may take seconds, so it runs on a thread of its own.
+async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(addr) = addr.parse() {
+        return Ok(vec![addr]);
+    }
+    let addr = addr.to_owned();
+    let found = blocking::run(move || addr.to_socket_addrs().map(Iterator::collect)).await;
+    found.unwrap_or_else(|error| Err(io::Error::other(error)))
+}
+
+/// Connects to the first of the host's addresses that accepts. The name is resolved on every call.
+async fn connect(addr: &str) -> Result<TcpStream, HandshakeError> {
+    let mut outcome = Err(HandshakeError::NoHost);
+    for addr in resolve(addr).await? {
+        match TcpStream::connect(addr).await {
+            Ok(tcp) => return Ok(tcp),
+            Err(error) => outcome = Err(error.into()),
+        }
+    }
+    outcome
+}

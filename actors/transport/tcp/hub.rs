@@ -1,0 +1,363 @@
+//! The state that a transport's threads share: the known peers and the links to each.
+
+use super::TcpOptions;
+use super::handle::LinkHandle;
+use super::traffic::Counters;
+use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck, WIRE_VERSIONS};
+use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
+use crate::{
+    DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
+};
+use arc_swap::ArcSwap;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, watch};
+use troupe_base::clock;
+use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
+
+/// The links to one peer, by [`Link`].
+type PeerLinks = [Option<Arc<LinkHandle>>; 2];
+
+/// The shared state of a transport.
+pub(super) struct Hub {
+    own: NodeId,
+    secret: RpcSecret,
+    public_addr: Option<String>,
+    boot: u64,
+    /// The random id of this process.
+    run: u64,
+    started: Instant,
+    environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
+    disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
+    /// The duplicate nodes that this node saw, with the time of the last sighting.
+    duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
+    /// Set when an older process with this node's key is running. This process must then exit.
+    superseded: watch::Sender<Option<Duplicate>>,
+    cluster: Mutex<Option<ClusterId>>,
+    roster: Mutex<Roster>,
+    routes: ArcSwap<BTreeMap<NodeId, PeerLinks>>,
+    states: ArcSwap<BTreeMap<NodeId, LinkState>>,
+    /// Whether `states` lags behind the roster.
+    is_stale: AtomicBool,
+    last_serial: AtomicU64,
+    wanted: Notify,
+    traffic: Counters,
+    /// Incremented when the roster changes.
+    changes: watch::Sender<u64>,
+    stopping: watch::Sender<bool>,
+    is_stopping: AtomicBool,
+}
+
+impl Hub {
+    pub(super) fn new(options: TcpOptions) -> Hub {
+        let now = clock::monotonic_now();
+        let mut roster = Roster::new(options.node, options.removed);
+        for peer in options.remembered {
+            roster.learn(now, &peer.addr, peer.node);
+        }
+        for peer in options.peers {
+            roster.learn(now, &peer.addr, peer.node);
+            if let Some(node) = peer.node {
+                roster.pin(&peer.addr, Some(node));
+            }
+        }
+        let states = roster.states();
+        Hub {
+            own: options.node,
+            secret: options.secret,
+            public_addr: options.public_addr,
+            boot: options.boot,
+            run: options.run,
+            started: now,
+            environments: options.environments,
+            disk: options.disk,
+            duplicates: Mutex::default(),
+            superseded: watch::Sender::new(None),
+            cluster: Mutex::new(options.cluster),
+            roster: Mutex::new(roster),
+            routes: ArcSwap::default(),
+            states: ArcSwap::from_pointee(states),
+            is_stale: AtomicBool::new(false),
+            last_serial: AtomicU64::new(0),
+            wanted: Notify::new(),
+            traffic: Counters::default(),
+            changes: watch::Sender::new(0),
+            stopping: watch::Sender::new(false),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// This node's id.
+    pub(super) fn own(&self) -> NodeId {
+        self.own
+    }
+
+    pub(super) fn traffic(&self) -> &Counters {
+        &self.traffic
+    }
+
+    pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_cluster(&self, cluster: ClusterId) {
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+    }
+
+    pub(super) fn environments(&self) -> Vec<Environment> {
+        (self.environments)()
+    }
+
+    /// The health that this node reports to its peers.
+    pub(super) fn condition(&self) -> NodeCondition {
+        NodeCondition { disk: (self.disk)(), duplicates: self.duplicates() }
+    }
+
+    /// The duplicate nodes that this node saw in the last minutes.
+    pub(super) fn duplicates(&self) -> Vec<Duplicate> {
+        let now = clock::monotonic_now();
+        let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported_for = Duration::from_millis(DUPLICATE_REPORTED_MS);
+        seen.retain(|_, (_, at)| now.saturating_duration_since(*at) < reported_for);
+        seen.values().map(|(duplicate, _)| duplicate.clone()).collect()
+    }
+
+    /// Records a duplicate node, and logs it unless it is already reported.
+    pub(super) fn record_duplicate(&self, duplicate: &Duplicate) {
+        let is_new = !self.duplicates().contains(duplicate);
+        let mut seen = self.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen.len() < DUPLICATES_REPORTED_MAX || seen.contains_key(&duplicate.node) {
+            seen.insert(duplicate.node, (duplicate.clone(), clock::monotonic_now()));
+        }
+        if is_new {
+            log::error!("{duplicate}");
+        }
+    }
+
+    fn uptime(&self) -> Duration {
+        clock::monotonic_now().saturating_duration_since(self.started)
+    }
+
+    /// This process, as its hello describes it.
+    pub(super) fn own_run(&self) -> PeerProcess {
+        let location = self.public_addr.clone().unwrap_or_else(|| "an unknown address".to_owned());
+        PeerProcess { id: self.run, location, seen_at: clock::monotonic_now(), uptime: self.uptime() }
+    }
+
+    /// A linked process of `peer` other than `run`, and its link.
+    pub(super) fn rival(&self, peer: NodeId, run: u64) -> Option<(PeerProcess, Arc<LinkHandle>)> {
+        let (rival, serial) = self.roster().rival(peer, run)?;
+        let routes = self.routes.load();
+        let mut handles = routes.get(&peer).into_iter().flatten().flatten();
+        Some((rival, Arc::clone(handles.find(|handle| handle.serial() == serial)?)))
+    }
+
+    /// Ends the links to processes of `peer` other than `run`.
+    pub(super) fn displace_others(&self, peer: NodeId, run: u64) {
+        let serials = self.roster().others_than(peer, run);
+        self.end(serials, peer);
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    pub(super) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.stopping.send_replace(true);
+        self.all_handles().iter().for_each(|handle| handle.wake());
+    }
+
+    pub(super) fn subscribe_stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    /// Records that an older process with this node's key is running, so that this one must exit.
+    pub(super) fn supersede(&self, duplicate: Duplicate) {
+        self.superseded.send_replace(Some(duplicate));
+    }
+
+    pub(super) fn subscribe_superseded(&self) -> watch::Receiver<Option<Duplicate>> {
+        self.superseded.subscribe()
+    }
+
+    pub(super) fn has_links(&self) -> bool {
+        !self.all_handles().is_empty()
+    }
+
+    fn all_handles(&self) -> Vec<Arc<LinkHandle>> {
+        self.routes.load().values().flatten().flatten().cloned().collect()
+    }
+
+    /// Notifies the subscribers of the roster.
+    pub(super) fn changed(&self) {
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    pub(super) fn subscribe_changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Wakes the transport's thread, because a dial may be due.
+    pub(super) fn want_dial(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Waits for [`Hub::want_dial`].
+    pub(super) async fn dial_wanted(&self) {
+        self.wanted.notified().await;
+    }
+
+    /// The check of a peer's hello in a session.
+    pub(super) fn hello_check(&self, session: [u8; 32]) -> HelloCheck<'_> {
+        HelloCheck { own: self.own, run: self.run, secret: &self.secret, cluster: self.cluster(), session }
+    }
+
+    /// This node's hello in a session.
+    pub(super) fn hello(&self, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
+        Hello {
+            version_oldest: *WIRE_VERSIONS.start(),
+            version_newest: *WIRE_VERSIONS.end(),
+            proof: self.secret.prove(side, session),
+            cluster: self.cluster(),
+            boot: self.boot,
+            run: self.run,
+            uptime_us: u64::try_from(self.uptime().as_micros()).unwrap_or(u64::MAX),
+            link,
+            public_addr: self.public_addr.clone(),
+            environments: self.environments(),
+            duplicate: None,
+            previous_proof: self.secret.prove_previous(side, session),
+        }
+    }
+
+    /// The link to `peer`.
+    pub(super) fn route(&self, peer: NodeId, link: Link) -> Result<Arc<LinkHandle>, NotSent> {
+        let routes = self.routes.load();
+        let handle = routes.get(&peer).and_then(|route| route[link as usize].clone());
+        handle.ok_or_else(|| if self.is_stopping() { NotSent::Stopping } else { NotSent::NoLink })
+    }
+
+    pub(super) fn states(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
+        self.states.load_full()
+    }
+
+    /// Registers a link that has completed its handshake. This method and its callbacks run only on the transport's
+    /// thread.
+    pub(super) fn link_up(
+        &self,
+        services: &Services,
+        peer: NodeId,
+        side: ConnectionSide,
+        hello: &Hello,
+        run: PeerProcess,
+    ) -> Result<Arc<LinkHandle>, Goodbye> {
+        if self.is_stopping() {
+            return Err(Goodbye::Stopping);
+        }
+        let serial = self.last_serial.fetch_add(1, Ordering::Relaxed) + 1;
+        let dialer = match side {
+            ConnectionSide::Dialer => self.own,
+            ConnectionSide::Listener => peer,
+        };
+        let link = hello.link;
+        let handle = Arc::new(LinkHandle::new(serial));
+        let mut roster = self.roster();
+        let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
+        roster.set_process(peer, run);
+        roster.note(peer, |state| {
+            state.boot = hello.boot;
+            state.environments.clone_from(&hello.environments);
+            if let Some(addr) = &hello.public_addr {
+                state.addr = Some(addr.clone());
+            }
+        });
+        if let Some(addr) = &hello.public_addr {
+            roster.learn(clock::monotonic_now(), addr, Some(peer));
+        }
+        match conflict {
+            LinkConflict::First => {}
+            LinkConflict::Replaces(older) => self.with_handle(older, peer, LinkHandle::end),
+            LinkConflict::Wins(crossed) => self.with_handle(crossed, peer, LinkHandle::retire),
+            LinkConflict::Loses => {
+                handle.retire();
+                return Ok(handle);
+            }
+        }
+        // Under the roster's lock, so that routes change in the order in which links do.
+        self.routes.rcu(|routes| {
+            let mut routes = BTreeMap::clone(routes);
+            routes.entry(peer).or_default()[link as usize] = Some(Arc::clone(&handle));
+            routes
+        });
+        self.publish(&roster);
+        drop(roster);
+        self.changed();
+        self.want_dial();
+        if link == Link::Request && !matches!(conflict, LinkConflict::Wins(_)) {
+            if conflict != LinkConflict::First {
+                services.link(peer, false);
+            }
+            services.link(peer, true);
+        }
+        Ok(handle)
+    }
+
+    /// Unregisters a link that has ended.
+    pub(super) fn link_down(&self, services: &Services, peer: NodeId, link: Link, serial: u64) {
+        let mut roster = self.roster();
+        let was_present = roster.link_down(clock::monotonic_now(), peer, link, serial);
+        if was_present {
+            self.routes.rcu(|routes| {
+                let mut routes = BTreeMap::clone(routes);
+                if let Some(route) = routes.get_mut(&peer) {
+                    route[link as usize] = None;
+                }
+                routes
+            });
+        }
+        self.publish(&roster);
+        drop(roster);
+        self.changed();
+        self.want_dial();
+        if was_present && link == Link::Request {
+            services.link(peer, false);
+        }
+    }
+
+    /// Ends the links to `peer` with these serials.
+    pub(super) fn end(&self, serials: impl IntoIterator<Item = u64>, peer: NodeId) {
+        serials.into_iter().for_each(|serial| self.with_handle(serial, peer, LinkHandle::end));
+    }
+
+    fn with_handle(&self, serial: u64, peer: NodeId, act: impl FnOnce(&LinkHandle)) {
+        let routes = self.routes.load();
+        let mut handles = routes.get(&peer).into_iter().flatten().flatten();
+        if let Some(handle) = handles.find(|handle| handle.serial() == serial) {
+            act(handle);
+        }
+    }
+
+    /// Marks the link states for publication at the next tick.
+    pub(super) fn publish_soon(&self) {
+        self.is_stale.store(true, Ordering::Relaxed);
+    }
+
+    /// Publishes the link states if they are marked as stale.
+    pub(super) fn publish_if_stale(&self) {
+        if self.is_stale.swap(false, Ordering::Relaxed) {
+            self.publish(&self.roster());
+        }
+    }
+
+    pub(super) fn publish(&self, roster: &Roster) {
+        self.states.store(Arc::new(roster.states()));
+    }
+}

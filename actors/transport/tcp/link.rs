@@ -1,0 +1,361 @@
+//! The task of one link, which reads, serves requests and writes. A message passes through no channel and wakes no
+//! other task. All messages queued since the last poll go out in one write.
+
+use super::buffers::{Incoming, Unsent};
+use super::handle::LinkHandle;
+use super::hub::Hub;
+use super::serving::{FinishedRequest, ServingRequest};
+use crate::connection::{Effect, LATE, LinkError, LinkProtocol};
+use crate::frame::{self, Head, Read};
+use crate::hello::Goodbye;
+use crate::outbox::OutgoingMessage;
+use crate::{Link, NotSent, OnOutcome, Refusal, Services, UnknownOutcome};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep};
+use tokio_rustls::TlsStream;
+use troupe_base::clock;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
+
+/// Why a link ended.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LinkEnd {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("the peer closed it")]
+    Closed,
+    #[error("{0}")]
+    Link(#[from] LinkError),
+    #[error("a newer link replaces it, or the node was removed")]
+    Replaced,
+    #[error("this node is stopping")]
+    Stopping,
+    #[error("the peer has joined another cluster")]
+    OtherCluster,
+}
+
+/// A connection after its handshake, with the bytes that the handshake left in its buffers.
+pub(super) struct LinkSocket {
+    pub(super) stream: TlsStream<TcpStream>,
+    pub(super) incoming: Incoming,
+    pub(super) unsent: Unsent,
+}
+
+/// The task that runs one link.
+pub(super) struct LinkTask {
+    hub: Arc<Hub>,
+    services: Services,
+    peer: NodeId,
+    link: Link,
+    handle: Arc<LinkHandle>,
+    stream: TlsStream<TcpStream>,
+    /// `None` once it is closed.
+    connection: Option<LinkProtocol<OnOutcome>>,
+    incoming: Incoming,
+    unsent: Unsent,
+    serving: FuturesUnordered<ServingRequest>,
+    tick: Pin<Box<Sleep>>,
+    /// The number of the newest liveness probe, and the number of the ping that carries it.
+    probe: (u64, u64),
+    /// When the link ends, if it is retired in favour of another.
+    retires: Option<Instant>,
+    has_said_goodbye: bool,
+}
+
+impl Future for LinkTask {
+    type Output = LinkEnd;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<LinkEnd> {
+        let this = self.get_mut();
+        this.handle.wake_later(cx);
+        match this.run_once(cx) {
+            Ok(()) => Poll::Pending,
+            Err(_) if this.has_said_goodbye => Poll::Ready(LinkEnd::Stopping),
+            Err(ended) => Poll::Ready(ended),
+        }
+    }
+}
+
+impl LinkTask {
+    pub(super) fn new(
+        hub: Arc<Hub>,
+        services: Services,
+        peer: NodeId,
+        link: Link,
+        version: u8,
+        handle: Arc<LinkHandle>,
+        socket: LinkSocket,
+    ) -> LinkTask {
+        let LinkSocket { stream, incoming, unsent } = socket;
+        LinkTask {
+            hub,
+            services,
+            peer,
+            link,
+            handle,
+            stream,
+            connection: Some(LinkProtocol::new(clock::monotonic_now(), version)),
+            incoming,
+            unsent,
+            serving: FuturesUnordered::new(),
+            tick: Box::pin(tokio::time::sleep_until(Instant::now())),
+            probe: (0, 0),
+            retires: None,
+            has_said_goodbye: false,
+        }
+    }
+
+    pub(super) fn peer(&self) -> NodeId {
+        self.peer
+    }
+
+    pub(super) fn link(&self) -> Link {
+        self.link
+    }
+
+    fn run_once(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        self.run_timers(cx)?;
+        self.probe_peer()?;
+        self.read(cx)?;
+        while let Poll::Ready(Some(done)) = self.serving.poll_next_unpin(cx) {
+            self.answer(done);
+        }
+        self.write(cx)?;
+        // The goodbye is short, and would overtake the pieces of a long answer.
+        let is_done = || self.serving.is_empty() && self.unsent.is_empty() && self.handle.outbox().is_empty();
+        if self.hub.is_stopping() && is_done() && !std::mem::replace(&mut self.has_said_goodbye, true) {
+            // This tells the peer that its requests on the wire are not executed. The peer closes the link: closing a
+            // socket with unread bytes here would reset it, and could discard the last answers.
+            self.send(OutgoingMessage::Link(Head::Goodbye(Goodbye::Stopping)));
+            self.retires = Some(Instant::now() + Duration::from_millis(PING_INTERVAL_MS));
+            self.write(cx)?;
+        }
+        Ok(())
+    }
+
+    fn is_current(&self) -> Result<(), LinkEnd> {
+        if self.handle.has_ended() { Err(LinkEnd::Replaced) } else { Ok(()) }
+    }
+
+    fn connection(&mut self) -> Result<&mut LinkProtocol<OnOutcome>, LinkEnd> {
+        self.connection.as_mut().ok_or(LinkEnd::Closed)
+    }
+
+    /// Sends a ping if a liveness probe is waiting.
+    fn probe_peer(&mut self) -> Result<(), LinkEnd> {
+        let asked = self.handle.newest_probe();
+        if asked > self.probe.0 {
+            let sent_us = self.connection()?.ping(clock::monotonic_now());
+            self.probe = (asked, sent_us);
+            self.ping(sent_us);
+        }
+        Ok(())
+    }
+
+    fn ping(&self, sent_us: u64) {
+        let (cluster, environments) = (self.hub.cluster(), self.hub.environments());
+        let condition = self.hub.condition();
+        self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, environments, condition }));
+    }
+
+    fn run_timers(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        self.is_current()?;
+        if self.retires.is_none() && self.handle.is_retired() {
+            self.retires = Some(Instant::now() + Duration::from_millis(RETIRED_LINK_MS));
+        }
+        while self.tick.as_mut().poll(cx).is_ready() {
+            let now = clock::monotonic_now();
+            let due = self.connection()?.tick(now)?;
+            for recipient in due.expired {
+                recipient(Err(UnknownOutcome::Deadline.into()));
+            }
+            let late = self.handle.outbox().expired(now);
+            late.into_iter().for_each(|recipient| recipient(Err(LATE)));
+            if let Some(sent_us) = due.ping {
+                self.ping(sent_us);
+            }
+            if self.link == Link::Request && self.connection()?.is_suspected(now) {
+                self.hub.roster().note(self.peer, |state| state.is_suspected = true);
+                self.hub.publish_soon();
+            }
+            if self.retires.is_some_and(|end| end <= Instant::now()) {
+                return Err(LinkEnd::Replaced);
+            }
+            // Deadlines need a finer tick than pings.
+            let is_busy = self.connection()?.pending().is_any_waiting();
+            let pause_ms = if is_busy { LINK_TICK_MS } else { PING_INTERVAL_MS };
+            self.tick.as_mut().reset(Instant::now() + Duration::from_millis(pause_ms));
+        }
+        Ok(())
+    }
+
+    /// Moves the next tick forward, because a request with a deadline is pending.
+    fn tick_soon(&mut self) {
+        let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
+        if self.tick.deadline() > soon {
+            self.tick.as_mut().reset(soon);
+        }
+    }
+
+    fn send(&self, message: OutgoingMessage<OnOutcome>) {
+        self.handle.outbox().push_always(message);
+    }
+
+    fn read(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        let mut polled_bytes = 0;
+        while let Poll::Ready(read_bytes) = self.incoming.poll_read(&mut self.stream, cx) {
+            let read_bytes = read_bytes?;
+            if read_bytes == 0 {
+                return Err(LinkEnd::Closed);
+            }
+            self.take_frames()?;
+            polled_bytes += read_bytes;
+            if polled_bytes >= LINK_READ_YIELD_BYTES {
+                cx.waker().wake_by_ref();
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn take_frames(&mut self) -> Result<(), LinkEnd> {
+        let now = clock::monotonic_now();
+        let mut incoming = std::mem::take(&mut self.incoming);
+        let answer_bytes = self.handle.outbox().answer_bytes();
+        let (mut frames, unread_bytes) = (0, incoming.bytes().len());
+        loop {
+            self.is_current()?;
+            let connection = self.connection()?;
+            let effect = match frame::read(incoming.bytes()).map_err(LinkError::from)? {
+                Read::Incomplete => break,
+                Read::Unknown { kind, bytes } => {
+                    incoming.take(bytes);
+                    Some(connection.receive_unknown(now, kind))
+                }
+                Read::Frame(frame) => {
+                    let bytes = frame.bytes;
+                    frames += 1;
+                    let effect = connection.receive(now, frame, answer_bytes)?;
+                    incoming.take(bytes);
+                    effect
+                }
+            };
+            if let Some(effect) = effect {
+                self.run(effect)?;
+            }
+        }
+        self.hub.traffic().received(frames, unread_bytes - incoming.bytes().len());
+        self.incoming = incoming;
+        Ok(())
+    }
+
+    fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), LinkEnd> {
+        match effect {
+            Effect::Serve { id, subsystem, body, deadline } => {
+                let body_bytes = body.len();
+                let started = match self.services.get(self.peer, subsystem) {
+                    _ if self.hub.is_stopping() => {
+                        Ok(FinishedRequest::refused(id, body_bytes, Refusal::Stopping))
+                    }
+                    Err(refusal) => Ok(FinishedRequest::refused(id, body_bytes, refusal)),
+                    Ok(serve) => {
+                        ServingRequest::start(id, body_bytes, deadline, serve.serve(self.peer, body))
+                    }
+                };
+                match started {
+                    Ok(done) => self.answer(done),
+                    // It is polled later in this same poll of the task, which registers the waker.
+                    Err(served) => self.serving.push(served),
+                }
+            }
+            Effect::Tell { subsystem, body } => self.services.on_tell(self.peer, subsystem, body),
+            Effect::Ended { recipient, outcome } => recipient(outcome),
+            Effect::Reply(message) => self.send(message),
+            Effect::Pinged { sent_us, cluster, environments, condition } => {
+                if let (Some(own), Some(other)) = (self.hub.cluster(), cluster)
+                    && own != other
+                {
+                    return Err(LinkEnd::OtherCluster);
+                }
+                self.send(OutgoingMessage::Link(Head::Pong { sent_us }));
+                self.hub.roster().note(self.peer, |state| {
+                    (state.environments, state.condition) = (environments, condition);
+                });
+                self.hub.publish_soon();
+            }
+            Effect::Measured { sent_us } => {
+                let (number, asked_us) = self.probe;
+                if sent_us >= asked_us {
+                    self.handle.probe_answered(number);
+                }
+                if self.link != Link::Request {
+                    return Ok(());
+                }
+                let times = self.connection()?.round_trip();
+                let (round_trip_us, answer_p95_us) = (times.smoothed_us(), times.answer_p95_us());
+                self.hub.roster().note(self.peer, |state| {
+                    (state.round_trip_us, state.answer_p95_us) = (round_trip_us, answer_p95_us);
+                    state.is_suspected = false;
+                });
+                self.hub.publish_soon();
+            }
+            Effect::NotUnderstood { kind } => {
+                log::warn!("node {} does not understand frames of kind {kind}", self.peer);
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, done: FinishedRequest) {
+        if let Some(connection) = &mut self.connection {
+            connection.served(done.body_bytes, done.answer.is_some());
+        }
+        if let Some(answer) = done.answer {
+            self.send(OutgoingMessage::Answer { id: done.id, answer });
+        }
+    }
+
+    fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
+        loop {
+            if self.unsent.is_empty() {
+                let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
+                let (now, version) = (clock::monotonic_now(), connection.version());
+                let frames = self.unsent.next();
+                let encoded = self.handle.outbox().fill(now, version, connection.pending(), frames);
+                connection.record_encoded(&encoded);
+                if encoded.frames > 0 {
+                    self.hub.traffic().sent(encoded.frames, frames.len());
+                }
+                encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
+                if connection.pending().is_any_waiting() {
+                    self.tick_soon();
+                }
+            }
+            let is_idle = self.unsent.is_empty();
+            if self.unsent.poll_write(&mut self.stream, cx)?.is_pending() || is_idle {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Drop for LinkTask {
+    fn drop(&mut self) {
+        self.handle.mark_closed();
+        let why = if self.hub.is_stopping() { NotSent::Stopping } else { NotSent::NoLink };
+        let queued = self.handle.outbox().close(why);
+        queued.into_iter().for_each(|recipient| recipient(Err(why.into())));
+        if let Some(connection) = self.connection.take() {
+            let (recipients, error) = connection.close();
+            recipients.for_each(|recipient| recipient(Err(error)));
+        }
+        self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
+    }
+}

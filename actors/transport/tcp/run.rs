@@ -1,0 +1,141 @@
+//! The transport's thread: it takes over authenticated connections, dials peers and runs the links.
+
+use super::handshake::{Handshake, HandshakeError, ProvenConnection};
+use super::link::{LinkEnd, LinkTask};
+use crate::Link;
+use crate::hello::Goodbye;
+use crate::roster::{Dial, DialError};
+use futures_util::{StreamExt, stream};
+use rand::Rng;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::Receiver;
+use troupe_base::clock;
+use troupe_base::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
+use troupe_base::wake::batch_wakes;
+
+/// How long a stopping node waits for its peers to read their answers.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs until the node stops.
+pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
+    let hub = Arc::clone(handshake.hub());
+    tokio::spawn(batch_wakes());
+    let listening = tokio::spawn(answer_all(handshake.clone(), proven));
+    let mut stopping = hub.subscribe_stopping();
+    let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while !hub.is_stopping() {
+        // Whatever adds the first peer or address also wants a dial.
+        let has_peers = !hub.roster().is_empty();
+        tokio::select! {
+            _ = tick.tick(), if has_peers => {}
+            () = hub.dial_wanted() => {}
+            // An error means that the transport was dropped.
+            changed = stopping.changed() => if changed.is_err() { break },
+        }
+        hub.publish_if_stale();
+        let due = hub.roster().due(clock::monotonic_now());
+        for dial in due {
+            tokio::spawn(dial_and_run(handshake.clone(), dial));
+        }
+    }
+    // This also ends the thread `handshakes`, which closes the port.
+    listening.abort();
+    // Links end by themselves once their answers are sent.
+    let all_over = async {
+        while hub.has_links() {
+            tick.tick().await;
+        }
+    };
+    if tokio::time::timeout(STOP_TIMEOUT, all_over).await.is_err() {
+        log::warn!("peers have not read all their answers within {STOP_TIMEOUT:?}");
+    }
+}
+
+/// Dials one connection and runs its link.
+async fn dial_and_run(handshake: Handshake, dial: Dial) {
+    let (hub, outcome) = (handshake.hub(), handshake.dial(&dial).await);
+    match outcome {
+        Ok(link) => {
+            hub.roster().dialed(&dial);
+            hub.changed();
+            if let Some(link) = link {
+                run_link(link).await;
+            }
+        }
+        Err(error) => {
+            let now = clock::monotonic_now();
+            let goodbye = error.goodbye();
+            let is_from_node = goodbye.is_some()
+                || matches!(error, HandshakeError::OtherNode(_) | HandshakeError::Duplicate(_));
+            let problem = DialError { text: error.to_string(), goodbye, is_from_node };
+            let is_new = hub.roster().failed(now, &dial, problem, jitter());
+            hub.changed();
+            let level = if is_new { log::Level::Warn } else { log::Level::Debug };
+            log::log!(level, "no link to the peer at {}: {error}", dial.addr);
+        }
+    }
+}
+
+/// Turns the connections that the thread `handshakes` has authenticated into links.
+async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>) {
+    let handshake = &handshake;
+    let answer = |proven: ProvenConnection| async move {
+        let from = proven.remote_addr();
+        match handshake.answer(proven).await {
+            Ok(link) => drop(tokio::spawn(run_link(link))),
+            Err(error) => log_rejection(&error, from),
+        }
+    };
+    stream::poll_fn(|cx| proven.poll_recv(cx)).for_each_concurrent(HANDSHAKES_MAX, answer).await;
+}
+
+/// Logs a rejected connection. Only nodes with the right secret cause a warning, as anyone can cause the other errors
+/// in bulk.
+pub(super) fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
+    let level = match error {
+        HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion | Goodbye::Removed) => {
+            log::Level::Warn
+        }
+        HandshakeError::NotAdmitted(
+            Goodbye::WrongSecret
+            | Goodbye::Oneself
+            | Goodbye::Malformed
+            | Goodbye::Stopping,
+        )
+        | HandshakeError::Io(_)
+        | HandshakeError::NoHost
+        | HandshakeError::TooSlow
+        | HandshakeError::OtherNode(_)
+        | HandshakeError::NoNode
+        | HandshakeError::Rejected(_)
+        // Already logged where it was detected.
+        | HandshakeError::Duplicate(_) => log::Level::Debug,
+    };
+    log::log!(level, "rejected a connection from {from}: {error}");
+}
+
+async fn run_link(task: LinkTask) {
+    let (peer, link) = (task.peer(), task.link());
+    let level = if link == Link::Request { log::Level::Info } else { log::Level::Debug };
+    log::log!(level, "linked with node {peer} ({link:?})");
+    match task.await {
+        LinkEnd::Replaced => log::debug!("a link with node {peer} ({link:?}) was replaced"),
+        ended @ (LinkEnd::Io(_)
+        | LinkEnd::Closed
+        | LinkEnd::Link(_)
+        | LinkEnd::Stopping
+        | LinkEnd::OtherCluster) => {
+            log::log!(level, "the link with node {peer} ({link:?}) ended: {ended}");
+        }
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "nodes that fail together must not retry together, and strangers must not predict evictions"
+)]
+pub(super) fn jitter() -> u32 {
+    rand::rng().next_u32()
+}

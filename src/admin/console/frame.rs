@@ -1,0 +1,174 @@
+//! What all pages share: the document, the navigation, and the files that they load.
+
+use super::ROOT;
+use super::fields::url;
+use super::format::short_id;
+use super::stored_text::{cell, line, plain};
+use super::visit::{Notice, Visit};
+use super::widgets::{alert, copyable, post_form};
+use crate::CallFailure;
+use crate::endpoint::READ_ITEMS;
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+use actix_web::http::header::CACHE_CONTROL;
+use maud::{DOCTYPE, Markup, html};
+use sha2::{Digest, Sha256};
+use std::sync::LazyLock;
+
+/// The path, the type and the content of each file.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
+    ("/console.js", "text/javascript; charset=utf-8", include_str!("assets/console.js")),
+    ("/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
+];
+
+/// Part of the files' URLs, so that browsers may cache them for good.
+static ASSETS_VERSION: LazyLock<String> =
+    LazyLock::new(|| hex::encode(&Sha256::digest(ASSETS.map(|(_, _, content)| content).concat())[..6]));
+
+/// The title, the path, the scope that it needs, and the outline of the icon of each part of the console.
+const SECTIONS: [(&str, &str, &str, &str); 6] = [
+    ("Overview", "", "GetCurrentAdminTokenInfo", "M4 4h6v8H4zM14 4h6v4h-6zM14 12h6v8h-6zM4 16h6v4H4z"),
+    ("Layout", "/layout", "GetClusterLayout", "M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4"),
+    ("Buckets", "/buckets", "ListBuckets", "M4 6c0-4 16-4 16 0S4 10 4 6l2 13c1 3 11 3 12 0l2-13"),
+    ("Browse", "/browse", READ_ITEMS, "M17 10.5a6.5 6.5 0 1 1-13 0 6.5 6.5 0 0 1 13 0zM15.5 15.5 21 21"),
+    ("Keys", "/keys", "ListKeys", "M12 16a4.5 4.5 0 1 1-9 0 4.5 4.5 0 0 1 9 0zM11 13l9-9M16 8l3 3"),
+    ("Activity", "/activity", "ListRecentRequests", "M3 12h4l3-8 4 16 3-8h4"),
+];
+
+/// The content of a page.
+#[derive(Default)]
+pub(super) struct Page {
+    /// The title of its entry in [`SECTIONS`].
+    pub(super) section: &'static str,
+    pub(super) title: String,
+    /// The titles and URLs of the pages above it.
+    pub(super) parents: Vec<(String, String)>,
+    /// Links and forms beside the title.
+    pub(super) actions: Markup,
+    pub(super) body: Markup,
+    pub(super) updates: Updates,
+}
+
+/// How the script keeps the elements with `data-live` up to date.
+#[derive(Default)]
+pub(super) enum Updates {
+    #[default]
+    Never,
+    /// It fetches the page every few seconds.
+    Periodic,
+    /// It fetches the page with this value as `seen`, and the server answers when the page has changed.
+    OnChange(u64),
+}
+
+impl Page {
+    /// The first page of a section.
+    pub(super) fn of(section: &'static str, body: Markup) -> Page {
+        Page { section, title: section.to_owned(), body, ..Page::default() }
+    }
+
+    pub(super) fn respond(&self, visit: &Visit<'_>) -> HttpResponse {
+        document(StatusCode::OK, &self.title, &self.markup(visit))
+    }
+
+    fn markup(&self, visit: &Visit<'_>) -> Markup {
+        let updates = match self.updates {
+            Updates::Never => None,
+            Updates::Periodic => Some("periodic".to_owned()),
+            Updates::OnChange(seen) => Some(seen.to_string()),
+        };
+        html! {
+            a.skip href="#main" { "Skip to the content" }
+            (sidebar(visit, self.section))
+            main id="main" tabindex="-1" data-updates=[updates] {
+                @if !self.parents.is_empty() {
+                    nav.parents aria-label="Pages above this one" {
+                        @for (title, href) in &self.parents { a href=(href) { (cell(title)) } }
+                    }
+                }
+                div.heading { h1 { (line(&self.title)) } div.actions { (self.actions) } }
+                @if let Some(notice) = visit.take_notice() { (notice_of(&notice)) }
+                (self.body)
+            }
+        }
+    }
+}
+
+pub(super) fn error_page(visit: &Visit<'_>, failure: &CallFailure) -> HttpResponse {
+    let body =
+        html! { (alert(failure)) p.hint { "Use the browser's back button to return to where you were." } };
+    let title = failure.status.canonical_reason().unwrap_or("Error").to_owned();
+    let page = Page { title, body, ..Page::default() };
+    document(failure.status, &page.title, &page.markup(visit))
+}
+
+pub(super) fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
+    let markup = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (plain(title)) " · Troupe" }
+                link rel="icon" href=(asset_url("/icon.svg"));
+                link rel="stylesheet" href=(asset_url("/console.css"));
+                script type="module" src=(asset_url("/console.js")) {}
+            }
+            body { (content) }
+        }
+    };
+    HttpResponse::build(status).content_type("text/html; charset=utf-8").body(markup.into_string())
+}
+
+/// The file at this path, if there is one.
+pub(super) fn asset(path: &str) -> Option<HttpResponse> {
+    let (_, kind, content) = ASSETS.into_iter().find(|(name, _, _)| *name == path)?;
+    Some(
+        HttpResponse::Ok()
+            .content_type(kind)
+            .insert_header((CACHE_CONTROL, "max-age=31536000, immutable"))
+            .body(content),
+    )
+}
+
+pub(super) fn brand() -> Markup {
+    html! { a.brand href=(ROOT) { img src=(asset_url("/icon.svg")) alt="" width="26" height="26"; "Troupe" } }
+}
+
+fn asset_url(path: &str) -> String {
+    url(path, &[("v", &ASSETS_VERSION)])
+}
+
+fn sidebar(visit: &Visit<'_>, current: &str) -> Markup {
+    html! {
+        header.sidebar {
+            (brand())
+            nav aria-label="Sections" {
+                @for (title, path, scope, icon) in SECTIONS {
+                    @if visit.api.allows(scope) {
+                        a href=(url(path, &[])) aria-current=[(title == current).then_some("page")] {
+                            svg viewBox="0 0 24 24" aria-hidden="true" { path d=(icon) {} }
+                            (title)
+                        }
+                    }
+                }
+            }
+            div.session {
+                p { strong { (cell(&visit.login_name)) } small { "node " (short_id(&visit.console.admin.identity.node.to_string())) } }
+                (post_form(visit, &url("/logout", &[]), &html! { button.quiet { "Sign out" } }))
+            }
+        }
+    }
+}
+
+fn notice_of(notice: &Notice) -> Markup {
+    html! {
+        div.note.good role="status" {
+            p { (line(&notice.text)) }
+            @if let Some((id, secret)) = &notice.credentials {
+                (copyable(&format!("export AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}")))
+            }
+        }
+    }
+}

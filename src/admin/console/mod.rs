@@ -1,0 +1,141 @@
+//! The web console: pages that the server renders, on the admin port under `/console`.
+//!
+//! ```text
+//! GET  ─▶ session ─▶ page ───────────────────▶ admin calls, K2V reads ─▶ HTML
+//! POST ─▶ same origin ─▶ session ─▶ form token ─▶ admin call, K2V write ─▶ 303 to a page
+//! ```
+//!
+//! The console has no rights of its own: each call is checked against the scope of the session's admin token. Every
+//! page works without its script, which only fetches the same pages again and replaces parts of them.
+
+mod fields;
+mod format;
+mod frame;
+mod limits;
+mod pages;
+mod plot;
+mod session;
+mod stored_text;
+mod visit;
+mod widgets;
+
+use crate::tickets::Tickets;
+use crate::{Admin, CallFailure};
+use actix_web::http::header::{self, HeaderName, HeaderValue};
+use actix_web::http::{Method, StatusCode};
+use actix_web::{HttpRequest, HttpResponse, web};
+use fields::Fields;
+use limits::FORM_BYTES_MAX;
+use session::Session;
+use std::sync::Arc;
+use troupe_base::clock::monotonic_now;
+use troupe_gateway::http::operator::OperatorItems;
+use visit::{Done, Visit, failure};
+
+/// The path of the first page, and the prefix of all others.
+const ROOT: &str = "/console";
+
+/// The script sends this header with its requests.
+const SCRIPT_HEADER: &str = "x-console-script";
+
+const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                              connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// The console of one node.
+#[derive(Clone)]
+pub struct Console {
+    admin: Admin,
+    items: OperatorItems,
+    sessions: Arc<Tickets<Session>>,
+    is_tls: bool,
+}
+
+impl Console {
+    /// A console without sessions. `is_tls` says whether its listener uses TLS.
+    pub fn new(admin: Admin, items: OperatorItems, is_tls: bool) -> Console {
+        Console { admin, items, sessions: Arc::new(session::no_sessions()), is_tls }
+    }
+
+    /// Adds the console to the application of the admin port.
+    pub fn configure(&self, app: &mut web::ServiceConfig) {
+        app.service(web::scope(ROOT).app_data(web::Data::new(self.clone())).default_service(web::to(answer)));
+    }
+}
+
+async fn answer(request: HttpRequest, payload: web::Payload, console: web::Data<Console>) -> HttpResponse {
+    let started = monotonic_now();
+    let path = request.path().strip_prefix(ROOT).unwrap_or_default().trim_end_matches('/');
+    let answered = route(&console, &request, path, payload).await;
+    let mut response = answered.unwrap_or_else(|failure| session::login_page("", Some(&failure)));
+    let headers = response.headers_mut();
+    for (name, value) in [
+        (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "same-origin"),
+        (header::CROSS_ORIGIN_RESOURCE_POLICY, "same-origin"),
+        (header::CACHE_CONTROL, "no-store"),
+    ] {
+        if !headers.contains_key(&name) {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+    }
+    let timing = format!("total;dur={:.1}", started.elapsed().as_secs_f64() * 1000.0);
+    if let Ok(timing) = HeaderValue::try_from(timing) {
+        headers.insert(HeaderName::from_static("server-timing"), timing);
+    }
+    response
+}
+
+/// An error is shown on the sign-in page. Errors within a session have a page of their own.
+async fn route(
+    console: &Console,
+    request: &HttpRequest,
+    path: &str,
+    payload: web::Payload,
+) -> Result<HttpResponse, CallFailure> {
+    let is_post = request.method() == Method::POST;
+    if is_post {
+        session::check_origin(request)?;
+    } else if request.method() != Method::GET && request.method() != Method::HEAD {
+        return Err(failure(StatusCode::METHOD_NOT_ALLOWED, "the console takes GET, HEAD and POST"));
+    } else if let Some(asset) = frame::asset(path) {
+        return Ok(asset);
+    }
+    if path == "/login" {
+        return match is_post {
+            true => session::sign_in(console, request, payload).await,
+            false => {
+                Ok(session::login_page(Fields::parse(request.query_string().as_bytes()).text("code"), None))
+            }
+        };
+    }
+    let Some(visit) = Visit::begin(console, request).await? else {
+        return match is_post {
+            true => Err(failure(
+                StatusCode::FORBIDDEN,
+                "your session has ended, and nothing was done: sign in again",
+            )),
+            false => Ok(see_other(request, &fields::url("/login", &[]))),
+        };
+    };
+    let answered = if is_post { act(&visit, path, payload).await } else { pages::show(&visit, path).await };
+    Ok(answered.unwrap_or_else(|failure| frame::error_page(&visit, &failure)))
+}
+
+async fn act(visit: &Visit<'_>, path: &str, payload: web::Payload) -> Result<HttpResponse, CallFailure> {
+    let form = Fields::read(payload, FORM_BYTES_MAX).await?;
+    visit.check_form_token(&form)?;
+    if path == "/logout" {
+        return Ok(session::sign_out(visit.console, visit.request));
+    }
+    let Done { next, notice } = pages::act(visit, path, &form).await?;
+    visit.leave(notice);
+    Ok(see_other(visit.request, &next))
+}
+
+/// Sends the browser to a page. The script cannot read a redirect, so its forms get the location with a 204.
+fn see_other(request: &HttpRequest, location: &str) -> HttpResponse {
+    let is_script_form = request.method() == Method::POST && request.headers().contains_key(SCRIPT_HEADER);
+    let status = if is_script_form { StatusCode::NO_CONTENT } else { StatusCode::SEE_OTHER };
+    HttpResponse::build(status).insert_header((header::LOCATION, location)).finish()
+}

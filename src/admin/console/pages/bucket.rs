@@ -1,0 +1,177 @@
+//! One bucket: its usage, its quotas, who may use it, and its largest and busiest partitions.
+
+use super::buckets::{address, display_name};
+use super::grants;
+use crate::console::fields::{Fields, url};
+use crate::console::format::{count, counted, size, when};
+use crate::console::frame::Page;
+use crate::console::limits::{PARTITIONS_SCANNED, SIDE_LIST_BYTES_MAX};
+use crate::console::stored_text::cell;
+use crate::console::visit::{Done, Visit};
+use crate::console::widgets::{
+    Tone, bar, bounded_table, card, confirmed, field, or_reason, popup, stat, usage_bar,
+};
+use crate::endpoint::READ_ITEMS;
+use crate::model::{
+    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp,
+    UpdateBucketRequestBody,
+};
+use crate::{BucketUsage, CallFailure};
+use maud::{Markup, html};
+use serde::de::IgnoredAny;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use troupe_config::Bytes;
+use troupe_gateway::metrics::limits::TOP_SECONDS_DEFAULT;
+
+/// Rows of the tables of largest and busiest partitions.
+const PARTITION_ROWS: usize = 10;
+
+pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
+    let id = [("id", visit.query.text("id"))];
+    let bucket: GetBucketInfoResponse = visit.api.get("GetBucketInfo", &id).await?;
+    let (totals, largest, busiest, grants) = tokio::join!(
+        visit.api.get::<BucketUsage>("GetBucketTotals", &id),
+        largest(visit, &bucket),
+        busiest(visit, &bucket),
+        grants::of_bucket(visit, &bucket),
+    );
+    let quota = |used, limit: Option<u64>, unit: fn(u64) -> String| match limit {
+        Some(limit) => html! { (usage_bar(used, limit)) "Quota: " (unit(used)) " of " (unit(limit)) " used" },
+        None => html! { "no quota" },
+    };
+    let conflicts = totals.map_or("unknown".to_owned(), |totals| count(totals.conflicts));
+    let body = html! {
+        dl.stats {
+            (stat("Size", &size(bucket.bytes), &quota(bucket.stored_bytes, bucket.quotas.max_size, size)))
+            (stat("Items", &count(bucket.objects), &quota(bucket.stored_items, bucket.quotas.max_objects, count)))
+            (stat("Partitions", &count(bucket.partitions), &html! { "that hold an item" }))
+            (stat("Conflicts", &conflicts, &html! { "items with siblings" }))
+        }
+        (grants)
+        div.columns { (or_reason("Largest partitions", largest)) (or_reason("Busiest partitions", busiest)) }
+        (card("About", &html! {
+            dl.facts {
+                dt { "Id" } dd { code { (bucket.id) } }
+                dt { "Names" } dd { (cell(&bucket.global_aliases.join(", "))) }
+                dt { "Created" } dd { (when(&bucket.created)) }
+                dt { "CORS" } dd { (counted(bucket.cors_rules.len() as u64, "rule")) }
+            }
+        }))
+    };
+    Ok(Page {
+        title: display_name(&bucket.global_aliases, &bucket.id),
+        parents: vec![("Buckets".to_owned(), url("/buckets", &[]))],
+        actions: actions(visit, &bucket),
+        ..Page::of("Buckets", body)
+    })
+}
+
+fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
+    let (id, ApiBucketQuotas { max_size, max_objects }) = ([("id", bucket.id.as_str())], bucket.quotas);
+    html! {
+        @if visit.may(&[READ_ITEMS]) {
+            a.button.primary href=(url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])) { "Browse" }
+        }
+        @if visit.may(&["UpdateBucket"]) {
+            (popup(visit, ("Quotas", ""), &url("/bucket/quotas", &id), &html! {
+                (field("Size at most", "size", &max_size.map(exact_size).unwrap_or_default(), "no limit, or 10 GB"))
+                (field("Items at most", "items", &max_objects.map(|max| max.to_string()).unwrap_or_default(), "no limit"))
+                button.primary { "Set the quotas" }
+            }))
+        }
+        @if visit.may(&["DeleteBucket"]) {
+            (confirmed(visit, ("Delete", "Delete the bucket"), &url("/bucket/delete", &id), &html! {
+                p { "Only an empty bucket can be deleted. Its names become free at once." }
+            }))
+        }
+    }
+}
+
+/// A size for a form: with a unit if that loses nothing.
+pub(super) fn exact_size(bytes: u64) -> String {
+    Some(size(bytes)).filter(|text| text.parse() == Ok(Bytes(bytes))).unwrap_or_else(|| bytes.to_string())
+}
+
+fn partition_link(visit: &Visit<'_>, bucket: &GetBucketInfoResponse, key: &str) -> Markup {
+    let href = url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id)), ("pk", key)]);
+    html! { @if visit.may(&[READ_ITEMS]) { a.key href=(href) { (cell(key)) } } @else { span.key { (cell(key)) } } }
+}
+
+async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
+    let scan = if visit.query.has("scan") { String::new() } else { PARTITIONS_SCANNED.to_string() };
+    let found: ListLargestPartitionsResponse =
+        visit.api.get("ListLargestPartitions", &[("id", &bucket.id), ("scan", &scan)]).await?;
+    let Some(first) = found.partitions.first() else {
+        return Ok(card("Largest partitions", &html! { p.hint { "The bucket is empty." } }));
+    };
+    let (columns, rows) = (
+        [("Partition", ""), ("Items", "num"), ("Size", "num")],
+        found.partitions.iter().take(PARTITION_ROWS),
+    );
+    let content = html! {
+        (bounded_table(&columns, rows, (SIDE_LIST_BYTES_MAX, "troupe bucket largest"), |row| html! {
+            tr {
+                td { (partition_link(visit, bucket, &row.partition_key)) (bar(row.bytes, first.bytes, Tone::Neutral)) }
+                td.num { (count(row.entries)) }
+                td.num { (size(row.bytes)) }
+            }
+        }))
+        @if !found.complete {
+            p.hint {
+                "Among the first " (count(found.scanned)) " partitions. "
+                @if !scan.is_empty() { a href=(visit.query.url("/bucket", &["id"], &[("scan", "1")])) { "Scan up to a million" } }
+            }
+        }
+    };
+    Ok(card("Largest partitions", &content))
+}
+
+/// Nodes count operations by partition only during a sample, so the page takes one only if it is asked to.
+async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
+    visit.api.require("GetTop")?;
+    let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    if visit.query.has("sample") {
+        let samples: MultiResponse<TopResp> = visit.api.get("GetTop", super::ALL_NODES).await?;
+        let prefix = format!("{}/", address(&bucket.global_aliases, &bucket.id));
+        for row in samples.success.values().flat_map(|sample| &sample.partitions) {
+            if let Some(key) = row.name.strip_prefix(&prefix) {
+                let (reads, writes) = sums.entry(key.to_owned()).or_default();
+                (*reads, *writes) = (reads.saturating_add(row.reads), writes.saturating_add(row.writes));
+            }
+        }
+    }
+    let mut rows = Vec::from_iter(sums);
+    rows.sort_by_key(|(_, (reads, writes))| Reverse(reads.saturating_add(*writes)));
+    let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(TOP_SECONDS_DEFAULT));
+    let columns = [("Partition", ""), ("Reads/s", "num"), ("Writes/s", "num")];
+    let content = html! {
+        @if !rows.is_empty() {
+            (bounded_table(&columns, rows.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |(key, (reads, writes))| html! {
+                tr { td { (partition_link(visit, bucket, key)) } td.num { (rate(*reads)) } td.num { (rate(*writes)) } }
+            }))
+        } @else if visit.query.has("sample") {
+            p.hint { "No partition of this bucket was among the hundred busiest of any node." }
+        } @else {
+            p.hint { "Nodes count requests by partition only while you take a sample." }
+        }
+        div.buttons { a.button href=(visit.query.url("/bucket", &["id"], &[("sample", "1")])) { "Sample for " (TOP_SECONDS_DEFAULT) " seconds" } }
+    };
+    Ok(card("Busiest partitions", &content))
+}
+
+pub(super) async fn set_quotas(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let id = [("id", visit.query.text("id"))];
+    let max_size = form.parsed("size", "a size such as 10 GB, or empty")?.map(|Bytes(bytes)| bytes);
+    let quotas = Some(ApiBucketQuotas { max_size, max_objects: form.parsed("items", "a number, or empty")? });
+    visit
+        .api
+        .post::<IgnoredAny>("UpdateBucket", &id, &UpdateBucketRequestBody { quotas, ..Default::default() })
+        .await?;
+    Ok(Done::new(url("/bucket", &id), "The quotas are set."))
+}
+
+pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    visit.api.get::<()>("DeleteBucket", &[("id", visit.query.text("id"))]).await?;
+    Ok(Done::new(url("/buckets", &[]), "The bucket is deleted."))
+}

@@ -1,0 +1,156 @@
+//! Which key may do what in which bucket. The page of a bucket and the page of a key show the same table from their
+//! side.
+
+use super::buckets::{address, display_name};
+use crate::CallFailure;
+use crate::console::fields::{Fields, url};
+use crate::console::limits::{LIST_BYTES_MAX, SUGGESTIONS_MAX};
+use crate::console::stored_text::{cell, plain};
+use crate::console::visit::{Done, Visit, invalid};
+use crate::console::widgets::{Tone, badge, checkbox, field, paged_table, popup};
+use crate::model::{
+    ApiBucketKeyPerm, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse,
+    ListBucketsResponseItem, ListKeysResponseItem,
+};
+use maud::{Markup, html};
+use serde::de::IgnoredAny;
+
+/// The page that shows the table. Its query has the `id` of the bucket or the key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Bucket,
+    Key,
+}
+
+/// One grant, seen from one side.
+struct GrantRow<'a> {
+    /// The id and the name of the other side.
+    id: &'a str,
+    name: String,
+    permissions: ApiBucketKeyPerm,
+    /// The prefixes to which reading and writing are restricted.
+    prefixes: [Option<&'a str>; 2],
+}
+
+impl Side {
+    fn of_form(visit: &Visit<'_>) -> Side {
+        if visit.query.text("page") == "/key" { Side::Key } else { Side::Bucket }
+    }
+
+    fn path(self) -> &'static str {
+        if self == Side::Bucket { "/bucket" } else { "/key" }
+    }
+
+    /// The noun, the path and the describing call of the other side.
+    fn other(self) -> (&'static str, &'static str, &'static str) {
+        if self == Side::Bucket {
+            ("Key", "/key", "GetKeyInfo")
+        } else {
+            ("Bucket", "/bucket", "GetBucketInfo")
+        }
+    }
+}
+
+pub(super) async fn of_bucket(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
+    let rows = bucket.keys.iter().map(|key| GrantRow {
+        id: &key.access_key_id,
+        name: key.name.clone(),
+        permissions: key.permissions,
+        prefixes: [key.read_prefix.as_deref(), key.write_prefix.as_deref()],
+    });
+    let keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await.unwrap_or_default();
+    section(visit, Side::Bucket, &rows.collect::<Vec<_>>(), keys.iter().map(|key| key.name.as_str()))
+}
+
+pub(super) async fn of_key(visit: &Visit<'_>, key: &GetKeyInfoResponse) -> Markup {
+    let rows = key.buckets.iter().map(|bucket| GrantRow {
+        id: &bucket.id,
+        name: display_name(&bucket.global_aliases, &bucket.id),
+        permissions: bucket.permissions,
+        prefixes: [bucket.read_prefix.as_deref(), bucket.write_prefix.as_deref()],
+    });
+    let buckets: Vec<ListBucketsResponseItem> = visit.api.get("ListBuckets", &[]).await.unwrap_or_default();
+    let names = buckets.iter().map(|bucket| address(&bucket.global_aliases, &bucket.id));
+    section(visit, Side::Key, &rows.collect::<Vec<_>>(), names)
+}
+
+fn section<'n>(
+    visit: &Visit<'_>,
+    side: Side,
+    rows: &[GrantRow<'_>],
+    names: impl Iterator<Item = &'n str>,
+) -> Markup {
+    let (noun, path, lookup) = side.other();
+    let action =
+        |path, other: &str| visit.query.url(path, &["id"], &[("page", side.path()), ("other", other)]);
+    let may_deny = visit.may(&["DenyBucketKey"]);
+    let columns = [(noun, ""), ("May", ""), ("Change", "end")];
+    let row = |row: &GrantRow<'_>| {
+        let ApiBucketKeyPerm { read, write, owner } = row.permissions;
+        let held =
+            [("read", read, row.prefixes[0]), ("write", write, row.prefixes[1]), ("owner", owner, None)];
+        let held = held.iter().filter(|(_, is_held, _)| *is_held);
+        html! {
+            tr {
+                td { a.name href=(url(path, &[("id", row.id)])) { (cell(&row.name)) } }
+                td { @for (name, _, prefix) in held.clone() {
+                    span.grant { (badge(Tone::Neutral, name)) @if let Some(prefix) = prefix { " only " code { (cell(prefix)) "…" } } } " "
+                } }
+                @if may_deny { td.end { (popup(visit, ("Revoke", "danger"), &action("/grant/deny", row.id), &html! {
+                    div.buttons { @for (name, _, _) in held { (checkbox(name, name, true)) } }
+                    button.destroy { "Revoke these" }
+                })) } }
+            }
+        }
+    };
+    let form = html! {
+        label { (noun) " name or id" input name="other" list="names" required autocomplete="off"; }
+        datalist id="names" { @for name in names.take(SUGGESTIONS_MAX).filter(|name| plain(name) == *name) { option value=(name) {} } }
+        div.buttons { (checkbox("read", "read", true)) (checkbox("write", "write", true)) (checkbox("owner", "owner", false)) }
+        (field("Only partition keys that begin with", "prefix", "", "unchanged, or all for a new grant"))
+        (checkbox("Lift a restriction to a prefix", "whole_bucket", false))
+        button.primary { "Grant" }
+    };
+    let link = |from: &str| visit.query.url(side.path(), &["id"], &[("from", from)]);
+    html! {
+        section.card {
+            div.heading {
+                h2 { "Access" }
+                @if visit.may(&["AllowBucketKey", lookup]) { (popup(visit, ("Grant or restrict", ""), &action("/grant/allow", ""), &form)) }
+            }
+            @if rows.is_empty() {
+                p.hint { @if side == Side::Bucket { "No key may use this bucket." } @else { "This key may use no bucket." } }
+            } @else {
+                (paged_table(visit, (&columns[..2 + usize::from(may_deny)], LIST_BYTES_MAX), rows, row, link))
+            }
+        }
+    }
+}
+
+pub(super) async fn allow(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let (side, search) = (Side::of_form(visit), [("search", form.text("other").trim())]);
+    let other = match side {
+        Side::Bucket => visit.api.get::<GetKeyInfoResponse>("GetKeyInfo", &search).await?.access_key_id,
+        Side::Key => visit.api.get::<GetBucketInfoResponse>("GetBucketInfo", &search).await?.id,
+    };
+    change(visit, form, "AllowBucketKey", other).await
+}
+
+pub(super) async fn deny(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    change(visit, form, "DenyBucketKey", visit.query.text("other").to_owned()).await
+}
+
+async fn change(visit: &Visit<'_>, form: &Fields, call: &str, other: String) -> Result<Done, CallFailure> {
+    let (side, own) = (Side::of_form(visit), visit.query.text("id"));
+    let permissions =
+        ApiBucketKeyPerm { read: form.has("read"), write: form.has("write"), owner: form.has("owner") };
+    if permissions == ApiBucketKeyPerm::default() {
+        return Err(invalid("choose at least one permission"));
+    }
+    let (bucket_id, access_key_id) =
+        if side == Side::Bucket { (own.to_owned(), other) } else { (other, own.to_owned()) };
+    let (prefix, whole_bucket) = (form.get("prefix").map(str::to_owned), form.has("whole_bucket"));
+    let request = BucketKeyPermChangeRequest { bucket_id, access_key_id, permissions, prefix, whole_bucket };
+    visit.api.post::<IgnoredAny>(call, &[], &request).await?;
+    Ok(Done::new(url(side.path(), &[("id", own)]), "The permissions are changed."))
+}

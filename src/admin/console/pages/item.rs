@@ -1,0 +1,293 @@
+//! One item: its values side by side, the editor, and downloads.
+//!
+//! Every form carries the ETag of what its page showed, and is refused if somebody else has written in between. A sibling
+//! would break a lock or a counter that applications write with conditions.
+
+use super::browse::parents;
+use super::snippets;
+use super::watch::{fingerprint, read_when_changed};
+use crate::CallFailure;
+use crate::console::fields::{Fields, url};
+use crate::console::format::{count, date, size, when};
+use crate::console::frame::{Page, Updates};
+use crate::console::limits::{
+    CELL_BYTES_MAX, EDITING_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX,
+};
+use crate::console::stored_text::{self, ValueFormat};
+use crate::console::visit::{Done, Visit, failure, invalid};
+use crate::console::widgets::{Tone, badge, card, confirmed, empty, field, fit, pager, post_form};
+use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
+use maud::{Markup, Render, html};
+use troupe_base::ids::{Partition, PartitionKey, SortKey};
+use troupe_causality::ETag;
+use troupe_gateway::http::operator::{ApiError, ItemView, ValueView};
+
+/// The fields of the query that name an item.
+const ITEM: &[&str] = &["bucket", "pk", "sk"];
+
+pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
+    let query = &visit.query;
+    let (partition, sort_key) = address(visit, READ_ITEMS, query)?;
+    let read = async || Ok(visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?);
+    let (item, seen) = read_when_changed(visit, (&partition, Some(sort_key.as_str())), read).await?;
+    let is_editing = query.has("edit") && visit.may(&[WRITE_ITEMS]);
+    let values = if query.has("whole") {
+        value_card(visit, "Value", chosen(visit, &item, "whole")?, LIST_BYTES_MAX)
+    } else {
+        values(visit, &item)
+    };
+    let body = html! {
+        @if is_editing { (editor_of(visit, &item, EDITING_BYTES_MAX.saturating_sub(values.0.len()))) }
+        div.sections id="values" data-live { (values) }
+        @if !is_editing { (snippets::of_item(visit)) }
+    };
+    // A page of one value names it by its content, so it cannot follow a change.
+    let updates = if query.has("whole") { Updates::Never } else { Updates::OnChange(seen) };
+    let page = Page {
+        section: "Browse",
+        title: sort_key.as_str().to_owned(),
+        parents: parents(visit),
+        body,
+        updates,
+        ..Page::default()
+    };
+    Ok(item.settle(page.respond(visit)))
+}
+
+pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
+    let query = &visit.query;
+    visit.items(WRITE_ITEMS)?.bucket(query.text("bucket"))?;
+    let form = html! {
+        @if !query.has("pk") { (field("Partition key", "pk", "", "")) }
+        (field("Sort key", "sk", "", ""))
+        (etag_field(ETag::ABSENT))
+        (editor_fields(&[], None, 0))
+        p.hint { "If the item has a value already, nothing is saved." }
+        div.buttons { button.primary { "Save" } }
+    };
+    let body = html! { section.card { (post_form(visit, &query.url("/item/save", &["bucket", "pk"], &[]), &form)) } };
+    Ok(Page { title: "New item".to_owned(), parents: parents(visit), ..Page::of("Browse", body) })
+}
+
+/// A value as a file. No browser renders it, whatever it holds.
+pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure> {
+    let (partition, sort_key) = address(visit, READ_ITEMS, &visit.query)?;
+    let item = visit.items(READ_ITEMS)?.read(&partition, &sort_key).await?;
+    visit.api.require(READ_ITEMS)?;
+    let bytes = chosen(visit, &item, "value")?.bytes.clone().unwrap_or_default();
+    let name: String =
+        sort_key.as_str().chars().take(64).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let response = HttpResponse::Ok()
+        .content_type("application/octet-stream")
+        .insert_header((CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.bin\"")))
+        .insert_header((CONTENT_SECURITY_POLICY, "default-src 'none'; sandbox"))
+        .body(bytes);
+    Ok(item.settle(response))
+}
+
+/// The item that the query names. Keys that it lacks come from `form`.
+fn address(visit: &Visit<'_>, scope: &str, form: &Fields) -> Result<(Partition, SortKey), CallFailure> {
+    let bucket = visit.items(scope)?.bucket(visit.query.text("bucket"))?;
+    let key = |name| visit.query.get(name).unwrap_or(form.text(name));
+    let partition = Partition::new(bucket, PartitionKey::new(key("pk")).map_err(ApiError::from)?);
+    Ok((partition, SortKey::new(key("sk")).map_err(ApiError::from)?))
+}
+
+/// Links name a value by its content, because its position changes with other writes.
+fn value_id(value: &ValueView) -> String {
+    format!("{:x}", fingerprint(&value.bytes))
+}
+
+fn chosen<'i>(visit: &Visit<'_>, item: &'i ItemView, field: &str) -> Result<&'i ValueView, CallFailure> {
+    let value = item.values.iter().find(|value| value_id(value) == visit.query.text(field));
+    value
+        .ok_or_else(|| failure(StatusCode::NOT_FOUND, "the item no longer holds this value: reload its page"))
+}
+
+fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
+    let (query, siblings) = (&visit.query, item.values.len());
+    let is_live = item.values.iter().any(|value| value.bytes.is_some());
+    let from = query.text("from").parse().ok().filter(|from| *from < siblings).unwrap_or(0usize);
+    let bytes_each = (VALUES_BYTES_MAX / siblings.clamp(1, SIBLINGS_MAX)).max(CELL_BYTES_MAX);
+    // Long keys make each link of the page long.
+    let bytes_max = LIST_BYTES_MAX.saturating_sub(4 * query.url("/item", ITEM, &[]).len()).max(1);
+    let (cards, next) =
+        fit(item.values.iter().enumerate().skip(from), (SIBLINGS_MAX, bytes_max), |(at, value)| {
+            let title = if siblings == 1 { "Value".to_owned() } else { format!("Sibling {}", at + 1) };
+            value_card(visit, &title, value, bytes_each)
+        });
+    let link =
+        |from: usize| query.url("/item", ITEM, &[("as", query.text("as")), ("from", &from.to_string())]);
+    let next = next.map(|(at, _)| at);
+    html! {
+        @if siblings > 1 {
+            p.note.warning {
+                strong { (count(siblings as u64)) " concurrent values. " }
+                "Their writers had not seen each other's writes, so all were kept."
+                @if visit.may(&[WRITE_ITEMS]) { " Merge them into one, starting from any of them." }
+            }
+        }
+        (toolbar(visit, item, is_live))
+        @if is_live { div.values { (cards) } }
+        @else if siblings > 0 { section.card { (empty("Deleted or expired", "The item holds no value.")) } }
+        @else { section.card { (empty("No such item", "It was never written, or was deleted more than a day ago.")) } }
+        (pager(&format!("{} to {} of {siblings}", from + 1, next.unwrap_or(siblings)), (from > 0).then(|| ("First", link(0))), next.map(link)))
+    }
+}
+
+fn toolbar(visit: &Visit<'_>, item: &ItemView, is_live: bool) -> Markup {
+    let query = &visit.query;
+    html! {
+        div.heading {
+            @if is_live {
+                nav.tabs aria-label="Format" {
+                    @for (label, format) in [("Auto", ""), ("Text", "text"), ("JSON", "json"), ("Hex", "hex")] {
+                        a href=(query.url("/item", ITEM, &[("as", format)])) aria-current=[(format == query.text("as")).then_some("true")] { (label) }
+                    }
+                }
+            }
+            @if visit.may(&[WRITE_ITEMS]) && is_live {
+                (confirmed(visit, ("Delete", "Delete the item"), &query.url("/item/delete", ITEM, &[]), &html! {
+                    (etag_field(item.etag))
+                    p { "This deletes the values that this page shows. If the item has changed since, nothing is deleted." }
+                }))
+            } @else if visit.may(&[WRITE_ITEMS]) {
+                a.button href=(query.url("/item", ITEM, &[("edit", "new")])) { "Write a value" }
+            }
+        }
+    }
+}
+
+fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usize) -> Markup {
+    let Some(bytes) = &value.bytes else {
+        return html! { section.card.value { div.heading { h2 { (title) } } p { (badge(Tone::Bad, "deleted")) } } };
+    };
+    let (id, format) = (value_id(value), ValueFormat::of(bytes, visit.query.text("as")));
+    let (query, is_whole) = (&visit.query, visit.query.has("whole"));
+    let from = query.text("at").parse().ok().filter(|from| is_whole && *from < bytes.len()).unwrap_or(0);
+    let (content, next) = stored_text::value(bytes, format, from, bytes_max);
+    let link = |path, name| query.url(path, ITEM, &[(name, &id), ("as", query.text("as"))]);
+    let page_link = |at: usize| format!("{}&at={at}", link("/item", "whole"));
+    let position =
+        format!("Bytes {} to {}", count(from as u64 + 1), count(next.unwrap_or(bytes.len()) as u64));
+    html! {
+        section.card.value {
+            div.heading {
+                h2 { (title) " " small { (size(bytes.len() as u64)) ", " (format.name()) } }
+                @if let Some(seconds) = value.expires { span.badge.neutral { "expires " (when(&date(seconds))) } }
+            }
+            pre class=(format.name()) tabindex="0" { "\n" (content) }
+            div.buttons {
+                @if visit.may(&[WRITE_ITEMS]) { a.button href=(link("/item", "edit")) { @if title == "Value" { "Edit" } @else { "Merge from this" } } }
+                a.button href=(link("/item/download", "value")) { "Download" }
+                @if next.is_some() && !is_whole { a.button href=(link("/item", "whole")) { "Show all" } }
+            }
+            @if is_whole { (pager(&position, (from > 0).then(|| ("First", page_link(0))), next.map(page_link))) }
+        }
+    }
+}
+
+fn editor_of(visit: &Visit<'_>, item: &ItemView, bytes_max: usize) -> Markup {
+    // The form and the link that cancels it both name the item.
+    let bytes_max = bytes_max.saturating_sub(2 * visit.query.url("/item", ITEM, &[]).len());
+    let value = chosen(visit, item, "edit");
+    let bytes = value.as_ref().ok().and_then(|value| value.bytes.as_deref()).unwrap_or_default();
+    let form = html! {
+        (etag_field(item.etag))
+        @if value.is_err() && visit.query.text("edit") != "new" { p.note.warning { "The item has changed. Its present values are below." } }
+        (editor_fields(bytes, latest_expiry(item), bytes_max))
+        div.buttons {
+            button.primary { @if item.values.len() > 1 { "Replace all " (item.values.len()) " siblings" } @else { "Save" } }
+            a.button href=(visit.query.url("/item", ITEM, &[])) { "Cancel" }
+        }
+    };
+    card(
+        if item.values.len() > 1 { "Merge" } else { "Edit" },
+        &post_form(visit, &visit.query.url("/item/save", ITEM, &[]), &form),
+    )
+}
+
+fn etag_field(etag: ETag) -> Markup {
+    html! { input type="hidden" name="etag" value=(etag.to_string().trim_matches('"')); }
+}
+
+/// When the last value of the item expires; `None` if one never does.
+fn latest_expiry(item: &ItemView) -> Option<u64> {
+    let live = item.values.iter().filter(|value| value.bytes.is_some());
+    live.map(|value| value.expires).collect::<Option<Vec<u64>>>()?.into_iter().max()
+}
+
+/// The editor is empty if the value takes more than `bytes_max` bytes of markup.
+fn editor_fields(bytes: &[u8], expires: Option<u64>, bytes_max: usize) -> Markup {
+    let edited =
+        (bytes.len() <= bytes_max).then(|| editable(bytes)).map(|(text, is_hex)| (text.render(), is_hex));
+    let edited = edited.filter(|(text, _)| text.0.len() <= bytes_max);
+    let is_too_long = edited.is_none();
+    let (text, is_hex) = edited.unwrap_or_default();
+    html! {
+        @if is_too_long {
+            p.note.warning {
+                "With " (bytes.len()) " bytes, this value is too long to be edited here. "
+                "Download it above to keep a copy: what you type replaces it."
+            }
+        }
+        // A browser drops the first line end of a text area.
+        label { "Value" textarea name="value" rows="8" dir="auto" spellcheck="false" { "\n" (text) } }
+        div.pair {
+            label { "Written as" select name="encoding" { option value="text" { "text" } option value="hex" selected[is_hex] { "hex" } } }
+            (field("Expires", "expires", &expires.map(date).unwrap_or_default(), "never, or 12h, or 2030-01-31T12:00:00Z"))
+        }
+    }
+}
+
+/// A value as the text of the editor, and whether that is hex. It is text only if a browser sends it back unchanged,
+/// and shows it as it is.
+fn editable(bytes: &[u8]) -> (String, bool) {
+    let is_plain = |c: char| {
+        !stored_text::is_invisible(c) || matches!(c, '\n' | '\t' | '\u{a0}' | '\u{200c}' | '\u{200d}')
+    };
+    match str::from_utf8(bytes) {
+        Ok(text) if text.chars().all(is_plain) => (text.to_owned(), false),
+        _ => (bytes.chunks(32).map(hex::encode).collect::<Vec<_>>().join("\n"), true),
+    }
+}
+
+pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let bytes = match form.text("encoding") {
+        "hex" => hex::decode(form.text("value").split_whitespace().collect::<String>())
+            .map_err(|_| invalid("a value in hex must be pairs of the digits 0 to 9 and a to f"))?,
+        // A browser sends every line end as CR LF.
+        _ => form.text("value").replace("\r\n", "\n").into_bytes(),
+    };
+    let expires = form.expiry()?.map(|date| u64::try_from(date.as_second()).unwrap_or(0));
+    write(visit, form, ValueView { bytes: Some(bytes), expires }, "The value is saved.").await
+}
+
+pub(super) async fn delete(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    write(visit, form, ValueView { bytes: None, expires: None }, "The deletion is saved.").await
+}
+
+async fn write(
+    visit: &Visit<'_>,
+    form: &Fields,
+    value: ValueView,
+    notice: &str,
+) -> Result<Done, CallFailure> {
+    let (partition, sort_key) = address(visit, WRITE_ITEMS, form)?;
+    let etag = ETag::from_digits(form.text("etag"))
+        .map_err(|_| invalid("the form lacks the ETag of the item, and nothing was done: reload the page"))?;
+    match visit.items(WRITE_ITEMS)?.write(&partition, &sort_key, etag, value).await {
+        Err(error) if error.status() == StatusCode::PRECONDITION_FAILED => {
+            let message = "the item is not as this form expects, because it was written or has expired meanwhile. \
+                           Nothing was changed: copy what you typed, and open the item again";
+            return Err(failure(error.status(), message));
+        }
+        written => written?,
+    }
+    let item =
+        [("bucket", visit.query.text("bucket")), ("pk", partition.key.as_str()), ("sk", sort_key.as_str())];
+    Ok(Done::new(url("/item", &item), notice))
+}

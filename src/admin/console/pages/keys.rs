@@ -1,0 +1,125 @@
+//! Access keys. The console shows a secret once, after its key was created, and never asks for one.
+
+use super::grants;
+use crate::CallFailure;
+use crate::console::fields::{Fields, url};
+use crate::console::format::when;
+use crate::console::frame::Page;
+use crate::console::limits::LIST_BYTES_MAX;
+use crate::console::stored_text::cell;
+use crate::console::visit::{Done, Notice, Visit};
+use crate::console::widgets::{Tone, badge, card, confirmed, empty, field, filter, paged_table, popup};
+use crate::model::{GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody};
+use maud::{Markup, html};
+use serde::de::IgnoredAny;
+
+pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
+    let mut keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await?;
+    let (has_keys, search) = (!keys.is_empty(), visit.query.text("q").trim().to_lowercase());
+    keys.retain(|key| {
+        key.name.to_lowercase().contains(&search) || key.id.to_lowercase().starts_with(&search)
+    });
+    keys.sort_by(|a, b| a.name.cmp(&b.name));
+    let columns = [("Name", ""), ("Id", "wide"), ("Created", "num wide"), ("Expires", "num")];
+    let row = |key: &ListKeysResponseItem| {
+        html! {
+            tr {
+                td { a.name href=(url("/key", &[("id", &key.id)])) { (cell(if key.name.is_empty() { &key.id } else { &key.name })) } }
+                td.wide { code { (key.id) } }
+                td.num.wide.faint { (when(key.created.as_deref().unwrap_or_default())) }
+                td.num { (expiry(key.expiration.as_deref(), key.expired)) }
+            }
+        }
+    };
+    let link = |from: &str| visit.query.url("/keys", &["q"], &[("from", from)]);
+    let body = html! {
+        section.card {
+            @if has_keys { (filter(&url("/keys", &[]), &[], &field("Name or id", "q", visit.query.text("q"), "any"))) }
+            div id="list" data-live {
+                @if !has_keys { (empty("No keys yet", "An application signs its requests with an access key. `troupe key create NAME` creates one.")) }
+                @else if keys.is_empty() { (empty("No key matches", "Change the filter.")) }
+                @else { (paged_table(visit, (&columns, LIST_BYTES_MAX), &keys, row, link)) }
+            }
+        }
+    };
+    let actions = html! {
+        @if visit.may(&["CreateKey"]) { (popup(visit, ("New key", "primary"), &url("/key/create", &[]), &key_form("", "", "Create the key"))) }
+    };
+    Ok(Page { actions, ..Page::of("Keys", body) })
+}
+
+pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
+    let id = [("id", visit.query.text("id"))];
+    let key: GetKeyInfoResponse = visit.api.get("GetKeyInfo", &id).await?;
+    let grants = grants::of_key(visit, &key).await;
+    let body = html! {
+        (card("About", &html! {
+            dl.facts {
+                dt { "Id" } dd { code { (key.access_key_id) } }
+                dt { "Created" } dd { (when(key.created.as_deref().unwrap_or_default())) }
+                dt { "Expires" } dd { (expiry(key.expiration.as_deref(), key.expired)) }
+            }
+        }))
+        (grants)
+    };
+    let actions = html! {
+        @if visit.may(&["UpdateKey"]) {
+            (popup(visit, ("Rename or expire", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
+        }
+        @if visit.may(&["DeleteKey"]) {
+            (confirmed(visit, ("Delete", "Delete the key"), &url("/key/delete", &id), &html! {
+                p { "Its requests are refused from now on, also those under way. This cannot be undone." }
+            }))
+        }
+    };
+    let title = if key.name.is_empty() { key.access_key_id } else { key.name };
+    Ok(Page {
+        title,
+        parents: vec![("Keys".to_owned(), url("/keys", &[]))],
+        actions,
+        ..Page::of("Keys", body)
+    })
+}
+
+fn key_form(name: &str, expires: &str, button: &str) -> Markup {
+    html! {
+        (field("Name", "name", name, "my-app"))
+        (field("Expires", "expires", expires, "never, or 30d, or 2030-01-31T12:00:00Z"))
+        button.primary { (button) }
+    }
+}
+
+fn expiry(date: Option<&str>, is_expired: bool) -> Markup {
+    match date {
+        None => html! { span.faint { "never" } },
+        Some(_) if is_expired => badge(Tone::Bad, "expired"),
+        Some(date) => when(date),
+    }
+}
+
+fn request_of(form: &Fields) -> Result<UpdateKeyRequestBody, CallFailure> {
+    let expiration = form.expiry()?.map(|date| date.to_string());
+    let name = form.get("name").map(str::to_owned);
+    Ok(UpdateKeyRequestBody { name, never_expires: expiration.is_none(), expiration, ..Default::default() })
+}
+
+pub(super) async fn create(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let key: GetKeyInfoResponse = visit.api.post("CreateKey", &[], &request_of(form)?).await?;
+    let text = "The key is created. Copy its secret now: the console shows it only this once.".to_owned();
+    let next = url("/key", &[("id", &key.access_key_id)]);
+    Ok(Done {
+        next,
+        notice: Notice { text, credentials: key.secret_access_key.map(|secret| (key.access_key_id, secret)) },
+    })
+}
+
+pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let id = [("id", visit.query.text("id"))];
+    visit.api.post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?).await?;
+    Ok(Done::new(url("/key", &id), "The key is changed."))
+}
+
+pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    visit.api.get::<()>("DeleteKey", &[("id", visit.query.text("id"))]).await?;
+    Ok(Done::new(url("/keys", &[]), "The key is deleted."))
+}

@@ -1,0 +1,304 @@
+//! The layout: roles, staged changes with what they would move, and the version history.
+
+use super::ALL_NODES;
+use super::overview::{node_state, repairs};
+use crate::CallFailure;
+use crate::console::fields::{Fields, url};
+use crate::console::format::{count, counted, short_id, size, with_short_ids};
+use crate::console::frame::{Page, Updates};
+use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
+use crate::console::stored_text::cell;
+use crate::console::visit::{Done, Visit, failure, invalid};
+use crate::console::widgets::{
+    Tone, badge, bar, bounded_table, card, checkbox, confirmed, field, fit, or_reason, paged_table, popup,
+    post_form, sentence, stat,
+};
+use crate::guarantees::{are_weaker, in_words};
+use crate::model::{
+    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutVersionStatus,
+    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse, LayoutNodeRole,
+    LayoutParameterChanges, LocalListWorkersRequest, NodeAssignedRole, NodeResp, NodeRoleAction,
+    NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview, UpdateClusterLayoutRequest,
+    WithdrawClusterLayoutRequest,
+};
+use actix_web::http::StatusCode;
+use maud::{Markup, html};
+use serde::de::IgnoredAny;
+use std::collections::BTreeSet;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_config::Bytes;
+
+const PREVIEW: &str = "PreviewClusterLayoutChanges";
+
+pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
+    let layout: GetClusterLayoutResponse = visit.api.get("GetClusterLayout", &[]).await?;
+    let status = visit.api.get::<GetClusterStatusResponse>("GetClusterStatus", &[]).await;
+    let nodes = status.map(|status| status.nodes).unwrap_or_default();
+    let is_staged = !layout.staged_role_changes.is_empty() || layout.staged_parameters.is_some();
+    let preview = if is_staged { Some(visit.api.get::<Preview>(PREVIEW, &[]).await) } else { None };
+    let next = match &preview {
+        Some(Ok(Preview::Success { new_layout, .. })) => Some(new_layout),
+        _ => None,
+    };
+    let history = history(visit).await;
+    let capacity = size(layout.partition_size.saturating_mul(SHARD_COUNT as u64));
+    let zones = layout.roles.iter().map(|role| &role.zone).collect::<BTreeSet<_>>().len() as u64;
+    let body = html! {
+        dl.stats {
+            (stat("Version", &count(layout.version), &html! { (counted(layout.roles.len() as u64, "node")) " in " (counted(zones, "zone")) }))
+            (stat("Usable capacity", &capacity, &html! { "in " (count(SHARD_COUNT as u64)) " shards" }))
+            (stat("Copies of each item", &layout.parameters.replication_factor.to_string(), &sentence(&in_words(layout.parameters.into()))))
+        }
+        @if let Some(preview) = &preview { (staged(visit, &layout, preview)) }
+        (roles(visit, &layout, next, &nodes))
+        div.sections id="history" data-live { (or_reason("Versions", history)) }
+    };
+    let copies = layout.staged_parameters.unwrap_or(layout.parameters).replication_factor;
+    let actions = html! {
+        @if visit.may(&["UpdateClusterLayout"]) {
+            (popup(visit, ("Change copies", ""), &url("/layout/copies", &[]), &html! {
+                (field("Copies of each item", "copies", &copies.to_string(), ""))
+                button.primary { "Stage" }
+            }))
+        }
+    };
+    // A preview computes an assignment, which is too much work to repeat every few seconds.
+    let updates = if is_staged { Updates::Never } else { Updates::Periodic };
+    Ok(Page { actions, updates, ..Page::of("Layout", body) })
+}
+
+fn staged(
+    visit: &Visit<'_>,
+    layout: &GetClusterLayoutResponse,
+    preview: &Result<Preview, CallFailure>,
+) -> Markup {
+    let version = (layout.version + 1).to_string();
+    let is_weaker = layout.version > 0
+        && layout.staged_parameters.is_some_and(|next| are_weaker(layout.parameters.into(), next.into()));
+    html! {
+        section.card.staged {
+            h2 { "Staged for version " (version) }
+            @match preview {
+                Err(failure) => p.hint { (sentence(&failure.message)) },
+                Ok(Preview::Error { error }) => p.note.bad { "These changes cannot be applied. " (sentence(error)) },
+                Ok(Preview::Success { message, .. }) => (lines(message)),
+            }
+            @if is_weaker { p.note.warning { "This protects the data less than the current version does." } }
+            div.buttons {
+                @if let (Ok(Preview::Success { down_nodes, unserved_partitions, .. }), true) = (preview, visit.may(&["ApplyClusterLayout"])) {
+                    (post_form(visit, &url("/layout/apply", &[("version", &version)]), &html! {
+                        @if !down_nodes.is_empty() {
+                            p.note.warning {
+                                "Down: " (counted(down_nodes.len() as u64, "storage node")) " of this version. The change cannot finish until they are back, and "
+                                (counted(*unserved_partitions, "shard")) " would take no writes meanwhile."
+                            }
+                            (checkbox("Apply it although nodes are down", "allow_down_nodes", false))
+                        }
+                        button.primary { "Apply version " (version) }
+                    }))
+                }
+                @if visit.may(&["RevertClusterLayout"]) {
+                    (post_form(visit, &url("/layout/revert", &[]), &html! { button { "Discard the changes" } }))
+                }
+            }
+        }
+    }
+}
+
+/// The lines of the admin API's description of a change, with node ids as the tables show them.
+fn lines(message: &[String]) -> Markup {
+    let (items, left_out) = fit(message, (usize::MAX, SIDE_LIST_BYTES_MAX / 2), |text| {
+        html! { li { (sentence(&with_short_ids(text))) } }
+    });
+    html! { ul.lines { (items) @if left_out.is_some() { li { code { "troupe layout show" } " has the rest." } } } }
+}
+
+fn roles(
+    visit: &Visit<'_>,
+    layout: &GetClusterLayoutResponse,
+    next: Option<&GetClusterLayoutResponse>,
+    nodes: &[NodeResp],
+) -> Markup {
+    let known = nodes.iter().map(|node| &node.id).chain(layout.roles.iter().map(|role| &role.id));
+    let ids: BTreeSet<_> = known.chain(layout.staged_role_changes.iter().map(|change| &change.id)).collect();
+    let may_stage = visit.may(&["UpdateClusterLayout"]);
+    let columns = [("Node", ""), ("Role", ""), ("Shards", "wide"), ("Change", "end")];
+    let row = |id: &&String| {
+        let (role, node) = (role_of(layout, id), nodes.iter().find(|node| node.id == **id));
+        let change =
+            layout.staged_role_changes.iter().find(|change| change.id == **id).map(|change| &change.action);
+        let shards = |layout| role_of(layout, id).and_then(|role| role.stored_partitions).unwrap_or(0);
+        let (now, then) = (shards(layout), shards(next.unwrap_or(layout)));
+        html! {
+            tr {
+                td {
+                    code { (short_id(id)) }
+                    @if let Some(node) = node { small { (node_state(node)) " " (cell(node.hostname.as_deref().unwrap_or_default())) } }
+                }
+                td {
+                    @if let Some(role) = role { (role_words(&role.zone, role.capacity, &role.tags)) } @else { span.faint { "none" } }
+                    @match change {
+                        Some(NodeRoleAction::Assign(role)) => small { (badge(Tone::Warning, "staged")) " " (role_words(&role.zone, role.capacity, &role.tags)) },
+                        Some(NodeRoleAction::Remove { .. }) => small { (badge(Tone::Bad, "leaves")) },
+                        None => {},
+                    }
+                }
+                td.wide { (count(now)) @if then != now { " → " strong { (count(then)) } } (bar(then, SHARD_COUNT as u64, Tone::Neutral)) }
+                @if may_stage { td.end { (role_form(visit, id, role, change)) } }
+            }
+        }
+    };
+    let columns = &columns[..3 + usize::from(may_stage)];
+    let link = |from: &str| url("/layout", &[("from", from)]);
+    card("Roles", &paged_table(visit, (columns, LIST_BYTES_MAX), &Vec::from_iter(ids), row, link))
+}
+
+fn role_of<'l>(layout: &'l GetClusterLayoutResponse, id: &str) -> Option<&'l LayoutNodeRole> {
+    layout.roles.iter().find(|role| role.id == id)
+}
+
+fn role_words(zone: &str, capacity: Option<u64>, tags: &[String]) -> Markup {
+    html! {
+        (capacity.map_or("gateway".to_owned(), size)) " in " (cell(zone))
+        @if !tags.is_empty() { " " span.faint { (cell(&tags.join(", "))) } }
+    }
+}
+
+fn role_form(
+    visit: &Visit<'_>,
+    id: &str,
+    role: Option<&LayoutNodeRole>,
+    change: Option<&NodeRoleAction>,
+) -> Markup {
+    let (zone, capacity, tags) = match (change, role) {
+        (Some(NodeRoleAction::Assign(role)), _) => (role.zone.as_str(), role.capacity, role.tags.join(", ")),
+        (_, Some(role)) => (role.zone.as_str(), role.capacity, role.tags.join(", ")),
+        (_, None) => ("", None, String::new()),
+    };
+    let content = html! {
+        (field("Zone", "zone", zone, "paris"))
+        (field("Capacity", "capacity", &capacity.map(super::bucket::exact_size).unwrap_or_default(), "500 GB"))
+        (checkbox("Gateway: it stores nothing", "gateway", role.is_some() && capacity.is_none()))
+        (field("Tags", "tags", &tags, "separated by commas"))
+        div.buttons {
+            button.primary { "Stage" }
+            @if role.is_some() || change.is_some() {
+                button.danger formaction=(url("/layout/remove", &[("node", id)])) { "Stage its removal" }
+            }
+        }
+    };
+    popup(
+        visit,
+        (if role.is_some() { "Edit" } else { "Assign" }, ""),
+        &url("/layout/assign", &[("node", id)]),
+        &content,
+    )
+}
+
+async fn history(visit: &Visit<'_>) -> Result<Markup, CallFailure> {
+    let history: GetClusterLayoutHistoryResponse = visit.api.get("GetClusterLayoutHistory", &[]).await?;
+    let mut under_way = html! {};
+    if history.update_trackers.is_some() {
+        let busy = LocalListWorkersRequest { busy_only: true, error_only: false };
+        let workers = visit.api.post("ListWorkers", ALL_NODES, &busy).await;
+        let dry_run = WithdrawClusterLayoutRequest { version: history.current_version, dry_run: true };
+        let withdrawal =
+            visit.api.post::<ApplyClusterLayoutResponse>("WithdrawClusterLayout", &[], &dry_run).await;
+        let version = history.current_version.to_string();
+        under_way = html! {
+            section.card.staged {
+                h2 { "Version " (version) " is under way" }
+                p { "Shards are moving to their new nodes. Until reads use the new version, it can be taken back." }
+                @if let Ok(withdrawal) = withdrawal {
+                    div.buttons {
+                        (confirmed(visit, ("Take it back", "Withdraw this version"), &url("/layout/withdraw", &[("version", &version)]), &lines(&withdrawal.message)))
+                    }
+                }
+            }
+            (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
+        };
+    }
+    let columns = [("Version", ""), ("State", ""), ("Storage nodes", "num"), ("Gateways", "num wide")];
+    let versions = bounded_table(
+        &columns,
+        &history.versions,
+        (SIDE_LIST_BYTES_MAX / 8, "troupe layout history"),
+        |version| {
+            let state = match version.status {
+                ClusterLayoutVersionStatus::Current => badge(Tone::Good, "current"),
+                ClusterLayoutVersionStatus::Draining => badge(Tone::Warning, "draining"),
+                ClusterLayoutVersionStatus::Historical => html! { span.faint { "historical" } },
+            };
+            html! { tr { td { (version.version) } td { (state) } td.num { (version.storage_nodes) } td.num.wide { (version.gateway_nodes) } } }
+        },
+    );
+    Ok(html! { (under_way) (card("Versions", &versions)) })
+}
+
+pub(super) async fn assign(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let capacity = match (form.has("gateway"), form.parsed::<Bytes>("capacity", "a size such as 500 GB")?) {
+        (true, _) => None,
+        (false, Some(Bytes(bytes))) => Some(bytes),
+        (false, None) => return Err(invalid("give a capacity, or make the node a gateway")),
+    };
+    let tags = form
+        .text("tags")
+        .split(',')
+        .map(str::trim)
+        .filter(|tag| !tag.is_empty())
+        .map(str::to_owned)
+        .collect();
+    let role = NodeAssignedRole { zone: form.text("zone").trim().to_owned(), tags, capacity };
+    stage_role(visit, NodeRoleAction::Assign(role)).await
+}
+
+pub(super) async fn remove(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    stage_role(visit, NodeRoleAction::Remove { remove: true }).await
+}
+
+pub(super) async fn set_copies(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let changes = LayoutParameterChanges {
+        replication_factor: form.parsed("copies", "a small number")?,
+        ..Default::default()
+    };
+    stage(visit, &UpdateClusterLayoutRequest { roles: Vec::new(), parameters: Some(changes) }).await
+}
+
+async fn stage_role(visit: &Visit<'_>, action: NodeRoleAction) -> Result<Done, CallFailure> {
+    let roles = vec![NodeRoleChange { id: visit.query.text("node").to_owned(), action }];
+    stage(visit, &UpdateClusterLayoutRequest { roles, parameters: None }).await
+}
+
+async fn stage(visit: &Visit<'_>, request: &UpdateClusterLayoutRequest) -> Result<Done, CallFailure> {
+    visit.api.post::<IgnoredAny>("UpdateClusterLayout", &[], request).await?;
+    Ok(Done::new(url("/layout", &[]), "The change is staged. Nothing moves until you apply it."))
+}
+
+/// Like `troupe layout apply`, it refuses a version with nodes that are down unless the operator accepts that.
+pub(super) async fn apply(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let version = version(visit)?;
+    if !form.has("allow_down_nodes")
+        && let Preview::Success { down_nodes, .. } = visit.api.get(PREVIEW, &[]).await?
+        && !down_nodes.is_empty()
+    {
+        let advice = "storage nodes of this version are down: start them, or reload the page and confirm that you accept it";
+        return Err(failure(StatusCode::CONFLICT, advice));
+    }
+    visit.api.post::<IgnoredAny>("ApplyClusterLayout", &[], &ApplyClusterLayoutRequest { version }).await?;
+    Ok(Done::new(url("/layout", &[]), format!("Version {version} is applied.")))
+}
+
+pub(super) async fn revert(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    visit.api.get::<IgnoredAny>("RevertClusterLayout", &[]).await?;
+    Ok(Done::new(url("/layout", &[]), "The staged changes are discarded."))
+}
+
+pub(super) async fn withdraw(visit: &Visit<'_>) -> Result<Done, CallFailure> {
+    let request = WithdrawClusterLayoutRequest { version: version(visit)?, dry_run: false };
+    visit.api.post::<IgnoredAny>("WithdrawClusterLayout", &[], &request).await?;
+    Ok(Done::new(url("/layout", &[]), format!("Version {} is withdrawn.", request.version)))
+}
+
+fn version(visit: &Visit<'_>) -> Result<u64, CallFailure> {
+    visit.query.parsed("version", "a number")?.ok_or_else(|| invalid("the version is missing"))
+}

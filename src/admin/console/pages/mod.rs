@@ -1,0 +1,64 @@
+//! The pages and their forms, by path.
+
+mod activity;
+mod browse;
+mod bucket;
+mod buckets;
+mod grants;
+mod item;
+mod keys;
+mod layout;
+mod overview;
+mod snippets;
+mod watch;
+
+use super::fields::Fields;
+use super::visit::{Done, Visit, failure};
+use crate::CallFailure;
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+
+/// The query that addresses a call to all nodes.
+const ALL_NODES: &[(&str, &str)] = &[("node", "*")];
+
+/// Answers a GET. It changes nothing.
+pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, CallFailure> {
+    let page = match path {
+        "" => overview::page(visit).await,
+        "/layout" => layout::page(visit).await?,
+        "/buckets" => buckets::page(visit).await?,
+        "/bucket" => bucket::page(visit).await?,
+        "/browse" => browse::page(visit).await?,
+        "/item" => return item::page(visit).await,
+        "/item/new" => item::new_page(visit)?,
+        "/item/download" => return item::download(visit).await,
+        "/keys" => keys::list_page(visit).await?,
+        "/key" => keys::page(visit).await?,
+        "/activity" => activity::page(visit).await?,
+        _ => return Err(failure(StatusCode::NOT_FOUND, "the console has no such page")),
+    };
+    Ok(page.respond(visit))
+}
+
+/// Carries out a form whose token was checked.
+pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<Done, CallFailure> {
+    match path {
+        "/layout/assign" => layout::assign(visit, form).await,
+        "/layout/remove" => layout::remove(visit).await,
+        "/layout/copies" => layout::set_copies(visit, form).await,
+        "/layout/apply" => layout::apply(visit, form).await,
+        "/layout/revert" => layout::revert(visit).await,
+        "/layout/withdraw" => layout::withdraw(visit).await,
+        "/bucket/create" => buckets::create(visit, form).await,
+        "/bucket/quotas" => bucket::set_quotas(visit, form).await,
+        "/bucket/delete" => bucket::delete(visit).await,
+        "/grant/allow" => grants::allow(visit, form).await,
+        "/grant/deny" => grants::deny(visit, form).await,
+        "/item/save" => item::save(visit, form).await,
+        "/item/delete" => item::delete(visit, form).await,
+        "/key/create" => keys::create(visit, form).await,
+        "/key/update" => keys::update(visit, form).await,
+        "/key/delete" => keys::delete(visit).await,
+        _ => Err(failure(StatusCode::NOT_FOUND, "the console has no such form")),
+    }
+}

@@ -1,0 +1,195 @@
+//! The first page: whether everything is served, what to do if not, the traffic, the nodes, and the repairs.
+
+use super::ALL_NODES;
+use crate::CallFailure;
+use crate::console::format::{count, counted, short_id, size, with_short_ids};
+use crate::console::frame::{Page, Updates};
+use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
+use crate::console::plot;
+use crate::console::stored_text::cell;
+use crate::console::visit::Visit;
+use crate::console::widgets::{Tone, badge, bar, bounded_table, card, fit, or_reason, sentence, usage_bar};
+use crate::model::{
+    FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,
+    NodeResp, WorkerInfoResp,
+};
+use maud::{Markup, html};
+use std::collections::BTreeMap;
+use troupe_config::duration::duration;
+
+pub(super) async fn page(visit: &Visit<'_>) -> Page {
+    let (api, busy) = (&visit.api, LocalListWorkersRequest { busy_only: true, error_only: false });
+    let (health, status, findings, traffic, workers) = tokio::join!(
+        api.get("GetClusterHealth", &[]),
+        api.get("GetClusterStatus", &[]),
+        api.get("ListFindings", ALL_NODES),
+        api.get("GetTraffic", ALL_NODES),
+        api.post("ListWorkers", ALL_NODES, &busy),
+    );
+    let body = html! {
+        div.sections id="overview" data-live {
+            (or_reason("Health", health.map(|health| verdict(&health))))
+            (or_reason("Alarms", alarms(findings, status.as_ref().ok())))
+            (or_reason("Traffic", traffic.map(|traffic| plot::traffic(&traffic))))
+            (or_reason("Nodes", status.map(|status| nodes(&status))))
+            (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
+        }
+    };
+    Page { updates: Updates::Periodic, ..Page::of("Overview", body) }
+}
+
+fn verdict(health: &GetClusterHealthResponse) -> Markup {
+    let (tone, title) = match health.status.as_str() {
+        "healthy" if health.not_ready.is_none() => (Tone::Good, "Everything is served"),
+        "degraded" if health.not_ready.is_none() => {
+            (Tone::Warning, "Everything is served, with fewer copies")
+        }
+        _ => (Tone::Bad, "Some requests fail"),
+    };
+    let of = |part: usize, whole: usize| format!("{} of {}", count(part as u64), count(whole as u64));
+    html! {
+        section class={ "card verdict " (tone.class()) } {
+            div {
+                h2 { (title) }
+                p {
+                    @if let Some(reason) = &health.not_ready { (sentence(reason)) }
+                    @else if tone == Tone::Good { "Every item can be read and written, and all its copies are available." }
+                    @else { "Every item can be read and written, but another failure may interrupt that." }
+                }
+            }
+            dl {
+                div { dt { "Storage nodes up" } dd { (of(health.storage_nodes_up, health.storage_nodes)) } }
+                div { dt { "Shards served" } dd { (of(health.partitions_quorum, health.partitions)) } }
+                div { dt { "With all copies" } dd { (of(health.partitions_all_ok, health.partitions)) } }
+            }
+        }
+    }
+}
+
+/// The findings of all nodes, or else those of this one. Each ends with the next step.
+fn alarms(
+    all: Result<MultiResponse<Vec<FindingResp>>, CallFailure>,
+    status: Option<&GetClusterStatusResponse>,
+) -> Result<Markup, CallFailure> {
+    let by_node = match (all, status) {
+        (Ok(all), _) => all.success,
+        (Err(_), Some(status)) => BTreeMap::from([("this node".to_owned(), status.findings.clone())]),
+        (Err(failure), None) => return Err(failure),
+    };
+    let mut reporters: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for (node, findings) in &by_node {
+        for FindingResp { severity, text, .. } in findings {
+            reporters.entry((severity == "notice", severity.as_str(), text)).or_default().push(node);
+        }
+    }
+    let (rows, left_out) = fit(
+        &reporters,
+        (usize::MAX, SIDE_LIST_BYTES_MAX),
+        |((_, severity, text), nodes)| {
+            let tone = match *severity {
+                "critical" => Tone::Bad,
+                "warning" => Tone::Warning,
+                _ => Tone::Neutral,
+            };
+            let by =
+                if let [node] = nodes[..] { short_id(node) } else { counted(nodes.len() as u64, "node") };
+            html! { li { (badge(tone, severity)) p { (sentence(&with_short_ids(text))) small { "Reported by " (by) } } } }
+        },
+    );
+    let list = html! {
+        ul.alarms { (rows) }
+        @if left_out.is_some() { p.hint { "There are more. " code { "troupe alarms" } " lists them all." } }
+    };
+    Ok(if reporters.is_empty() {
+        html! {}
+    } else {
+        card("Alarms, and what to do", &list)
+    })
+}
+
+fn nodes(status: &GetClusterStatusResponse) -> Markup {
+    let mut zones: BTreeMap<Option<&str>, Vec<&NodeResp>> = BTreeMap::new();
+    // If the list is cut, nodes that are down must be in it.
+    let mut nodes: Vec<_> = status.nodes.iter().collect();
+    nodes.sort_by_key(|node| node.is_up);
+    let (_, left_out) =
+        fit(nodes.iter().enumerate(), (usize::MAX, LIST_BYTES_MAX), |(_, node)| node_tile(node));
+    for node in &nodes[..left_out.map_or(nodes.len(), |(at, _)| at)] {
+        zones.entry(node.role.as_ref().map(|role| role.zone.as_str())).or_default().push(node);
+    }
+    let content = html! {
+        div.zones {
+            @for (zone, nodes) in &zones {
+                div {
+                    h3 { @if let Some(zone) = zone { "Zone " (cell(zone)) } @else { "Without a role" } }
+                    ul.nodes { @for node in nodes { (node_tile(node)) } }
+                }
+            }
+        }
+        @if left_out.is_some() { p.hint { "There are more. " code { "troupe status" } " lists them all." } }
+    };
+    card("Nodes", &content)
+}
+
+fn node_tile(node: &NodeResp) -> Markup {
+    let role = match &node.role {
+        Some(role) => {
+            role.capacity.map_or("Gateway".to_owned(), |bytes| format!("Capacity: {}", size(bytes)))
+        }
+        None if node.draining => "Hands over its data".to_owned(),
+        None => "No role".to_owned(),
+    };
+    html! {
+        li.down[!node.is_up] {
+            p { strong { (cell(node.hostname.as_deref().unwrap_or("unknown host"))) } (node_state(node)) }
+            p { code { (short_id(&node.id)) } small { (cell(node.addr.as_deref().unwrap_or_default())) } }
+            @if let Some(disk) = node.data_partition {
+                (usage_bar(disk.total.saturating_sub(disk.available), disk.total))
+                p { small { "Disk: " (size(disk.available)) " free of " (size(disk.total)) } }
+            }
+            p { small { (role) } small { (cell(node.garage_version.as_deref().unwrap_or_default())) } }
+        }
+    }
+}
+
+pub(super) fn node_state(node: &NodeResp) -> Markup {
+    let state = node.state.as_deref().unwrap_or("down");
+    match (state, node.state_secs) {
+        ("up", _) => badge(Tone::Good, state),
+        ("suspected", _) => badge(Tone::Warning, state),
+        ("down", Some(seconds)) => badge(Tone::Bad, &format!("{state} for {}", duration(seconds))),
+        _ => badge(Tone::Bad, state),
+    }
+}
+
+pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
+    let of_nodes =
+        workers.success.iter().flat_map(|(node, workers)| workers.iter().map(move |worker| (node, worker)));
+    let busy: Vec<_> =
+        of_nodes.filter_map(|(node, worker)| Some((node, worker, worker.progress.as_deref()?))).collect();
+    if busy.is_empty() {
+        return card("Repairs", &html! { p.hint { "No node that answers is repairing or moving data." } });
+    }
+    let columns = [("Work", ""), ("Node", "wide"), ("Progress", "")];
+    let table = bounded_table(
+        &columns,
+        busy,
+        (SIDE_LIST_BYTES_MAX / 2, "troupe status"),
+        |(node, worker, progress)| {
+            html! {
+                tr {
+                    td { (cell(&worker.name)) }
+                    td.wide { code { (short_id(node)) } }
+                    td { (cell(progress)) @if let Some((done, all)) = fraction(progress) { (bar(done, all, Tone::Neutral)) } }
+                }
+            }
+        },
+    );
+    card("Repairs", &table)
+}
+
+/// The numbers in a worker's progress, such as `12/1024 shards`.
+fn fraction(progress: &str) -> Option<(u64, u64)> {
+    let (done, all) = progress.split(' ').find_map(|word| word.split_once('/'))?;
+    done.parse().ok().zip(all.parse().ok())
+}

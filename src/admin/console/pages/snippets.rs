@@ -1,0 +1,128 @@
+//! "Copy as": the read that a page shows, for curl, `k2v-cli` and Python. The snippets use the variables that
+//! `troupe dev` prints, and hold no secret.
+
+use crate::console::limits::SNIPPETS_BYTES_MAX;
+use crate::console::stored_text::is_invisible;
+use crate::console::visit::Visit;
+use crate::console::widgets::copyable;
+use maud::{Markup, html};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::fmt::Write;
+use troupe_gateway::http::operator::Listing;
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+const CURL: &str = "curl --aws-sigv4 \"aws:amz:$AWS_REGION:k2v\" \\\n  --user \"$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY\" \\\n  \
+                    --header 'x-amz-content-sha256: UNSIGNED-PAYLOAD'";
+
+pub(super) fn of_item(visit: &Visit<'_>) -> Markup {
+    let [bucket, pk, sk] = ["bucket", "pk", "sk"].map(|name| visit.query.text(name));
+    // A ReadBatch takes any key. Versions of curl differ in how they sign a path or a query with reserved characters.
+    let is_simple =
+        |key: &str| !key.starts_with('.') && utf8_percent_encode(key, RESERVED).to_string() == key;
+    let curl = match is_simple(pk) && is_simple(sk) {
+        true => format!("{CURL} \\\n  \"$K2V_ENDPOINT/{bucket}/{pk}?sort_key={sk}\""),
+        false => {
+            read_batch(bucket, &serde_json::json!({ "partitionKey": pk, "start": sk, "singleItem": true }))
+        }
+    };
+    let cli = format!("k2v-cli --bucket {bucket} get -- {} {}", shell(pk), shell(sk));
+    card(&curl, &cli, &format!("{}print(kv[{}].get({}))", python_start(bucket), python(pk), python(sk)))
+}
+
+pub(super) fn of_range(visit: &Visit<'_>, listing: &Listing) -> Markup {
+    let [bucket, pk] = ["bucket", "pk"].map(|name| visit.query.text(name));
+    let (mut query, mut options, mut arguments) =
+        (serde_json::json!({ "partitionKey": pk }), String::new(), Vec::new());
+    for (name, key) in [("prefix", &listing.prefix), ("start", &listing.start), ("end", &listing.end)] {
+        let Some(key) = key else { continue };
+        query[name] = key.as_str().into();
+        options += &format!(" --{name}={}", shell(key));
+        arguments.push(format!("{name}={}", python(key)));
+    }
+    if listing.reverse {
+        query["reverse"] = true.into();
+        options += " --reverse";
+        arguments.push("reverse=True".to_owned());
+    }
+    let program = format!(
+        "{}for item in kv[{}].items({}):\n    print(item)",
+        python_start(bucket),
+        python(pk),
+        arguments.join(", ")
+    );
+    card(
+        &read_batch(bucket, &query),
+        &format!("k2v-cli --bucket {bucket} ls{options} -- {}", shell(pk)),
+        &program,
+    )
+}
+
+fn card(curl: &str, cli: &str, python: &str) -> Markup {
+    let card = html! {
+        section.card.snippets {
+            @for (name, text) in [("curl", curl), ("k2v-cli", cli), ("Python", python)] {
+                details name="snippet" { summary { "Copy as " (name) } (copyable(text)) }
+            }
+        }
+    };
+    if card.0.len() <= SNIPPETS_BYTES_MAX {
+        card
+    } else {
+        html! {}
+    }
+}
+
+fn read_batch(bucket: &str, query: &serde_json::Value) -> String {
+    format!(
+        "{CURL} \\\n  --request SEARCH \"$K2V_ENDPOINT/{bucket}\" --data-binary {}",
+        shell(&format!("[{query}]"))
+    )
+}
+
+fn python_start(bucket: &str) -> String {
+    format!("from troupe_k2v import Bucket\n\nkv = Bucket.from_env({})\n", python(bucket))
+}
+
+/// One word for bash or zsh. Invisible characters are written as bytes, so what is pasted is what was seen.
+fn shell(text: &str) -> String {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c)) {
+        return text.to_owned();
+    }
+    if !text.contains(|c| is_invisible(c) || c == '\'') {
+        return format!("'{text}'");
+    }
+    let mut word = "$'".to_owned();
+    for c in text.chars() {
+        if is_invisible(c) || matches!(c, '\'' | '\\' | '!') {
+            // Writing into a string cannot fail.
+            c.to_string().bytes().for_each(|byte| _ = write!(word, "\\x{byte:02x}"));
+        } else {
+            word.push(c);
+        }
+    }
+    word + "'"
+}
+
+fn python(text: &str) -> String {
+    let escaped = text.chars().map(|c| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if is_invisible(c) && c.is_ascii() => format!("\\x{:02x}", u32::from(c)),
+        _ if is_invisible(c) => format!("\\U{:08x}", u32::from(c)),
+        _ => c.to_string(),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_cannot_leave_its_quotes() {
+        assert_eq!(shell("u/ann"), "u/ann");
+        assert_eq!(shell("$(reboot) `x`"), "'$(reboot) `x`'");
+        assert_eq!(shell("'; reboot\n\\\u{202e}"), r"$'\x27; reboot\x0a\x5c\xe2\x80\xae'");
+        assert_eq!(python("\")\n\\\u{202e}ع"), r#""\")\x0a\\\U0000202eع""#);
+    }
+}

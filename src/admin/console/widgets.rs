@@ -1,0 +1,219 @@
+//! The elements of which pages are built.
+
+use super::limits::{LINE_BYTES_MAX, ROWS_MAX};
+use super::stored_text::{self, ValueFormat, line};
+use super::visit::Visit;
+use crate::CallFailure;
+use actix_web::http::StatusCode;
+use maud::{Markup, PreEscaped, html};
+
+/// The meaning of a colour.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Tone {
+    Neutral,
+    Good,
+    Warning,
+    Bad,
+}
+
+impl Tone {
+    pub(super) fn class(self) -> &'static str {
+        match self {
+            Tone::Neutral => "neutral",
+            Tone::Good => "good",
+            Tone::Warning => "warning",
+            Tone::Bad => "bad",
+        }
+    }
+}
+
+pub(super) fn badge(tone: Tone, text: &str) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (text) } }
+}
+
+pub(super) fn card(title: &str, content: &Markup) -> Markup {
+    html! { section.card { h2 { (title) } (content) } }
+}
+
+/// A number with its label, within a `dl.stats`.
+pub(super) fn stat(label: &str, value: &str, below: &Markup) -> Markup {
+    html! { div { dt { (label) } dd { strong { (value) } small { (below) } } } }
+}
+
+/// A bar that is filled to `part` of `whole`. It only illustrates the numbers beside it.
+pub(super) fn bar(part: u64, whole: u64, tone: Tone) -> Markup {
+    let percent = (100.0 * part as f64 / whole.max(1) as f64).min(100.0);
+    html! { svg class={ "bar " (tone.class()) } aria-hidden="true" { rect width=(format!("{percent:.1}%")) height="100%" {} } }
+}
+
+/// A bar that warns when it is nearly full.
+pub(super) fn usage_bar(used: u64, limit: u64) -> Markup {
+    let tone = match used as f64 / limit.max(1) as f64 {
+        ..0.8 => Tone::Neutral,
+        0.8..0.95 => Tone::Warning,
+        _ => Tone::Bad,
+    };
+    bar(used, limit, tone)
+}
+
+pub(super) fn empty(title: &str, hint: &str) -> Markup {
+    html! { div.empty { strong { (title) } p { (sentence(hint)) } } }
+}
+
+/// A message of the admin API as a sentence. Its `commands` become code.
+pub(super) fn sentence(message: &str) -> Markup {
+    let mut chars = message.chars().take(LINE_BYTES_MAX);
+    let text: String =
+        chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect();
+    let part = |part: &str| stored_text::value(part.as_bytes(), ValueFormat::Text, 0, LINE_BYTES_MAX).0;
+    html! {
+        @for (at, text) in text.split('`').enumerate() {
+            @if at % 2 == 1 { code { (line(text)) } } @else { (part(text)) }
+        }
+        @if !text.ends_with('.') { "." }
+    }
+}
+
+pub(super) fn alert(failure: &CallFailure) -> Markup {
+    html! { p.note.bad role="alert" { (sentence(&failure.message)) } }
+}
+
+/// A part of a page, or the reason why it is missing. The rest of the page is still of use.
+pub(super) fn or_reason(title: &str, part: Result<Markup, CallFailure>) -> Markup {
+    part.unwrap_or_else(|failure| {
+        let class = if failure.status == StatusCode::FORBIDDEN { "hint" } else { "note bad" };
+        card(title, &html! { p class=(class) { (sentence(&failure.message)) } })
+    })
+}
+
+/// Text to be copied. The script adds the button.
+pub(super) fn copyable(text: &str) -> Markup {
+    html! { div.copyable { pre { (text) } } }
+}
+
+/// Renders at most `rows_max` rows, until they fill `bytes_max`. Also returns the first row that was left out.
+pub(super) fn fit<T>(
+    rows: impl IntoIterator<Item = T>,
+    (rows_max, bytes_max): (usize, usize),
+    render: impl Fn(&T) -> Markup,
+) -> (Markup, Option<T>) {
+    let mut markup = String::new();
+    for (at, row) in rows.into_iter().enumerate() {
+        if at == rows_max || markup.len() >= bytes_max {
+            return (PreEscaped(markup), Some(row));
+        }
+        markup.push_str(&render(&row).0);
+    }
+    (PreEscaped(markup), None)
+}
+
+/// The label and the classes of a column: `num` aligns to the right, and `wide` is hidden on narrow screens.
+pub(super) type Column<'a> = (&'a str, &'a str);
+
+pub(super) fn table(columns: &[Column<'_>], rows: &Markup) -> Markup {
+    html! {
+        table {
+            thead { tr { @for (label, class) in columns { th scope="col" class=(class) { (label) } } } }
+            tbody { (rows) }
+        }
+    }
+}
+
+/// A table without further pages. If it is cut, it names the command that lists everything.
+pub(super) fn bounded_table<T>(
+    columns: &[Column<'_>],
+    rows: impl IntoIterator<Item = T>,
+    (bytes_max, command): (usize, &str),
+    render: impl Fn(&T) -> Markup,
+) -> Markup {
+    let (rows, left_out) = fit(rows, (usize::MAX, bytes_max), render);
+    html! {
+        (table(columns, &rows))
+        @if left_out.is_some() { p.hint { "There are more. " code { (command) } " lists them all." } }
+    }
+}
+
+/// A table of one page of `rows`, from the row that the query's `from` names. `link` makes the URL for another `from`.
+pub(super) fn paged_table<T>(
+    visit: &Visit<'_>,
+    (columns, bytes_max): (&[Column<'_>], usize),
+    rows: &[T],
+    render: impl Fn(&T) -> Markup,
+    link: impl Fn(&str) -> String,
+) -> Markup {
+    let from = visit.query.text("from").parse().ok().filter(|from| *from < rows.len()).unwrap_or(0usize);
+    let (markup, next) =
+        fit(rows.iter().enumerate().skip(from), (ROWS_MAX, bytes_max), |(_, row)| render(row));
+    let next = next.map(|(at, _)| at);
+    let position = format!(
+        "{} to {} of {}",
+        from + 1,
+        next.unwrap_or(rows.len()),
+        super::format::count(rows.len() as u64)
+    );
+    let previous = (from > 0).then(|| ("Previous", link(&from.saturating_sub(ROWS_MAX).to_string())));
+    html! { (table(columns, &markup)) (pager(&position, previous, next.map(|at| link(&at.to_string())))) }
+}
+
+/// The links to other pages of a list, if there are any.
+pub(super) fn pager(position: &str, back: Option<(&str, String)>, next: Option<String>) -> Markup {
+    html! {
+        @if back.is_some() || next.is_some() {
+            nav.pager aria-label="Pages" {
+                span { (position) }
+                @if let Some((label, href)) = back { a.button href=(href) { (label) } }
+                @if let Some(href) = next { a.button rel="next" href=(href) { "Next" } }
+            }
+        }
+    }
+}
+
+/// A form that changes something. It carries the session's token.
+pub(super) fn post_form(visit: &Visit<'_>, action: &str, content: &Markup) -> Markup {
+    html! {
+        form.stack method="post" action=(action) {
+            input type="hidden" name="form_token" value=(visit.form_token);
+            (content)
+        }
+    }
+}
+
+/// A form behind a button that reveals it.
+pub(super) fn popup(
+    visit: &Visit<'_>,
+    (label, class): (&str, &str),
+    action: &str,
+    content: &Markup,
+) -> Markup {
+    html! { details.popup { summary class={ "button " (class) } { (label) } div.panel { (post_form(visit, action, content)) } } }
+}
+
+/// A destructive action, which takes a second click.
+pub(super) fn confirmed(
+    visit: &Visit<'_>,
+    (label, confirmation): (&str, &str),
+    action: &str,
+    warning: &Markup,
+) -> Markup {
+    popup(visit, (label, "danger"), action, &html! { (warning) button.destroy { (confirmation) } })
+}
+
+/// A text field. `example` is its placeholder.
+pub(super) fn field(label: &str, name: &str, value: &str, example: &str) -> Markup {
+    html! { label { (label) input name=(name) value=(value) placeholder=(example) dir="auto" autocomplete="off" autocapitalize="none" spellcheck="false"; } }
+}
+
+pub(super) fn checkbox(label: &str, name: &str, is_checked: bool) -> Markup {
+    html! { label.check { input type="checkbox" name=(name) value="1" checked[is_checked]; (label) } }
+}
+
+/// A form that narrows the list of its page. The script applies it while one types.
+pub(super) fn filter(action: &str, hidden: &[(&str, &str)], fields: &Markup) -> Markup {
+    html! {
+        form.filter role="search" action=(action) {
+            @for (name, value) in hidden { input type="hidden" name=(name) value=(value); }
+            (fields)
+            button { "Filter" }
+        }
+    }
+}

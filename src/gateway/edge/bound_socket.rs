@@ -1,0 +1,219 @@
+//! Listening sockets.
+
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use std::io;
+use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::fs::FileTypeExt;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use troupe_config::ListenAddr;
+
+/// A bound socket, on TCP or in the file system.
+pub enum BoundSocket {
+    /// One listener for each address of the host name.
+    Tcp(Vec<TcpListener>),
+    /// A Unix socket.
+    Unix(UnixListener),
+}
+
+/// Opens and closes a [`BoundSocket`] that a server has taken over. Closing it refuses new clients and keeps existing
+/// connections.
+#[derive(Debug)]
+pub struct AcceptGate {
+    sockets: Vec<Socket>,
+}
+
+impl AcceptGate {
+    /// Starts listening on a socket that was only reserved.
+    ///
+    /// # Errors
+    /// Another process has started to listen on the address.
+    pub fn open(&self) -> io::Result<()> {
+        self.sockets.iter().try_for_each(|socket| socket.listen(BACKLOG))
+    }
+
+    /// Ignores new connection attempts, which are refused once the socket is closed. Attempts in progress still
+    /// complete. Closing the socket at once would reset the connections in its backlog, whose clients may have sent a
+    /// request that is not safe to retry.
+    pub(crate) fn stop_accepting(&self) {
+        for socket in &self.sockets {
+            // On systems without this feature, the few clients that connect at this moment are reset.
+            if let Err(error) = ignore_new_clients(socket) {
+                log::debug!("clients that connect while the node stops may be reset: {error}");
+            }
+        }
+    }
+
+    /// Refuses new connections, so that clients know that no request was sent.
+    pub(crate) fn close(&self) {
+        for socket in &self.sockets {
+            // Systems that cannot do this close the socket when the server ends.
+            if let Err(error) = socket.shutdown(Shutdown::Read) {
+                log::debug!("a listening socket stays open until the server ends: {error}");
+            }
+        }
+    }
+}
+
+/// Drops new connection attempts: packets with SYN but without ACK in the fourteenth byte of the TCP header.
+fn ignore_new_clients(socket: &Socket) -> io::Result<()> {
+    use socket2::SockFilter;
+    const LOAD_BYTE: u16 = 0x30;
+    const AND: u16 = 0x54;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    const SYN: u32 = 0x02;
+    const ACK: u32 = 0x10;
+    if socket.domain()? == Domain::UNIX {
+        return Ok(());
+    }
+    socket.attach_filter(&[
+        SockFilter::new(LOAD_BYTE, 0, 0, 13),
+        SockFilter::new(AND, 0, 0, SYN | ACK),
+        SockFilter::new(JUMP_IF_EQUAL, 0, 1, SYN),
+        SockFilter::new(RETURN, 0, 0, 0),
+        SockFilter::new(RETURN, 0, 0, u32::MAX),
+    ])
+}
+
+/// Connections that wait to be accepted.
+const BACKLOG: i32 = 2048;
+
+impl BoundSocket {
+    /// Binds an address and listens on it. Replaces a stale Unix socket of an earlier process, but no other file.
+    pub fn bind(addr: &ListenAddr) -> io::Result<BoundSocket> {
+        let bound = BoundSocket::reserve(addr)?;
+        bound.gate()?.open()?;
+        Ok(bound)
+    }
+
+    /// Binds an address without listening. TCP clients are refused until [`AcceptGate::open`]. Clients of a Unix socket wait.
+    pub(crate) fn reserve(addr: &ListenAddr) -> io::Result<BoundSocket> {
+        match addr {
+            ListenAddr::Tcp(addr) => bind_tcp(addr).map(BoundSocket::Tcp),
+            ListenAddr::Unix(path) => bind_unix(path).map(BoundSocket::Unix),
+        }
+    }
+
+    /// A handle that opens and closes the socket later.
+    ///
+    /// # Errors
+    /// There is no file descriptor left.
+    pub(crate) fn gate(&self) -> io::Result<AcceptGate> {
+        let sockets = match self {
+            BoundSocket::Tcp(listeners) => listeners
+                .iter()
+                .map(|listener| SockRef::from(listener).try_clone())
+                .collect::<Result<_, _>>()?,
+            BoundSocket::Unix(listener) => vec![SockRef::from(listener).try_clone()?],
+        };
+        Ok(AcceptGate { sockets })
+    }
+
+    /// The TCP addresses; empty for a Unix socket.
+    pub fn addrs(&self) -> Vec<SocketAddr> {
+        match self {
+            BoundSocket::Tcp(listeners) => {
+                listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect()
+            }
+            BoundSocket::Unix(_) => Vec::new(),
+        }
+    }
+}
+
+/// Binds every address of a name that can be bound. Fails only if none can.
+fn bind_tcp(addr: &str) -> io::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::new();
+    let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+    for addr in addr.to_socket_addrs()? {
+        match bind_socket(addr) {
+            Ok(listener) => listeners.push(listener),
+            Err(error) => failure = error,
+        }
+    }
+    if listeners.is_empty() { Err(failure) } else { Ok(listeners) }
+}
+
+fn bind_socket(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+    // A restarted node must bind its port while old connections are still closing.
+    socket.set_reuse_address(true)?;
+    socket.bind(&addr.into())?;
+    Ok(socket.into())
+}
+
+fn bind_unix(path: &Path) -> io::Result<UnixListener> {
+    match std::fs::symlink_metadata(path) {
+        Ok(file) if file.file_type().is_socket() => std::fs::remove_file(path)?,
+        Ok(_) => {
+            let reason =
+                "a file of this name exists and is not a socket: move it away or choose another path";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    UnixListener::bind(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+    use std::time::Duration;
+
+    #[test]
+    fn closing_refuses_new_clients_and_keeps_existing_ones() {
+        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
+        let gate = bound.gate().unwrap();
+        let mut early = TcpStream::connect(addr).unwrap();
+        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
+        let (mut accepted, _) = listeners[0].accept().unwrap();
+        gate.close();
+        assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        accepted.write_all(b"x").unwrap();
+        early.read_exact(&mut [0]).unwrap();
+    }
+
+    #[test]
+    fn through_a_narrow_gate_only_those_come_who_had_begun_to() {
+        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
+        let gate = bound.gate().unwrap();
+        let mut early = TcpStream::connect(addr).unwrap();
+        gate.stop_accepting();
+        let late = std::thread::spawn(move || TcpStream::connect(addr));
+        early.write_all(b"x").unwrap();
+        let BoundSocket::Tcp(listeners) = &bound else { panic!("it is TCP") };
+        let (mut accepted, _) = listeners[0].accept().unwrap();
+        accepted.read_exact(&mut [0]).unwrap();
+        std::thread::sleep(Duration::from_millis(100));
+        gate.close();
+        assert_eq!(late.join().unwrap().unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        accepted.write_all(b"x").unwrap();
+        early.read_exact(&mut [0]).unwrap();
+    }
+
+    #[test]
+    fn a_reserved_socket_refuses_clients_until_it_is_opened() {
+        let bound = BoundSocket::reserve(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let addr = bound.addrs()[0];
+        assert_eq!(TcpStream::connect(addr).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+        bound.gate().unwrap().open().unwrap();
+        TcpStream::connect(addr).unwrap();
+    }
+
+    #[test]
+    fn a_stale_socket_is_replaced_but_no_other_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("k2v.sock");
+        drop(bind_unix(&path).unwrap());
+        bind_unix(&path).unwrap();
+        let file = folder.path().join("precious");
+        std::fs::write(&file, "data").unwrap();
+        assert_eq!(bind_unix(&file).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(std::fs::read(&file).unwrap(), b"data");
+    }
+}

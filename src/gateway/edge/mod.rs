@@ -1,0 +1,46 @@
+//! Client connections: sockets, deadlines and connection limits.
+//!
+//! actix-web handles HTTP on a connection, but has a deadline only for the first head. So each socket is wrapped in a
+//! [`stream`], which tracks its phase in a [`connection`] core and closes when a deadline passes:
+//!
+//! ```text
+//!            first byte         end of the head      end of the body        last byte sent
+//!   Idle ───────────────▶ Head ─────────────────▶ Body ────────────────▶ Answer ─────────────▶ Idle
+//!   75 s                  10 s                    paced by its reader                 └──────▶ Leftover   1 s, 8 MiB
+//! ```
+//!
+//! With [`tls`], the handshake counts as part of the first head. A [`request`] notifies the core when it begins and
+//! when its response is fully sent. The [`registry`] of a listener checks the deadlines of all its connections once a
+//! second, which adds no cost to a request. With [`http2`], a connection has several requests and is idle while it has
+//! none.
+//!
+//! A request is unauthenticated until the application has verified it and calls [`claim`]. From then on it counts in
+//! the [`shares`] of its key or token. A full listener reclaims slots according to their [`progress`], in the order
+//! defined by [`shedding`]. TLS [`handshakes`] have their own threads.
+
+mod bound_socket;
+mod capacity;
+mod connection;
+mod descriptors;
+mod handshakes;
+mod http2;
+pub mod limits;
+mod link;
+mod progress;
+mod registry;
+mod request;
+mod server;
+mod shares;
+mod shedding;
+mod stream;
+mod tls;
+
+pub use bound_socket::{AcceptGate, BoundSocket};
+pub(crate) use capacity::Capacity;
+pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
+#[cfg(feature = "fuzzing")]
+pub use http2::in_memory::serve_frames;
+pub use request::claim;
+pub use server::{Listener, NOT_APPLIED, serve};
+pub use shares::{Principal, Purpose, ShareUsedUp};
+pub use tls::{Certificate, CertificateError};

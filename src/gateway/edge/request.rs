@@ -1,0 +1,210 @@
+//! Tracks one request on its connection: its start, the end of its body and the end of its response.
+
+use super::limits::PIECE_BYTES_MAX;
+use super::link::{ClientLink, RequestNumber};
+use super::shares::{Principal, Purpose, ShareUsedUp};
+use actix_http::error::PayloadError;
+use actix_http::{BoxedPayloadStream, ConnectionType, Payload, Request, Response};
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE};
+use actix_web::http::{Method, Version};
+use actix_web::{HttpMessage, HttpRequest};
+use bytes::Bytes;
+use futures_util::Stream;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+/// Moves a request from the unauthenticated share to that of `principal`, until its response is sent. Call it before the
+/// request has any effect, because an unauthenticated request can be dropped at any moment.
+pub fn claim(request: &HttpRequest, principal: Principal, purpose: Purpose) -> Result<(), ShareUsedUp> {
+    request
+        .extensions()
+        .get::<ProgressReporter>()
+        .map_or(Ok(()), |ProgressReporter { link, number }| link.claim(*number, principal, purpose))
+}
+
+/// A request whose response is not fully sent yet.
+#[derive(Debug)]
+pub(super) struct InProgress {
+    reporter: ProgressReporter,
+    /// Whether the client asked for a protocol upgrade. The response uses HTTP/1.1 and closes the connection, because
+    /// the bytes after such a request have no length.
+    asked_for_upgrade: bool,
+}
+
+/// Reports the progress of a request to its connection.
+#[derive(Debug, Clone)]
+struct ProgressReporter {
+    link: Arc<ClientLink>,
+    number: RequestNumber,
+}
+
+impl ProgressReporter {
+    fn wait(&self) {
+        self.link.report(self.number, |progress| progress.wait(Instant::now()));
+    }
+
+    fn advance(&self, bytes: usize) {
+        self.link.report(self.number, |progress| progress.advance(bytes, Instant::now()));
+    }
+}
+
+impl InProgress {
+    /// Begins an HTTP/1.1 request whose head is complete; `None` if the connection was closed, possibly by another
+    /// thread.
+    pub(super) fn begin(link: Arc<ClientLink>, request: &mut Request) -> Option<InProgress> {
+        let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
+        let asked_for_upgrade =
+            request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
+        let in_progress = InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade };
+        in_progress.watch_request(request);
+        Some(in_progress)
+    }
+
+    /// Wraps an HTTP/2 request that `link` has begun.
+    pub(super) fn of_stream(link: Arc<ClientLink>, number: RequestNumber) -> InProgress {
+        InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade: false }
+    }
+
+    /// Measures the progress of the body, and lets the application [`claim`] the request.
+    pub(super) fn watch_request(&self, request: &mut Request) {
+        request.extensions_mut().insert(self.reporter.clone());
+        let payload = request.take_payload();
+        if !matches!(payload, Payload::None) {
+            let left = announced(request);
+            let body = WatchedBody { left, payload, reporter: self.reporter.clone(), is_read: false };
+            let body: BoxedPayloadStream = Box::pin(body);
+            *request.payload() = Payload::from(body);
+        }
+    }
+
+    /// `None` for an unauthenticated request.
+    pub(super) fn principal(&self) -> Option<Principal> {
+        self.reporter.link.principal_of(self.reporter.number)
+    }
+
+    /// Ends a request whose body is refused.
+    pub(super) fn refuse(link: &ClientLink) {
+        let now = Instant::now();
+        link.with(|connection| {
+            if connection.begin(true, now) {
+                connection.end(now);
+            }
+        });
+    }
+
+    /// Prepares an HTTP/1.1 response. It closes the connection if the start of the next head cannot be found.
+    pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
+        if self.asked_for_upgrade || !self.reporter.link.with(|connection| connection.is_body_read()) {
+            response.head_mut().set_connection_type(ConnectionType::Close);
+        }
+        self.watch_answer(response)
+    }
+
+    /// Sends the response in pieces. The request ends with the last piece.
+    pub(super) fn watch_answer(self, response: Response<BoxBody>) -> Response<ResponseBody> {
+        // The first piece is not polled while earlier responses fill the socket.
+        self.reporter.wait();
+        response.map_body(|_, body| ResponseBody { body, rest: Bytes::new(), last_bytes: 0, request: self })
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.reporter.link.end(self.reporter.number, Instant::now());
+    }
+}
+
+/// The length of the body; `None` if it is chunked. An upgrade request has only the body that its headers announce.
+fn announced(request: &Request) -> Option<u64> {
+    if request.version() == Version::HTTP_2 {
+        return None;
+    }
+    let length = request.headers().get(CONTENT_LENGTH);
+    match length.and_then(|length| length.to_str().ok()).and_then(|length| length.parse().ok()) {
+        Some(length) => Some(length),
+        None if request.headers().contains_key(TRANSFER_ENCODING) => None,
+        None => Some(0),
+    }
+}
+
+/// A request body that notifies the connection when it ends or is dropped.
+struct WatchedBody {
+    payload: Payload,
+    left: Option<u64>,
+    reporter: ProgressReporter,
+    is_read: bool,
+}
+
+impl Stream for WatchedBody {
+    type Item = Result<Bytes, PayloadError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let body = self.get_mut();
+        if body.left == Some(0) {
+            body.is_read = true;
+            return Poll::Ready(None);
+        }
+        let next = Pin::new(&mut body.payload).poll_next(context);
+        match &next {
+            Poll::Ready(Some(Ok(chunk))) => {
+                body.reporter.advance(chunk.len());
+                if let Some(left) = &mut body.left {
+                    *left = left.saturating_sub(chunk.len() as u64);
+                    body.is_read = *left == 0;
+                }
+            }
+            Poll::Ready(None) => {
+                body.reporter.advance(0);
+                body.is_read = true;
+            }
+            Poll::Ready(Some(Err(_))) => {}
+            Poll::Pending => body.reporter.wait(),
+        }
+        next
+    }
+}
+
+impl Drop for WatchedBody {
+    fn drop(&mut self) {
+        self.reporter.advance(0);
+        self.reporter.link.with(|connection| connection.end_body(self.is_read, Instant::now()));
+    }
+}
+
+/// A response body that is sent in pieces and reports its progress.
+pub(super) struct ResponseBody {
+    body: BoxBody,
+    /// The remainder of a long piece.
+    rest: Bytes,
+    /// The length of the last piece. The connection has sent it when it asks for the next one.
+    last_bytes: usize,
+    request: InProgress,
+}
+
+impl MessageBody for ResponseBody {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        let answer = self.get_mut();
+        answer.request.reporter.advance(std::mem::take(&mut answer.last_bytes));
+        if answer.rest.is_empty() {
+            match Pin::new(&mut answer.body).poll_next(context) {
+                Poll::Ready(Some(Ok(piece))) => answer.rest = piece,
+                next => return next,
+            }
+        }
+        answer.last_bytes = answer.rest.len().min(PIECE_BYTES_MAX);
+        answer.request.reporter.wait();
+        Poll::Ready(Some(Ok(answer.rest.split_to(answer.last_bytes))))
+    }
+}

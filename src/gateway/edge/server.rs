@@ -1,0 +1,318 @@
+//! An HTTP server that enforces deadlines and limits on its connections.
+
+use super::bound_socket::BoundSocket;
+use super::capacity::Capacity;
+use super::handshakes::Handshakes;
+use super::http2::{self, WorkerServices};
+use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
+use super::link::ClientLink;
+use super::registry::Registry;
+use super::request::InProgress;
+use super::shedding::ClientNetwork;
+use super::stream::Stream;
+use super::tls::{Certificate, HTTP2};
+use crate::budget::{Budget, Owner};
+use crate::watchdog::{Beats, HTTP_WORKER};
+use actix_http::error::DispatchError;
+use actix_http::header::{HeaderName, HeaderValue};
+use actix_http::{ConnectionType, HttpService, KeepAlive, Protocol, Request, Response};
+use actix_server::{GracefulShutdownSignal, Server, ServerBuilder};
+use actix_service::{
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_factory, fn_service,
+    map_config,
+};
+use actix_web::Error;
+use actix_web::body::BoxBody;
+use actix_web::dev::{AppConfig, ServiceResponse};
+use actix_web::http::StatusCode;
+use actix_web::rt::net::{TcpStream, UnixStream};
+use socket2::{SockRef, TcpKeepalive};
+use std::future::ready;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// The socket, TLS settings and limits of a server.
+pub struct Listener {
+    /// Its name in the log.
+    pub name: &'static str,
+    /// The bound socket.
+    pub bound: BoundSocket,
+    /// The certificate, if the TCP port uses TLS.
+    pub certificate: Option<Arc<Certificate>>,
+    /// Threads; `None` for one per core.
+    pub workers: Option<usize>,
+    /// How long requests in progress have to finish after a stop was asked for.
+    pub drain_s: u64,
+    /// The connection limit.
+    pub capacity: Arc<Capacity>,
+    /// Accounts for the memory of long heads.
+    pub requests: Arc<Budget>,
+    /// Receives the heartbeats of its threads.
+    pub beats: Beats,
+}
+
+/// Serves `app` on a listener. A head with `Expect: 100-continue` goes to `check_expect` first, and the client is asked for
+/// its body only if that accepts it.
+///
+/// # Errors
+/// The sockets cannot be used, or the system refuses a thread.
+pub fn serve<App, Factory, Init>(
+    listener: Listener,
+    app: App,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + Send + 'static,
+) -> io::Result<Server>
+where
+    App: Fn() -> Init + Clone + Send + 'static,
+    Init: IntoServiceFactory<Factory, Request> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory::InitError: std::fmt::Debug,
+{
+    let Listener { name, bound, certificate, workers, drain_s, capacity, requests, beats } = listener;
+    let mut server = ServerBuilder::new()
+        .shutdown_timeout(drain_s)
+        // The registry enforces the limit: when full, it sheds connections instead of waiting.
+        .max_concurrent_connections(usize::MAX)
+        .disable_signals();
+    if let Some(workers) = workers {
+        server = server.workers(workers);
+    }
+    let stopping = server.graceful_shutdown_signal();
+    let admission = Admission { registry: Registry::start(capacity), requests, beats };
+    match bound {
+        BoundSocket::Tcp(listeners) => {
+            let handshakes =
+                certificate.map(|certificate| Handshakes::start(certificate, workers)).transpose()?;
+            for listener in listeners {
+                let (app, check_expect, stopping) = (app.clone(), check_expect.clone(), stopping.clone());
+                let admission = admission.clone();
+                server = match handshakes.clone() {
+                    None => server.listen(name, listener, move || {
+                        admission.clone().service(prepare).map(plain).and_then(http(
+                            app(),
+                            check_expect.clone(),
+                            stopping.clone(),
+                        ))
+                    })?,
+                    Some(handshakes) => server.listen(name, listener, move || {
+                        let (registry, handshakes) =
+                            (Arc::clone(&admission.registry), Arc::clone(&handshakes));
+                        let either =
+                            https(app.clone(), check_expect.clone(), stopping.clone(), registry, handshakes);
+                        admission.clone().service(prepare).and_then(either)
+                    })?,
+                };
+            }
+        }
+        BoundSocket::Unix(listener) => {
+            server = server.listen_uds(name, listener, move || {
+                let local = |_: &UnixStream| ClientNetwork::default();
+                admission.clone().service(local).map(plain).and_then(http(
+                    app(),
+                    check_expect.clone(),
+                    stopping.clone(),
+                ))
+            })?;
+        }
+    }
+    Ok(server.run())
+}
+
+/// The state that a listener needs to admit connections.
+#[derive(Clone)]
+struct Admission {
+    registry: Arc<Registry>,
+    requests: Arc<Budget>,
+    beats: Beats,
+}
+
+impl Admission {
+    /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address.
+    fn service<Io>(
+        self,
+        prepare: fn(&Io) -> ClientNetwork,
+    ) -> impl ServiceFactory<
+        Io,
+        Config = (),
+        Response = (Io, Arc<ClientLink>),
+        Error = DispatchError,
+        InitError = (),
+    > {
+        fn_factory(move || {
+            let Admission { registry, requests, beats } = self.clone();
+            beats.watch_this_thread(HTTP_WORKER);
+            ready(Ok(fn_service(move |io: Io| {
+                let link =
+                    registry.admit(Instant::now(), prepare(&io), requests.empty_share(Owner::Anonymous));
+                ready(match link {
+                    Some(link) => Ok((io, link)),
+                    None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
+                })
+            })))
+        })
+    }
+}
+
+/// A watched socket with its protocol and peer address.
+type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
+
+fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<ClientLink>)) -> AdmittedStream<Io> {
+    (Stream::new(io, link), Protocol::Http1, None)
+}
+
+/// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the handshake.
+fn https<Factory, Init>(
+    app: impl Fn() -> Init + 'static,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
+    stopping: GracefulShutdownSignal,
+    registry: Arc<Registry>,
+    handshakes: Arc<Handshakes>,
+) -> impl ServiceFactory<
+    (TcpStream, Arc<ClientLink>),
+    Config = (),
+    Response = (),
+    Error = DispatchError,
+    InitError = (),
+>
+where
+    Init: IntoServiceFactory<Factory, Request> + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory::InitError: std::fmt::Debug,
+{
+    let (http1, requests) = (http(app(), check_expect.clone(), stopping.clone()), requests(app()));
+    fn_factory(move || {
+        let (http1, app) = (http1.new_service(()), requests.new_service(()));
+        let (check_expect, stopping, registry) =
+            (check_expect.clone(), stopping.clone(), Arc::clone(&registry));
+        let handshakes = Arc::clone(&handshakes);
+        async move {
+            let http1 = Rc::new(http1.await?);
+            let app = app.await.map_err(|error| log::error!("HTTP/2 cannot be served: {error:?}"))?;
+            let services = Rc::new(WorkerServices { app, check_expect, stopping, registry });
+            Ok(fn_service(move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
+                let handshakes = Arc::clone(&handshakes);
+                let (http1, services) = (Rc::clone(&http1), Rc::clone(&services));
+                async move {
+                    // Boxed, or the connection's task would reserve memory for both for its whole lifetime.
+                    let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
+                    let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
+                    let stream = Stream::new(tls, link);
+                    if is_http2 {
+                        Ok(http2::serve(stream, services).await?)
+                    } else {
+                        http1.call((stream, Protocol::Http1, None)).await
+                    }
+                }
+            }))
+        }
+    })
+}
+
+/// The application, with its errors converted to responses.
+pub(super) fn requests<Factory>(
+    app: impl IntoServiceFactory<Factory, Request> + 'static,
+) -> impl ServiceFactory<
+    Request,
+    Config = (),
+    Response = ServiceResponse,
+    Error = Response<BoxBody>,
+    InitError = Factory::InitError,
+>
+where
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+{
+    map_config(app.into_factory(), |()| AppConfig::default())
+        .map_err(|error| Response::from(error.error_response()))
+}
+
+/// Serves HTTP/1.1 on a watched socket.
+fn http<Io, Factory>(
+    app: impl IntoServiceFactory<Factory, Request> + 'static,
+    check_expect: impl Fn(&Request) -> Result<(), Response<BoxBody>> + Clone + 'static,
+    stopping: GracefulShutdownSignal,
+) -> impl ServiceFactory<AdmittedStream<Io>, Config = (), Response = (), Error = DispatchError, InitError = ()>
+where
+    Io: AsyncRead + AsyncWrite + Unpin + 'static,
+    Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
+    Factory::InitError: std::fmt::Debug,
+{
+    let watched = apply_fn_factory(requests(app), |mut request: Request, app: &_| {
+        let link = request.conn_data::<Arc<ClientLink>>().map(Arc::clone);
+        let in_progress = link.and_then(|link| InProgress::begin(link, &mut request));
+        let begun = in_progress.map(|in_progress| (in_progress, Service::call(app, request)));
+        async move {
+            let (in_progress, response) = begun.ok_or_else(shed_response)?;
+            let response: ServiceResponse = response.await?;
+            Ok(in_progress.answer(response.into()))
+        }
+    });
+    HttpService::build()
+        .graceful_shutdown_signal(move || {
+            let stopping = stopping.clone();
+            async move { stopping.notified().await }
+        })
+        // The registry enforces both deadlines. actix would time only the first head of a connection.
+        .keep_alive(KeepAlive::Os)
+        .client_request_timeout(Duration::ZERO)
+        .client_disconnect_timeout(LEFTOVER_TIMEOUT)
+        // A disconnect frees the resources of a poll at once.
+        .h1_allow_half_closed(false)
+        .on_connect_ext(|stream: &Stream<Io>, data| {
+            data.insert(Arc::clone(stream.link()));
+        })
+        .expect(fn_service(move |request: Request| ready(expect(&check_expect, request))))
+        .finish(watched)
+}
+
+/// The header of a 503 after which certainly nothing was stored, so that the client may repeat any request.
+pub const NOT_APPLIED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-troupe-applied"), HeaderValue::from_static("no"));
+
+/// The response to a request that arrived after its connection was shed. The request was not applied.
+fn shed_response() -> Response<BoxBody> {
+    let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
+    answer.head_mut().set_connection_type(ConnectionType::Close);
+    answer.headers_mut().insert(NOT_APPLIED.0, NOT_APPLIED.1);
+    answer
+}
+
+/// Handles `Expect: 100-continue`: lets the request through, or refuses it at once.
+fn expect(
+    check_expect: &impl Fn(&Request) -> Result<(), Response<BoxBody>>,
+    request: Request,
+) -> Result<Request, Response<BoxBody>> {
+    match check_expect(&request) {
+        Ok(()) => Ok(request),
+        Err(mut refusal) => {
+            if let Some(link) = request.conn_data::<Arc<ClientLink>>() {
+                InProgress::refuse(link);
+            }
+            // The client may send the body anyway, so only a new connection is sure to start with a head.
+            refusal.head_mut().set_connection_type(ConnectionType::Close);
+            Err(refusal)
+        }
+    }
+}
+
+fn prepare(stream: &TcpStream) -> ClientNetwork {
+    set_dead_client_timeouts(stream);
+    stream.peer_addr().map(|addr| ClientNetwork::of(addr.ip())).unwrap_or_default()
+}
+
+/// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold
+/// memory indefinitely.
+fn set_dead_client_timeouts(stream: &TcpStream) {
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new().with_time(CLIENT_SILENCE).with_interval(CLIENT_SILENCE / 4);
+    let set = socket
+        .set_tcp_keepalive(&keepalive)
+        .and_then(|()| socket.set_tcp_user_timeout(Some(CLIENT_SILENCE)))
+        // Send small responses without delay.
+        .and_then(|()| stream.set_nodelay(true));
+    if let Err(error) = set {
+        log::debug!("cannot set the timeouts of a connection: {error}");
+    }
+}

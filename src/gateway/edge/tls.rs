@@ -1,0 +1,164 @@
+//! TLS for a listener: the certificate, which can be reloaded without closing connections, and the handshake settings.
+//!
+//! The client chooses between HTTP/2 and HTTP/1.1 in the handshake.
+
+use super::limits::TLS_WRITE_BYTES_MAX;
+use arc_swap::ArcSwap;
+use jiff::Timestamp;
+use rustls::ServerConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::{Accept, TlsAcceptor};
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_config::{Secret, SecretFileError, TlsFiles};
+use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
+
+/// A certificate cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    /// The certificate file cannot be read or parsed.
+    #[error("{}: {source}", .path.display())]
+    Certificate {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: pem::Error,
+    },
+    /// The key file cannot be read.
+    #[error("{}: {source}", .path.display())]
+    KeyFile {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: SecretFileError,
+    },
+    /// The key file contains no key.
+    #[error("{}: {source}", .path.display())]
+    Key {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: pem::Error,
+    },
+    /// The certificate has expired or is not valid yet.
+    #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
+    OutOfDate {
+        /// The file.
+        path: PathBuf,
+        /// The start of its validity.
+        from: Timestamp,
+        /// The end of its validity.
+        to: Timestamp,
+    },
+    /// The key does not match the certificate, or its type is not supported.
+    #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
+    Pair {
+        /// Both files.
+        files: TlsFiles,
+        /// The cause.
+        source: rustls::Error,
+    },
+}
+
+/// The certificate of a listener and its key.
+pub struct Certificate {
+    files: TlsFiles,
+    config: ArcSwap<ServerConfig>,
+    expires: ArcSwap<Option<WallMs>>,
+}
+
+impl Certificate {
+    /// Reads both files. A certificate outside its validity is logged and still used: it serves the clients that do not
+    /// verify it, whereas a node that refuses to start serves none.
+    pub fn read(files: &TlsFiles) -> Result<Arc<Certificate>, CertificateError> {
+        let (config, dates, expires) = server_config(files)?;
+        if let Err(error) = dates {
+            log::error!("{error}: clients will refuse it");
+        }
+        let config = ArcSwap::from(config);
+        Ok(Arc::new(Certificate { files: files.clone(), config, expires: ArcSwap::from_pointee(expires) }))
+    }
+
+    /// Reloads both files for new connections. If they cannot be used, the current certificate stays.
+    pub fn reload(&self) -> Result<(), CertificateError> {
+        let (config, dates, expires) = server_config(&self.files)?;
+        dates?;
+        self.config.store(config);
+        self.expires.store(Arc::new(expires));
+        Ok(())
+    }
+
+    /// When the first certificate of the chain in use expires; `None` if no date can be read.
+    pub fn expires(&self) -> Option<WallMs> {
+        **self.expires.load()
+    }
+
+    /// The path of the certificate file.
+    pub fn path(&self) -> &Path {
+        &self.files.cert
+    }
+
+    /// The handshake of a connection. All of its work is done by the thread that polls it.
+    pub(super) fn accept(&self, io: TcpStream) -> Accept<TcpStream> {
+        let acceptor = TlsAcceptor::from(self.config.load_full());
+        let limit =
+            |session: &mut rustls::ServerConnection| session.set_buffer_limit(Some(TLS_WRITE_BYTES_MAX));
+        acceptor.accept_with(io, limit)
+    }
+}
+
+type IsValidNow = Result<(), CertificateError>;
+
+fn server_config(
+    files: &TlsFiles,
+) -> Result<(Arc<ServerConfig>, IsValidNow, Option<WallMs>), CertificateError> {
+    let unusable = |source| CertificateError::Certificate { path: files.cert.clone(), source };
+    let chain = CertificateDer::pem_file_iter(&files.cert).map_err(unusable)?;
+    let chain = chain.collect::<Result<Vec<_>, _>>().map_err(unusable)?;
+    if chain.is_empty() {
+        return Err(unusable(pem::Error::NoItemsFound));
+    }
+    let dates = chain.iter().try_for_each(|certificate| check_dates(&files.cert, certificate));
+    let expires = chain.iter().filter_map(expiry_of).min();
+    let text = Secret::read_file(&files.key, files.is_open_key_allowed)
+        .map_err(|source| CertificateError::KeyFile { path: files.key.clone(), source })?;
+    let key = PrivateKeyDer::from_pem_slice(text.reveal().as_bytes())
+        .map_err(|source| CertificateError::Key { path: files.key.clone(), source })?;
+    let pair = |source| CertificateError::Pair { files: files.clone(), source };
+    // The client chooses the group, and P-384 costs more than ten times as much as these.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+    let builder =
+        ServerConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..default_provider() }));
+    let builder = builder.with_safe_default_protocol_versions().map_err(pair)?;
+    let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(pair)?;
+    config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
+    Ok((Arc::new(config), dates, expires))
+}
+
+fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
+    let (_, read) = parse_x509_certificate(certificate).ok()?;
+    let seconds = u64::try_from(read.validity().not_after.timestamp()).unwrap_or(0);
+    Some(WallMs(seconds.saturating_mul(1000)))
+}
+
+/// Checks the validity period against the clock. If the dates cannot be parsed, the check is left to clients.
+fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
+    let Ok((_, read)) = parse_x509_certificate(certificate) else { return Ok(()) };
+    let validity = read.validity();
+    let time = |time: ASN1Time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX);
+    let (from, to) = (time(validity.not_before), time(validity.not_after));
+    let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
+    if (from.as_second()..=to.as_second()).contains(&now) {
+        return Ok(());
+    }
+    Err(CertificateError::OutOfDate { path: path.to_owned(), from, to })
+}
+
+/// The ALPN name of HTTP/2.
+pub(super) const HTTP2: &[u8] = b"h2";

@@ -1,0 +1,167 @@
+//! Reads request bodies, with a size limit and a minimum transfer rate, and keeps large ones from blocking a worker.
+
+use super::error::ApiError;
+use super::limits::{
+    BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MAX, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
+};
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::budget::{Budget, BudgetExhausted, Owner, Share};
+use actix_web::dev::Payload;
+use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
+use bytes::{Bytes, BytesMut};
+use futures_util::StreamExt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+use troupe_base::blocking;
+
+/// A body that has not been read yet.
+pub(crate) struct UnreadBody {
+    payload: Payload,
+    /// The declared length, which the HTTP codec enforces. `None` for a chunked body.
+    announced: Option<u64>,
+    budget: Arc<Budget>,
+}
+
+/// A body that was read, and its share of the budget.
+#[derive(Debug)]
+pub(crate) struct Body {
+    /// The whole body.
+    pub(crate) bytes: Bytes,
+    /// Must be held as long as anything that was parsed from the body.
+    pub(crate) share: Share,
+}
+
+/// The declared length of a body.
+pub(crate) fn announced_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// Runs `work`, whose time grows with the length of `body`. For a large body it runs on a thread of its own, so that the
+/// worker goes on serving its other connections.
+pub(crate) async fn process<T: Send + 'static>(
+    body: &Bytes,
+    work: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
+    static THREADS: Semaphore = Semaphore::const_new(BODY_THREADS_MAX);
+    if body.len() <= INLINE_BODY_BYTES_MAX {
+        return work(body);
+    }
+    let body = body.clone();
+    // Boxed, so that a waiting poll does not carry the memory for it.
+    Box::pin(async move {
+        let turn = THREADS.acquire().await;
+        blocking::run(move || {
+            // The thread holds the turn, because it goes on if the client disconnects.
+            let _turn = turn;
+            work(&body)
+        })
+        .await?
+    })
+    .await
+}
+
+impl UnreadBody {
+    pub(crate) fn new(payload: Payload, headers: &HeaderMap, budget: &Arc<Budget>) -> UnreadBody {
+        let announced = if matches!(payload, Payload::None) { Some(0) } else { announced_length(headers) };
+        UnreadBody { payload, announced, budget: Arc::clone(budget) }
+    }
+
+    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signing key, or
+    /// to the anonymous budget if the signature can only be verified afterwards.
+    pub(crate) async fn read(
+        &mut self,
+        bytes_max: usize,
+        owner: Owner,
+        too_large: ApiError,
+    ) -> Result<Body, ApiError> {
+        let mut share = self.budget.empty_share(owner);
+        if let Payload::None = self.payload {
+            return Ok(Body { bytes: Bytes::new(), share });
+        }
+        if self.announced.is_some_and(|length| length > bytes_max as u64) {
+            return Err(too_large);
+        }
+        let started = Instant::now();
+        let mut timeout = pin!(sleep_until(started + Duration::from_secs(BODY_GRACE_S)));
+        let (mut all, mut has_waited) = (BytesMut::new(), false);
+        loop {
+            // Even a body that came with its head arrives only after the first wait. That wait needs no timer.
+            let timed_out = poll_fn(|context| {
+                if std::mem::replace(&mut has_waited, true) {
+                    return timeout.as_mut().poll(context);
+                }
+                context.waker().wake_by_ref();
+                Poll::Pending
+            });
+            let chunk = tokio::select! {
+                biased;
+                chunk = self.payload.next() => chunk,
+                () = timed_out => {
+                    let earned = Duration::from_secs(all.len() as u64 / BODY_BYTES_PER_S_MIN);
+                    let deadline = started + Duration::from_secs(BODY_GRACE_S) + earned;
+                    if deadline <= Instant::now() {
+                        return Err(ApiError::BodyTimeout);
+                    }
+                    timeout.as_mut().reset(deadline);
+                    continue;
+                }
+            };
+            let chunk = match chunk {
+                Some(Ok(chunk)) => chunk,
+                Some(Err(_)) => return Err(ApiError::BodyIncomplete),
+                None => return Ok(Body { bytes: all.freeze(), share }),
+            };
+            if all.is_empty() && self.announced == Some(chunk.len() as u64) {
+                // The usual small body came in one piece: no copy, and the end need not be waited for.
+                return Ok(Body { bytes: chunk, share });
+            }
+            if chunk.len() > bytes_max - all.len() {
+                return Err(too_large);
+            }
+            let bytes = all.len() + chunk.len();
+            if bytes > UNCOUNTED_BYTES_MAX && share.grow_to(bytes) == Err(BudgetExhausted) {
+                return Err(match owner {
+                    Owner::Key(_) => ApiError::BodiesBusy,
+                    Owner::Anonymous => ApiError::UnprovenBodiesBusy,
+                });
+            }
+            if let Some(length) = self.announced.filter(|_| all.is_empty()) {
+                // Untouched pages are not resident, so a client that only announces a long body uses no memory.
+                all.reserve(usize::try_from(length).unwrap_or(bytes));
+            }
+            all.extend_from_slice(&chunk);
+        }
+    }
+
+    /// Discards the received part of a small unread body, so that the connection can be reused.
+    pub(crate) async fn drain(&mut self) {
+        if matches!(self.payload, Payload::None)
+            || self.announced.is_some_and(|length| length > DRAINED_BODY_BYTES_MAX)
+        {
+            return;
+        }
+        let mut left = DRAINED_BODY_BYTES_MAX;
+        let all = async {
+            while let Some(Ok(chunk)) = self.payload.next().await
+                && chunk.len() as u64 <= left
+            {
+                left -= chunk.len() as u64;
+            }
+        };
+        // Yield once, so that the connection delivers what came with the head. If more is due, it is closed after the
+        // response.
+        tokio::select! {
+            biased;
+            () = all => {}
+            () = tokio::task::yield_now() => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

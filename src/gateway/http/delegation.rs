@@ -1,0 +1,143 @@
+//! The policy of temporary credentials, which a backend derives from an access key without a call to the cluster.
+//!
+//! ```text
+//! session token = base64url, unpadded, of {"expires":1798761600,"bucket":"app","prefix":"u/ann/","read":true,"write":true}
+//! secret        = hex of HMAC-SHA256(the key's secret, "troupe-delegation-v1\n" ‖ session token)
+//! ```
+//!
+//! A token is parsed only after a signature has proved it. A policy only takes rights away from its key. It names
+//! either a prefix or `"allPartitions":true`, so that a backend's unset variable does not open the whole bucket.
+
+use super::sigv4::SESSION_TOKEN_BYTES_MAX;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use troupe_base::clock::WallMs;
+use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
+
+/// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Policy {
+    /// The first second at which they are refused, counted from 1970.
+    pub expires: u64,
+    /// The only bucket: a name as the key knows it, or an id.
+    pub bucket: String,
+    /// The prefix of the partition keys. It is not empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// The whole bucket, instead of a prefix.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_partitions: bool,
+    /// Whether they may read.
+    #[serde(default)]
+    pub read: bool,
+    /// Whether they may write.
+    #[serde(default)]
+    pub write: bool,
+}
+
+/// A session token that holds no policy.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PolicyError {
+    #[error(
+        "the session token must be a JSON object in base64url without padding, of at most {SESSION_TOKEN_BYTES_MAX} bytes"
+    )]
+    Encoding,
+    #[error("the policy in the session token cannot be read: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error("the prefix in the session token may have at most {PARTITION_KEY_BYTES_MAX} bytes")]
+    PrefixTooLong,
+    #[error(
+        "the policy in the session token needs either a \"prefix\" that is not empty or \"allPartitions\": true"
+    )]
+    Scope,
+}
+
+impl Policy {
+    /// Reads a session token.
+    pub fn parse(session_token: &str) -> Result<Policy, PolicyError> {
+        if session_token.len() > SESSION_TOKEN_BYTES_MAX {
+            return Err(PolicyError::Encoding);
+        }
+        // Serde would also take a list of the fields' values.
+        let json =
+            URL_SAFE_NO_PAD.decode(session_token).ok().filter(|json| json.trim_ascii().starts_with(b"{"));
+        let policy: Policy = serde_json::from_slice(&json.ok_or(PolicyError::Encoding)?)?;
+        if policy.prefix().len() > PARTITION_KEY_BYTES_MAX {
+            return Err(PolicyError::PrefixTooLong);
+        }
+        match (policy.prefix.as_deref(), policy.all_partitions) {
+            (Some(""), _) | (Some(_), true) | (None, false) => Err(PolicyError::Scope),
+            (Some(_), false) | (None, true) => Ok(policy),
+        }
+    }
+
+    /// The session token that holds this policy.
+    pub fn session_token(&self) -> String {
+        URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("a policy has a JSON form"))
+    }
+
+    /// The prefix; empty for the whole bucket.
+    pub(crate) fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_expired(&self, now: WallMs) -> bool {
+        self.expires <= now.0 / 1000
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(json: &str) -> Result<Policy, PolicyError> {
+        Policy::parse(&URL_SAFE_NO_PAD.encode(json))
+    }
+
+    #[test]
+    fn a_permission_that_a_policy_does_not_name_is_not_given() {
+        let json =
+            r#"{ "read": true, "bucket": "app", "expires": 7, "prefix": null, "allPartitions": true }"#;
+        let policy = parse(json).unwrap();
+        assert_eq!(
+            policy,
+            Policy {
+                expires: 7,
+                bucket: "app".into(),
+                prefix: None,
+                all_partitions: true,
+                read: true,
+                write: false
+            }
+        );
+        assert_eq!(Policy::parse(&policy.session_token()).unwrap(), policy);
+        assert_eq!([6999, 7000].map(|ms| policy.is_expired(WallMs(ms))), [false, true]);
+    }
+
+    #[test]
+    fn a_policy_that_may_mean_something_else_is_refused() {
+        let long = format!(r#"{{"expires":7,"bucket":"app","prefix":"{}"}}"#, "p".repeat(1025));
+        for json in [
+            r#"{"bucket":"app","prefix":"u/"}"#,
+            r#"{"expires":7,"prefix":"u/"}"#,
+            r#"{"expires":-7,"bucket":"app","prefix":"u/"}"#,
+            r#"{"expires":7,"bucket":"app","Prefix":"u/","allPartitions":true}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/ann/","prefix":"u/"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","read":"false"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/"}{}"#,
+            r#"[7,"app","u/",false,true,true]"#,
+            r#"{"expires":7,"bucket":"app"}"#,
+            r#"{"expires":7,"bucket":"app","prefix":null}"#,
+            r#"{"expires":7,"bucket":"app","prefix":""}"#,
+            r#"{"expires":7,"bucket":"app","allPartitions":false}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"","allPartitions":true}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","allPartitions":true}"#,
+            &long,
+        ] {
+            assert!(parse(json).is_err(), "{json}");
+        }
+    }
+}

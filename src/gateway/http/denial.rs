@@ -1,0 +1,65 @@
+//! Logs and counts each 403 with its key, bucket and reason. The response does not distinguish an unknown key from a
+//! wrong secret; the log and the metrics do.
+
+use super::error::ApiError;
+use super::limits::DENIAL_KEY_CHARS;
+use super::route::{Access, Target};
+use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
+use crate::metrics::Denials;
+use actix_web::http::StatusCode;
+use actix_web::http::header::HeaderMap;
+use troupe_base::clock::wall_now;
+use troupe_control::{AccessKey, ControlSnapshot, KeyId};
+use troupe_shard::WriteError;
+
+/// Logs and counts `error` if it is a 403. `signer` is the key whose signature was verified, if one was.
+pub(super) fn record(
+    denials: &Denials,
+    control: &ControlSnapshot,
+    head: &RequestHead<'_, HeaderMap>,
+    signer: Option<KeyId>,
+    error: &ApiError,
+) {
+    if error.status() != StatusCode::FORBIDDEN {
+        return;
+    }
+    // Text that is not a key id is never logged: it may be a misplaced secret.
+    let id = signer.or_else(|| claimed_key_id(head)?.parse().ok());
+    let known = id.and_then(|id| control.key_by_id(id));
+    let mut key = id.map_or_else(|| "-".to_owned(), |id| id.to_string());
+    key.truncate(DENIAL_KEY_CHARS);
+    let target = Target::parse(head.raw_path).ok().filter(|target| match known {
+        Some(known) => control.resolve_bucket(&target.bucket, known).is_some(),
+        None => control.resolve_global(&target.bucket).is_some(),
+    });
+    let bucket = target.as_ref().map_or("-", |target| &target.bucket);
+    let reason = reason(error, known);
+    log::warn!(target: "troupe::http", reason, key = key.as_str(), bucket; "a request was denied");
+    // Invented ids would exhaust the limit of metric series.
+    denials.count(reason, if known.is_some() { &key } else { "-" }, bucket);
+}
+
+pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str {
+    match error {
+        ApiError::Signature(SigV4Error::NoCredentials) => "unsigned",
+        ApiError::Signature(SigV4Error::TimeTooSkewed { .. }) => "clock_skew",
+        ApiError::Signature(SigV4Error::Expired) => "expired_url",
+        ApiError::Signature(_) | ApiError::Mismatch(Mismatch::Unexplained { .. }) => match key {
+            None => "unknown_key",
+            Some(key) if key.is_expired(wall_now().0) => "expired_key",
+            Some(_) => "wrong_signature",
+        },
+        ApiError::Mismatch(Mismatch::Host { .. }) => "host_rewritten",
+        ApiError::Mismatch(Mismatch::PathEncodedOnce) => "path_encoded_once",
+        ApiError::Mismatch(Mismatch::EmptyBody) => "empty_body_signed",
+        ApiError::Mismatch(Mismatch::StraySessionToken) => "stray_session_token",
+        ApiError::ExpiredToken => "expired_token",
+        ApiError::OutsidePrefix { .. } => "outside_prefix",
+        ApiError::Element { cause, .. } => reason(cause, key),
+        ApiError::Forbidden { needed: Access::Read } => "no_read_permission",
+        ApiError::Forbidden { needed: Access::Write } => "no_write_permission",
+        ApiError::CorsForbidden => "cors",
+        ApiError::Write(WriteError::QuotaExceeded(_)) => "quota",
+        other => other.code(),
+    }
+}

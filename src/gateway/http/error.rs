@@ -1,0 +1,460 @@
+//! Everything that a request can fail with, and the one place that says how it is answered.
+
+use super::delegation::PolicyError;
+use super::json::{push_number, push_string};
+use super::k2v::ItemVersion;
+use super::k2v::accept::NotAcceptable;
+use super::k2v::listing::ListingError;
+use super::query::QueryError;
+use super::route::{Access, Call, RouteError};
+use super::sigv4::{Mismatch, SigV4Error};
+use crate::edge::NOT_APPLIED;
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use troupe_base::blocking::BlockingError;
+use troupe_base::clock::wall_now;
+use troupe_base::ids::KeyError;
+use troupe_base::limits::TAKE_ITEMS_MAX;
+use troupe_causality::{MarkerError, TokenError};
+use troupe_replication::ReadError;
+use troupe_shard::{PollError, WriteError};
+
+const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
+
+/// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
+pub enum ApiError {
+    /// The signature was not accepted.
+    #[error(transparent)]
+    Signature(#[from] SigV4Error),
+    /// The signature does not match, and what is known of the cause.
+    #[error(transparent)]
+    Mismatch(Mismatch),
+    /// The access key may not do this.
+    #[error("the access key may not {} this bucket, or there is no bucket of this name", access_verb(*.needed))]
+    Forbidden { needed: Access },
+    /// The permission covers only a part of the bucket.
+    #[error("these credentials may {} only the partitions whose keys begin with '{prefix}'", access_verb(*.needed))]
+    OutsidePrefix { needed: Access, prefix: String },
+    /// The session token is proved, but holds no policy.
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+    /// The policy of the session token has expired.
+    #[error("the temporary credentials have expired: get new ones")]
+    ExpiredToken,
+    /// Nothing has this name for this access key.
+    #[error("there is no bucket of this name")]
+    NoSuchBucket,
+    /// The item was never written.
+    #[error("the item was never written")]
+    NoSuchKey(ItemVersion),
+    /// The item is not what the request's condition expects.
+    #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
+    PreconditionFailed(ItemVersion),
+    /// Items of a batch are not what their conditions expect. `failed` is the JSON list that names them.
+    #[error("the items in 'failed' are not what their conditions expect: nothing of the batch was stored")]
+    BatchPreconditionFailed { failed: Vec<u8> },
+    /// The field `if` of a batch item is no condition.
+    #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
+    IfField,
+    /// A batch with a condition cannot be decided in one step.
+    #[error("a batch with a condition must {rule}")]
+    ConditionalBatch { rule: &'static str },
+    /// The path does not parse, or no call is defined for it.
+    #[error(transparent)]
+    Route(#[from] RouteError),
+    /// The query string does not parse.
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    /// One query parameter is not what it should be.
+    #[error("the query parameter '{name}' {rule}")]
+    Parameter { name: &'static str, rule: &'static str },
+    /// One header is not what it should be.
+    #[error("the header '{name}' {rule}")]
+    Header { name: &'static str, rule: &'static str },
+    /// A query parameter that this call would not honour.
+    #[error(
+        "{call:?} does not take the query parameter '{name}', only '{}': nothing was done, send the request without it",
+        taken.join("', '")
+    )]
+    UnusedParameter { call: Call, name: String, taken: &'static [&'static str] },
+    /// A header of the API that this call would not honour.
+    #[error("{call:?} does not take the header '{name}': nothing was done, send the request without it")]
+    UnusedHeader { call: Call, name: HeaderName },
+    /// A body that this call would not read.
+    #[error("{call:?} takes no body with this method: nothing was done, send the request without it")]
+    UnusedBody { call: Call },
+    /// A condition would replace more than the token covers.
+    #[error("a write takes a causality token or a condition, which replaces all values: send one of them")]
+    TokenAndCondition,
+    /// A batch item has an expiry and no value.
+    #[error("a deletion takes neither 'ttl' nor 'expires': to change an expiry, send the value in 'v' again")]
+    ExpiringDeletion,
+    /// A condition that would not be kept.
+    #[error(
+        "the header '{name}' is not supported: nothing was done. Single items take 'if-match' and \
+         'if-none-match', and the items of a batch take \"if\""
+    )]
+    Condition { name: HeaderName },
+    /// A value would be stored compressed, and shown without saying so.
+    #[error("the header 'content-encoding' is not supported: send the body as it is to be stored")]
+    ContentEncoding,
+    /// A partition key or sort key is empty or too long.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The causality token was not issued by this cluster.
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// The seen marker was not issued by this cluster.
+    #[error(transparent)]
+    Marker(#[from] MarkerError),
+    /// The parameters of a listing contradict each other.
+    #[error(transparent)]
+    Listing(#[from] ListingError),
+    /// The client accepts neither JSON nor raw bytes.
+    #[error(transparent)]
+    NotAcceptable(#[from] NotAcceptable),
+    /// The body is not the JSON it should be.
+    #[error("the body cannot be read: {0}")]
+    Json(serde_json::Error),
+    /// The body is not UTF-8.
+    #[error("the body is not valid UTF-8")]
+    BodyNotText,
+    /// One element of a batch is not what it should be.
+    #[error("element {at} of the list, counted from 0: {cause}")]
+    Element { at: usize, cause: Box<ApiError> },
+    /// The value of a batch item is not base64.
+    #[error("'v' is not base64 (standard alphabet, with padding)")]
+    Base64,
+    /// More elements than one request may have.
+    #[error("a list may have at most {elements_max} elements: send several")]
+    TooManyElements { elements_max: usize },
+    /// More bytes than a body may have.
+    #[error("a request body may have at most {bytes_max} bytes")]
+    BodyTooLarge { bytes_max: usize },
+    /// More bytes than a value may have.
+    #[error("a value may have at most {bytes_max} bytes")]
+    ValueTooLarge { bytes_max: usize },
+    /// The body came too slowly.
+    #[error("the body came too slowly: nothing was stored")]
+    BodyTimeout,
+    /// The connection broke, or the body does not follow its own encoding.
+    #[error("the body ended before it was complete, or is badly framed: nothing was stored")]
+    BodyIncomplete,
+    /// Other large bodies fill the memory that is set aside for them.
+    #[error("too many large requests are under way: nothing was stored, try again")]
+    BodiesBusy,
+    /// Other large bodies that came before their signature could be verified fill their part of that memory.
+    #[error(
+        "too many large requests without x-amz-content-sha256 are under way: nothing was stored, try again, or send \
+         that header"
+    )]
+    UnprovenBodiesBusy,
+    /// The requests or the polls of the access key hold its whole share of the connections.
+    #[error(
+        "this access key uses its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
+         requests or polls at a time"
+    )]
+    ShareUsedUp,
+    /// Answers that their clients do not take fill the memory that is set aside for them.
+    #[error("too many large answers wait for their clients to take them: take yours, and try again")]
+    AnswersBusy,
+    /// The thread for a large body did not do its work.
+    #[error(transparent)]
+    BodyThread(#[from] BlockingError),
+    /// No rule of the bucket allows the cross-origin request.
+    #[error("no CORS rule of the bucket allows this origin, method and headers")]
+    CorsForbidden,
+    /// The node knows too little of the cluster to let anybody in.
+    #[error(
+        "this node has not heard from a majority of the cluster's nodes lately, or has no role: nothing was done, ask another node"
+    )]
+    CutOff,
+    /// The bucket takes no writes any more.
+    #[error("the bucket is being deleted and takes no writes: nothing was stored")]
+    BucketClosing,
+    /// The bucket was closed between the last check and the commit.
+    #[error("the deletion of the bucket began during the write: the write may or may not be kept")]
+    BucketClosedMeanwhile,
+    /// The write was not acknowledged.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    /// A read or a poll failed.
+    #[error("{}", read_message(.0))]
+    Read(#[from] ReadError),
+    /// A watch lists its partitions wrongly.
+    #[error(
+        r#"'partitions' must be a JSON list of one or more partition keys, such as ["notes","tags"], and cannot be combined with 'prefix'"#
+    )]
+    WatchedPartitions,
+    /// A take asks for no items, or for too many.
+    #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
+    TakeLimit,
+    /// The deletion of a take was not acknowledged.
+    #[error("the outcome of the take is unknown: items may have been deleted without being returned")]
+    TakeUnknown(WriteError),
+    /// Part of a batch was stored.
+    #[error("part of the batch may have been stored, and part not: send it again")]
+    PartlyWritten,
+    /// Part of what a DeleteBatch names was deleted.
+    #[error("part of the items was deleted, and part not: send it again")]
+    PartlyDeleted,
+}
+
+impl ApiError {
+    /// The HTTP status and the code in the body.
+    fn status_and_code(&self) -> (StatusCode, &'static str) {
+        use ApiError as E;
+        const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");
+        const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
+        match self {
+            E::Signature(error) => signature_status(error),
+            E::Mismatch(Mismatch::Host { .. }) => (StatusCode::FORBIDDEN, "HostRewritten"),
+            E::Mismatch(_) | E::Forbidden { .. } | E::OutsidePrefix { .. } | E::CorsForbidden => {
+                (StatusCode::FORBIDDEN, "AccessDenied")
+            }
+            E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
+            E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
+            E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
+            E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
+            E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
+            E::Route(error) => match error {
+                RouteError::Path(error) => percent_status(*error),
+                RouteError::NoBucket
+                | RouteError::NoPartition
+                | RouteError::Keywords
+                | RouteError::Take
+                | RouteError::Watch
+                | RouteError::BatchOnPartition { .. }
+                | RouteError::Method { .. } => INVALID,
+            },
+            E::Query(error) => match error {
+                QueryError::Encoding(error) => percent_status(*error),
+                QueryError::Repeated { .. } | QueryError::KeywordValue { .. } => INVALID,
+            },
+            E::Key(error) | E::Listing(ListingError::Key(error)) => match error {
+                KeyError::Empty(_) => INVALID,
+                KeyError::TooLong { .. } => (StatusCode::BAD_REQUEST, "KeyTooLong"),
+            },
+            E::Token(_) => (StatusCode::BAD_REQUEST, "CausalityToken"),
+            E::BodyNotText => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
+            E::NotAcceptable(_) => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
+            E::Element { cause, .. } => cause.status_and_code(),
+            E::Parameter { .. }
+            | E::Header { .. }
+            | E::UnusedParameter { .. }
+            | E::UnusedHeader { .. }
+            | E::UnusedBody { .. }
+            | E::TokenAndCondition
+            | E::ExpiringDeletion
+            | E::Marker(_)
+            | E::Listing(
+                ListingError::StartOutsidePrefix { .. }
+                | ListingError::SingleItem
+                | ListingError::EmptyPrefix,
+            )
+            | E::Json(_)
+            | E::Base64
+            | E::IfField
+            | E::TakeLimit
+            | E::WatchedPartitions
+            | E::ConditionalBatch { .. }
+            | E::TooManyElements { .. }
+            | E::BodyIncomplete => INVALID,
+            E::BodyTooLarge { .. } | E::ValueTooLarge { .. } => {
+                (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge")
+            }
+            E::Condition { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
+            E::ContentEncoding => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
+            E::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "RequestTimeout"),
+            E::Write(error) => write_status(error),
+            E::BucketClosing => (StatusCode::CONFLICT, "OperationAborted"),
+            E::Read(error) => read_status(error),
+            E::CutOff
+            | E::BucketClosedMeanwhile
+            | E::BodiesBusy
+            | E::UnprovenBodiesBusy
+            | E::ShareUsedUp
+            | E::AnswersBusy
+            | E::BodyThread(_)
+            | E::TakeUnknown(_)
+            | E::PartlyWritten
+            | E::PartlyDeleted => UNAVAILABLE,
+        }
+    }
+
+    /// The status of its answer.
+    pub fn status(&self) -> StatusCode {
+        self.status_and_code().0
+    }
+
+    /// The code in the body of its answer.
+    pub(crate) fn code(&self) -> &'static str {
+        self.status_and_code().1
+    }
+
+    /// Whether it is a 503 after which certainly nothing was stored. An error that is not listed promises nothing.
+    fn is_safe_to_repeat(&self) -> bool {
+        use ApiError as E;
+        let is_not_applied = matches!(self, E::Write(error) if error.is_certainly_not_stored())
+            || matches!(
+                self,
+                E::Read(_)
+                    | E::CutOff
+                    | E::BodiesBusy
+                    | E::UnprovenBodiesBusy
+                    | E::ShareUsedUp
+                    | E::AnswersBusy
+                    | E::BodyThread(_)
+            );
+        is_not_applied && self.status() == StatusCode::SERVICE_UNAVAILABLE
+    }
+
+    /// What only the log may know of it.
+    fn inner_cause(&self) -> Option<String> {
+        if let ApiError::Read(ReadError::Store(error)) = self {
+            return Some(error.to_string());
+        }
+        if let ApiError::Write(error) | ApiError::TakeUnknown(error) = self {
+            return std::error::Error::source(error).map(ToString::to_string);
+        }
+        None
+    }
+
+    /// Notes what only the log may know of it, if there is such a thing.
+    pub fn log(&self, event: &str) {
+        if let Some(cause) = self.inner_cause() {
+            log::error!("{event}: {self}: {cause}");
+        }
+    }
+
+    /// The answer: `{"code","message","region","path"}`.
+    pub(crate) fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
+        self.log("a request failed");
+        let (status, code) = self.status_and_code();
+        let mut body = Vec::with_capacity(256);
+        body.extend_from_slice(br#"{"code":"#);
+        push_string(&mut body, code);
+        body.extend_from_slice(br#","message":"#);
+        push_string(&mut body, &self.to_string());
+        body.extend_from_slice(br#","region":"#);
+        push_string(&mut body, region);
+        body.extend_from_slice(br#","path":"#);
+        push_string(&mut body, raw_path);
+        if let ApiError::BatchPreconditionFailed { failed } = self {
+            body.extend_from_slice(br#","failed":"#);
+            body.extend_from_slice(failed);
+        }
+        if matches!(self, ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)) {
+            body.extend_from_slice(br#","serverTime":"#);
+            push_number(&mut body, wall_now().0 / 1000);
+        }
+        body.push(b'}');
+        let mut response = HttpResponse::build(status);
+        if let ApiError::NoSuchKey(version) | ApiError::PreconditionFailed(version) = self {
+            response = version.response(status);
+        }
+        if self.is_safe_to_repeat() {
+            response.insert_header(NOT_APPLIED);
+        }
+        response.insert_header((CONTENT_TYPE, HeaderValue::from_static("application/json"))).body(body)
+    }
+}
+
+fn read_status(error: &ReadError) -> (StatusCode, &'static str) {
+    match error {
+        ReadError::Poll(PollError::MarkerExpired) => (StatusCode::BAD_REQUEST, "SeenMarkerExpired"),
+        ReadError::Unavailable
+        | ReadError::TooLarge(_)
+        | ReadError::Poll(PollError::TooMany | PollError::Stopping) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+        }
+        ReadError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+    }
+}
+
+/// The cause of a storage error goes to the log only.
+fn read_message(error: &ReadError) -> String {
+    match error {
+        ReadError::Store(_) => "the node cannot read its store".to_owned(),
+        ReadError::Unavailable | ReadError::TooLarge(_) | ReadError::Poll(_) => error.to_string(),
+    }
+}
+
+fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
+    match error {
+        WriteError::TooManyConcurrentValues { .. } | WriteError::TooManyConcurrentBytes { .. } => {
+            (StatusCode::CONFLICT, "TooManyConcurrentValues")
+        }
+        WriteError::ConditionFailed(_) => PRECONDITION_FAILED,
+        WriteError::QuotaExceeded(_) => (StatusCode::FORBIDDEN, "QuotaExceeded"),
+        WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
+        WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
+        WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+        WriteError::Overloaded
+        | WriteError::NotHere
+        | WriteError::Stopping
+        | WriteError::NoLayout
+        | WriteError::NoCoordinator
+        | WriteError::Contended
+        | WriteError::Unknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+    }
+}
+
+fn percent_status(error: super::percent::PercentError) -> (StatusCode, &'static str) {
+    match error {
+        super::percent::PercentError::Escape => (StatusCode::BAD_REQUEST, "InvalidRequest"),
+        super::percent::PercentError::Utf8 => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
+    }
+}
+
+fn signature_status(error: &SigV4Error) -> (StatusCode, &'static str) {
+    match error {
+        SigV4Error::NoCredentials | SigV4Error::AccessDenied => (StatusCode::FORBIDDEN, "AccessDenied"),
+        SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired => {
+            (StatusCode::FORBIDDEN, "RequestTimeTooSkewed")
+        }
+        SigV4Error::Malformed { .. }
+        | SigV4Error::WrongRegion { .. }
+        | SigV4Error::WrongService
+        | SigV4Error::WrongScopeDate => (StatusCode::BAD_REQUEST, "AuthorizationHeaderMalformed"),
+        SigV4Error::InvalidSessionToken => (StatusCode::BAD_REQUEST, "InvalidToken"),
+        SigV4Error::PayloadMismatch => (StatusCode::BAD_REQUEST, "InvalidDigest"),
+        SigV4Error::CredentialsTwice
+        | SigV4Error::RepeatedHeader { .. }
+        | SigV4Error::RepeatedParameter { .. }
+        | SigV4Error::MissingHeader { .. }
+        | SigV4Error::MissingParameter { .. }
+        | SigV4Error::InvalidDate
+        | SigV4Error::InvalidExpires
+        | SigV4Error::UnsignedHeader { .. }
+        | SigV4Error::AbsentSignedHeader { .. }
+        | SigV4Error::InvalidQueryEscape
+        | SigV4Error::StreamingPayload
+        | SigV4Error::InvalidPayloadHash => (StatusCode::BAD_REQUEST, "InvalidRequest"),
+    }
+}
+
+fn access_verb(access: Access) -> &'static str {
+    match access {
+        Access::Read => "read",
+        Access::Write => "write to",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_shard::UnknownCause;
+
+    #[test]
+    fn only_a_503_that_stored_nothing_is_marked_as_not_applied() {
+        let is_marked = |error: ApiError| error.response("region", "/").headers().contains_key(NOT_APPLIED.0);
+        assert!(is_marked(WriteError::NoCoordinator.into()) && is_marked(ApiError::CutOff));
+        assert!(!is_marked(WriteError::Unknown(UnknownCause::Replicas).into()));
+        assert!(!is_marked(ApiError::PartlyWritten) && !is_marked(ApiError::PartlyDeleted));
+        assert!(!is_marked(ApiError::BucketClosedMeanwhile));
+    }
+}

@@ -1,0 +1,438 @@
+//! One request from its head to its answer.
+//!
+//! ```text
+//! head ─▶ signature ─▶ permission ─▶ body, up to a cap ─▶ digest ─▶ parse ─▶ call
+//!    └──▶ claim ─▶ body, up to a cap, from a smaller budget ─▶ signature ─▶ permission ─▶ parse ─▶ call
+//! ```
+//!
+//! The second path is for requests whose signature covers the body's hash without stating it in a header. The body is
+//! not parsed and nothing happens until signature and digest are verified (invariant 11).
+//!
+//! Key and permission are checked again after the body. Each check takes its own control snapshot: one that was held
+//! while waiting for a client would miss a revocation and block a layout change.
+
+use super::body::{Body, UnreadBody, announced_length, process};
+use super::cors;
+use super::denial;
+use super::error::ApiError;
+use super::grant::{Grant, Requester, check_serving, live_key};
+use super::k2v::{self, Admitted, Outcome, Service};
+use super::limits::{
+    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX,
+    WATCH_BODY_BYTES_MAX,
+};
+use super::preconditions;
+use super::query::Query;
+use super::request_log::{self, RequestInfo};
+use super::response_budget::hold;
+use super::route::{Call, Target, route};
+use super::sigv4::{
+    self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, VerifierConfig,
+    authenticate, diagnose,
+};
+use super::words;
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::budget::{BudgetExhausted, Owner, Share};
+use crate::edge::{self, Principal, Purpose, ShareUsedUp};
+use crate::metrics::{Activity, CallKind, Denials, Top};
+use actix_http::{Request, Response};
+use actix_web::HttpMessage;
+use actix_web::body::BoxBody;
+use actix_web::dev::{Payload, ServiceRequest};
+use actix_web::http::Method;
+use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
+use actix_web::{HttpRequest, HttpResponse};
+use memchr::memchr_iter;
+use std::cell::OnceCell;
+use std::sync::Arc;
+use troupe_base::clock::wall_now;
+use troupe_base::ids::Partition;
+use troupe_base::limits::SORT_KEY_BYTES_MAX;
+use troupe_control::{AccessKey, ControlSnapshot, KeyId};
+
+/// A request's value comes back in the response, so that a client can tell whether the response is the one to its request.
+const ECHO_HEADER: HeaderName = HeaderName::from_static("x-troupe-echo");
+
+/// What a worker needs to serve requests.
+#[derive(Clone)]
+pub(crate) struct Gateway {
+    /// What the calls are served with.
+    pub(crate) service: Service,
+    /// Where operations are counted for `troupe top`.
+    pub(crate) top: Arc<Top>,
+    /// Where 403s are counted.
+    pub(crate) denials: Arc<Denials>,
+    /// Where refusals are kept for `troupe activity`.
+    pub(crate) activity: Arc<Activity>,
+    /// Region and clock window.
+    pub(crate) verifier: VerifierConfig,
+    /// Longest body in bytes.
+    pub(crate) body_bytes_max: usize,
+}
+
+impl sigv4::SignerKey for AccessKey {
+    fn secret(&self) -> &str {
+        self.secret.reveal()
+    }
+}
+
+/// What is known of a request once its head was read.
+#[derive(Default)]
+struct Trail {
+    call: Option<Call>,
+    grant: Option<Grant>,
+    key: Option<KeyId>,
+    is_poll: bool,
+    first_partition: OnceCell<Partition>,
+    /// The memory of a large body stays reserved until the response is sent.
+    share: Option<Share>,
+}
+
+/// How a request ended, for the log.
+pub(crate) struct ServedRequest {
+    pub(crate) response: HttpResponse,
+    /// The caller and the call, as far as the head identifies them.
+    pub(super) asked: RequestInfo,
+    /// The code of the error, if it is one.
+    pub(super) refusal: Option<&'static str>,
+    /// Whether it was a poll, and so slow on purpose.
+    pub(crate) is_poll: bool,
+    /// The partition that it named; of a batch, one of them.
+    pub(super) partition: Option<Partition>,
+}
+
+impl Gateway {
+    /// Serves one request. Never fails: every error is an answer.
+    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> ServedRequest {
+        let mut trail = Trail::default();
+        let begun = {
+            let payload = std::mem::replace(request.parts_mut().1, Payload::None);
+            let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
+            let begun = self.begin(request.request(), &mut body, &mut trail).await;
+            body.drain().await;
+            begun
+        };
+        let origin = request.headers().get(ORIGIN).cloned();
+        let echo = echo_of(request.headers());
+        let outcome = match begun {
+            Ok(Outcome::Now(response)) => Ok(response),
+            Ok(Outcome::Later(later)) => {
+                // The headers share the connection's read buffer, which can be used again once they are gone.
+                request.headers_mut().clear();
+                if trail.is_poll {
+                    // Polls wait in their thousands, and the headers are the largest part of what one would hold.
+                    *request.headers_mut() = HeaderMap::new();
+                }
+                let answer = later.await;
+                match trail.grant.clone() {
+                    Some(grant) => grant.release(&self.service.control, answer),
+                    None => answer,
+                }
+            }
+            Err(error) => Err(error),
+        };
+        let refusal = outcome.as_ref().err().map(ApiError::code);
+        let mut response = outcome
+            .unwrap_or_else(|error| self.refuse(&RequestHead::of(request.request()), trail.key, &error));
+        if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
+            && request.method() != Method::OPTIONS
+        {
+            self.decorate(request.request(), origin, &mut response);
+        }
+        if let Some(echo) = echo {
+            response.headers_mut().insert(ECHO_HEADER, echo);
+        }
+        if let Some(share) = trail.share {
+            response = hold(response, share);
+        }
+        let call = match trail.call {
+            Some(call) => CallKind::Call(call),
+            None if request.method() == Method::OPTIONS => CallKind::Options,
+            None => CallKind::Unknown,
+        };
+        let asked = RequestInfo { call, bucket: trail.grant.as_ref().map(Grant::bucket), key: trail.key };
+        ServedRequest {
+            response,
+            asked,
+            refusal,
+            is_poll: trail.is_poll,
+            partition: trail.first_partition.take(),
+        }
+    }
+
+    /// Authenticates, authorises, reads the body and starts the call.
+    async fn begin(
+        &self,
+        request: &HttpRequest,
+        body: &mut UnreadBody,
+        trail: &mut Trail,
+    ) -> Result<Outcome, ApiError> {
+        if request.method() == Method::OPTIONS {
+            return self.preflight(request).map(Outcome::Now);
+        }
+        check_serving(&self.service.control)?;
+        let head = RequestHead::of(request);
+        // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
+        let routed = Routed::parse(&head);
+        trail.call = routed.as_ref().ok().map(|routed| routed.call);
+        let (routed, requester, mut body, is_body_open) = match self.authenticate(&head)? {
+            Authentication::Proven(signed) => {
+                trail.key = Some(signed.key);
+                let routed = routed?;
+                let requester = self.admit(request, &routed, &signed)?;
+                let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key)).await?;
+                let payload = signed.payload;
+                if payload != PayloadCheck::Unsigned {
+                    process(&body.bytes, move |body| Ok(payload.check(body)?)).await?;
+                }
+                let is_body_open = signed.url_expires_s.is_some() && payload == PayloadCheck::Unsigned;
+                (routed, requester, body, is_body_open)
+            }
+            Authentication::Unproven(unproven) => {
+                let call = routed.as_ref().ok().map(|routed| routed.call);
+                let mut body = self.read_body(body, call, Owner::Anonymous).await?;
+                let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
+                let signed = unproven
+                    .prove(hash)
+                    .map_err(|error| self.explain(error, &head, hash, &self.service.control.snapshot()))?;
+                body.share.transfer_to(Owner::Key(signed.key));
+                trail.key = Some(signed.key);
+                let routed = routed?;
+                let requester = self.admit(request, &routed, &signed)?;
+                (routed, requester, body, false)
+            }
+        };
+        check_serving(&self.service.control)?;
+        let control = self.service.control.snapshot();
+        let grant = routed.grant(&control, &requester)?;
+        let Routed { target, query, call } = routed;
+        words::check_body(call, head.method, &body.bytes)?;
+        (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
+        let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
+        if bytes > UNCOUNTED_BYTES_MAX {
+            body.share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+        }
+        let admitted = Admitted {
+            call,
+            grant,
+            target,
+            query,
+            head: request,
+            body: &body.bytes,
+            is_body_open,
+            control: &control,
+            top: &self.top,
+            region: &self.verifier.region,
+            first_partition: &trail.first_partition,
+        };
+        let begun = k2v::serve(&self.service, &admitted).await;
+        // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
+        trail.share = (!call.is_poll()).then_some(body.share);
+        begun
+    }
+
+    /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
+    fn admit(
+        &self,
+        request: &HttpRequest,
+        routed: &Routed<'_>,
+        signed: &Authenticated<KeyId>,
+    ) -> Result<Requester, ApiError> {
+        let requester = Requester::new(signed)?;
+        routed.grant(&self.service.control.snapshot(), &requester)?;
+        routed.claim_place(request, requester.principal())?;
+        Ok(requester)
+    }
+
+    /// Decides an `Expect: 100-continue`: whether the client should send its body.
+    pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
+        self.check_head(request).map_err(|error| self.refuse(&head_of(request), None, &error).into())
+    }
+
+    fn refuse(
+        &self,
+        head: &RequestHead<'_, HeaderMap>,
+        signer: Option<KeyId>,
+        error: &ApiError,
+    ) -> HttpResponse {
+        denial::record(&self.denials, &self.service.control.snapshot(), head, signer, error);
+        request_log::note_refusal(&self.activity, &self.service.control, head, signer, error);
+        error.response(&self.verifier.region, head.raw_path)
+    }
+
+    /// The checks that need no body. They are repeated after the body is read.
+    fn check_head(&self, request: &Request) -> Result<(), ApiError> {
+        if request.method() == Method::OPTIONS {
+            return Ok(());
+        }
+        check_serving(&self.service.control)?;
+        let head = head_of(request);
+        let routed = Routed::parse(&head);
+        let call = match self.authenticate(&head)? {
+            Authentication::Proven(signed) => {
+                let routed = routed?;
+                let requester = Requester::new(&signed)?;
+                routed.grant(&self.service.control.snapshot(), &requester)?;
+                Some(routed.call)
+            }
+            Authentication::Unproven(_) => routed.ok().map(|routed| routed.call),
+        };
+        let (bytes_max, too_large) = self.body_cap(call);
+        match announced_length(request.headers()) {
+            Some(length) if length > bytes_max as u64 => Err(too_large),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn authenticate(&self, head: &RequestHead<'_, HeaderMap>) -> Result<Authentication<'_, KeyId>, ApiError> {
+        let control = &*self.service.control.snapshot();
+        let now = wall_now();
+        let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
+        let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
+        match authenticate(head, now_s, &self.verifier, find_key) {
+            Ok(Authentication::Proven(Authenticated { key, session_token, url_expires_s, payload })) => {
+                Ok(Authentication::Proven(Authenticated {
+                    key: key.id,
+                    session_token,
+                    url_expires_s,
+                    payload,
+                }))
+            }
+            Ok(Authentication::Unproven(unproven)) => {
+                Ok(Authentication::Unproven(unproven.map(|key| key.id)))
+            }
+            Err(error) => Err(self.explain(error, head, BodyHash::of(b""), control)),
+        }
+    }
+
+    /// Adds the cause to the error of a signature that does not match. `body` is empty unless it was read.
+    fn explain(
+        &self,
+        error: SigV4Error,
+        head: &RequestHead<'_, HeaderMap>,
+        body: BodyHash,
+        control: &ControlSnapshot,
+    ) -> ApiError {
+        if error != SigV4Error::AccessDenied {
+            return error.into();
+        }
+        let find_key = |id: &str| live_key(control, id.parse().ok()?, wall_now());
+        diagnose(head, body, &self.verifier, find_key).map_or_else(ApiError::Signature, ApiError::Mismatch)
+    }
+
+    async fn read_body(
+        &self,
+        body: &mut UnreadBody,
+        call: Option<Call>,
+        owner: Owner,
+    ) -> Result<Body, ApiError> {
+        let (bytes_max, too_large) = self.body_cap(call);
+        body.read(bytes_max, owner, too_large).await
+    }
+
+    /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is
+    /// returned.
+    fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
+        let value = self.service.value_bytes_max;
+        let body = self.body_bytes_max;
+        let Some(call) = call else {
+            let unused = UNUSED_BODY_BYTES_MAX.min(body);
+            return (unused, ApiError::BodyTooLarge { bytes_max: unused });
+        };
+        match call {
+            Call::InsertItem => (value, ApiError::ValueTooLarge { bytes_max: value }),
+            Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange => {
+                (body, ApiError::BodyTooLarge { bytes_max: body })
+            }
+            Call::Watch => {
+                let bytes_max = WATCH_BODY_BYTES_MAX.min(body);
+                (bytes_max, ApiError::BodyTooLarge { bytes_max })
+            }
+            Call::Take | Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
+                let unused = UNUSED_BODY_BYTES_MAX.min(body);
+                (unused, ApiError::BodyTooLarge { bytes_max: unused })
+            }
+        }
+    }
+
+    fn preflight(&self, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
+        let control = self.service.control.snapshot();
+        let target = Target::parse(request.uri().path())?;
+        // The request is unsigned, so only global aliases and ids are known here. A missing bucket looks like one without rules.
+        let bucket = control.resolve_global(&target.bucket);
+        cors::preflight(bucket.map_or(&[], |bucket| &bucket.cors_rules), request.headers())
+    }
+
+    fn decorate(&self, request: &HttpRequest, origin: &str, response: &mut HttpResponse) {
+        let control = self.service.control.snapshot();
+        let target = Target::parse(request.uri().path()).ok();
+        let bucket = target.as_ref().and_then(|target| control.resolve_global(&target.bucket));
+        if let Some(bucket) = bucket {
+            cors::decorate(&bucket.cors_rules, origin, request.method().as_str(), response.headers_mut());
+        }
+    }
+}
+
+/// A copy, because a clone would keep the connection's read buffer.
+fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
+    let echo = headers.get(ECHO_HEADER).filter(|echo| echo.len() <= ECHO_BYTES_MAX)?;
+    HeaderValue::from_bytes(echo.as_bytes()).ok()
+}
+
+fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {
+    RequestHead {
+        method: request.method().as_str(),
+        raw_path: request.uri().path(),
+        raw_query: request.uri().query().unwrap_or_default(),
+        headers: request.headers(),
+    }
+}
+
+/// An upper bound of the memory for a parsed body, not counting the body itself.
+fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
+    // Every element has a brace. One element beyond the limit is parsed, too.
+    let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
+    match call {
+        Call::InsertBatch => body.len() + elements(BATCH_ITEMS_MAX) * ELEMENT_BYTES,
+        Call::ReadBatch | Call::DeleteBatch => {
+            let queries = elements(BATCH_QUERIES_MAX);
+            // The texts are kept for the echo, and become two bounds of at most a key's length.
+            let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
+            body.len() + bounds + queries * ELEMENT_BYTES
+        }
+        Call::InsertItem | Call::PollRange | Call::Take | Call::Watch => body.len(),
+        Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
+    }
+}
+
+/// What a request asks for.
+struct Routed<'a> {
+    target: Target<'a>,
+    query: Query<'a>,
+    call: Call,
+}
+
+impl<'a> Routed<'a> {
+    fn claim_place(&self, request: &HttpRequest, principal: Principal) -> Result<(), ApiError> {
+        let purpose = if self.call.is_poll() { Purpose::Poll } else { Purpose::Call };
+        edge::claim(request, principal, purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+    }
+
+    fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {
+        let target = Target::parse(head.raw_path)?;
+        let query = Query::parse(head.raw_query)?;
+        let call = route(head.method, &target, &query)?;
+        words::check_head(call, head.method, &query, head.headers)?;
+        preconditions::check(call, head.headers)?;
+        Ok(Routed { target, query, call })
+    }
+
+    /// A partition in the path is checked here already, so that the body of a forbidden request is not read.
+    fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
+        let grant = Grant::new(control, requester, &self.target.bucket, self.call.access())?;
+        if let Some(key) = self.target.partition_key.as_deref().filter(|key| !key.is_empty()) {
+            grant.admit(key)?;
+        }
+        Ok(grant)
+    }
+}

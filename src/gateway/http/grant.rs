@@ -1,0 +1,325 @@
+//! A request's permission for a bucket, or for a prefix of its partition keys. It is checked when the request arrives,
+//! and again after every wait.
+//!
+//! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the check of the prefix.
+//! The grant remembers what it handed out, and a later check fails if the permission no longer covers all of that.
+
+use super::delegation::Policy;
+use super::error::ApiError;
+use super::k2v::listing::Listing;
+use super::route::Access;
+use super::sigv4::{Authenticated, SigV4Error};
+use crate::edge::Principal;
+use actix_web::HttpResponse;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::http::StatusCode;
+use actix_web::http::header::ETAG;
+use bytes::Bytes;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::ids::{BucketId, Partition, PartitionKey};
+use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
+use troupe_store::range::KeyRange;
+
+/// Who signed a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Requester {
+    pub(crate) key: KeyId,
+    /// The policy of temporary credentials.
+    pub(crate) policy: Option<Arc<Policy>>,
+    /// For a presigned URL: the first second in which it is refused, since 1970.
+    url_expires_s: Option<u64>,
+}
+
+impl Requester {
+    pub(crate) fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+        let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
+        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s })
+    }
+
+    /// Whose share of the connections it uses. Temporary credentials with the same bucket and prefix are one user, so
+    /// asking the backend for more of them gains nothing.
+    pub(crate) fn principal(&self) -> Principal {
+        let Some(policy) = &self.policy else { return Principal::Key(self.key) };
+        let user = BuildHasherDefault::<DefaultHasher>::new().hash_one((&policy.bucket, policy.prefix()));
+        Principal::Delegate(self.key, user)
+    }
+
+    /// The access key, unless it, the temporary credentials or the presigned URL have expired.
+    fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
+        let now = wall_now();
+        let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
+        if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
+            return Err(SigV4Error::Expired.into());
+        }
+        match &self.policy {
+            Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
+            Some(_) | None => Ok(key),
+        }
+    }
+
+    /// Checks the permission on the bucket, and returns the prefix within which both key and policy give it.
+    fn authorise(
+        &self,
+        key: &AccessKey,
+        bucket: Option<&Bucket>,
+        needed: Access,
+    ) -> Result<String, ApiError> {
+        let Some(bucket) = bucket else {
+            // The right to create buckets includes knowing which names are free. It is not delegated.
+            let may_know = key.may_create_buckets && self.policy.is_none();
+            return Err(if may_know { ApiError::NoSuchBucket } else { ApiError::Forbidden { needed } });
+        };
+        let prefix = self.prefix(key, bucket.id, needed).ok_or(ApiError::Forbidden { needed })?;
+        if needed == Access::Write && bucket.closed.is_some() {
+            return Err(ApiError::BucketClosing);
+        }
+        Ok(prefix)
+    }
+
+    /// Empty for the whole bucket; `None` without the permission.
+    fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
+        let ((permissions, prefixes), policy) = (key.grant(bucket)?, self.policy.as_deref());
+        let (is_allowed, prefix) = match access {
+            Access::Read => (permissions.read && policy.is_none_or(|policy| policy.read), &prefixes.read),
+            Access::Write => (permissions.write && policy.is_none_or(|policy| policy.write), &prefixes.write),
+        };
+        let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
+        narrower(prefix, policy.map_or("", Policy::prefix)).filter(|_| is_allowed).map(str::to_owned)
+    }
+}
+
+/// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
+#[derive(Debug, Clone)]
+pub(crate) struct Grant {
+    /// The admitted access key. Memory is charged to it.
+    pub(crate) key: KeyId,
+    terms: Arc<GrantTerms>,
+}
+
+#[derive(Debug)]
+struct GrantTerms {
+    requester: Requester,
+    bucket: BucketId,
+    access: Access,
+    /// The prefix for `access` at admission; empty for the whole bucket.
+    prefix: String,
+    /// For a write: the prefix for reading at admission, or `None` without that permission.
+    read_prefix: Option<String>,
+    /// Whether the request is a write that also reads.
+    also_reads: AtomicBool,
+    /// The longest common prefix of the keys and prefixes that were handed out. A prefix covers all of them exactly if
+    /// it covers this. `None` before the first.
+    used: Mutex<Option<Vec<u8>>>,
+}
+
+impl Grant {
+    /// The permission of `requester` for the bucket that it calls `name`.
+    pub(crate) fn new(
+        control: &ControlSnapshot,
+        requester: &Requester,
+        name: &str,
+        access: Access,
+    ) -> Result<Grant, ApiError> {
+        let key = requester.live_key(control)?;
+        let is_delegated = |bucket: &&Bucket| {
+            let named = |policy: &Policy| control.resolve_bucket(&policy.bucket, key).map(|named| named.id);
+            requester.policy.as_deref().is_none_or(|policy| named(policy) == Some(bucket.id))
+        };
+        let bucket = control.resolve_bucket(name, key).filter(is_delegated);
+        let prefix = requester.authorise(key, bucket, access)?;
+        let bucket = bucket.ok_or(ApiError::Forbidden { needed: access })?.id;
+        let read_prefix = match access {
+            Access::Read => Some(prefix.clone()),
+            Access::Write => requester.prefix(key, bucket, Access::Read),
+        };
+        Ok(Grant::of(requester.clone(), bucket, access, prefix, read_prefix))
+    }
+
+    /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
+    pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
+        let requester = Requester { key: KeyId([0; 12]), policy: None, url_expires_s: None };
+        Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
+    }
+
+    fn of(
+        requester: Requester,
+        bucket: BucketId,
+        access: Access,
+        prefix: String,
+        read_prefix: Option<String>,
+    ) -> Grant {
+        let (key, also_reads, used) = (requester.key, AtomicBool::new(false), Mutex::new(None));
+        Grant {
+            key,
+            terms: Arc::new(GrantTerms { requester, bucket, access, prefix, read_prefix, also_reads, used }),
+        }
+    }
+
+    /// The bucket that the request's name resolved to.
+    pub(crate) fn bucket(&self) -> BucketId {
+        self.terms.bucket
+    }
+
+    /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
+    pub(crate) fn shorten(&self, wait: Duration) -> Duration {
+        let Requester { policy, url_expires_s, .. } = &self.terms.requester;
+        let ends_s = policy.iter().map(|policy| policy.expires).chain(*url_expires_s);
+        let left =
+            |end_s: u64| Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(wall_now().0));
+        ends_s.map(left).fold(wait, Duration::min)
+    }
+
+    /// The partition that a client's key names.
+    ///
+    /// # Errors
+    /// 400 for an invalid key, 403 for one outside the prefix.
+    pub(crate) fn partition(&self, key: &str) -> Result<Partition, ApiError> {
+        let key = PartitionKey::new(key)?;
+        self.admit(key.as_str())?;
+        Ok(Partition::new(self.terms.bucket, key))
+    }
+
+    /// The prefix of the partition keys that begin with `asked` and are permitted.
+    ///
+    /// # Errors
+    /// 403 if there can be no such key.
+    pub(crate) fn partition_prefix(&self, asked: &str) -> Result<String, ApiError> {
+        let prefix = narrower(asked, &self.terms.prefix).unwrap_or(asked);
+        self.admit(prefix)?;
+        Ok(prefix.to_owned())
+    }
+
+    /// The partition keys that `listing` selects and that are permitted.
+    ///
+    /// # Errors
+    /// 403 if its prefix lies outside the permitted one.
+    pub(crate) fn partition_range(&self, listing: &Listing) -> Result<KeyRange, ApiError> {
+        self.partition_prefix(listing.prefix.as_deref().unwrap_or_default())?;
+        Ok(listing.range_within(&self.terms.prefix)?)
+    }
+
+    /// Makes a write need the permission to read as well, for the partitions that it names before and after this call.
+    pub(crate) fn require_read(&self) -> Result<(), ApiError> {
+        let prefix = self.terms.read_prefix.as_deref().ok_or(ApiError::Forbidden { needed: Access::Read })?;
+        self.terms.also_reads.store(true, Ordering::Relaxed);
+        self.check_used(prefix, Access::Read)
+    }
+
+    /// Checks that the permission covers `key` and every key that begins with it, and remembers that it has to.
+    pub(super) fn admit(&self, key: &str) -> Result<(), ApiError> {
+        let GrantTerms { access, prefix, read_prefix, also_reads, .. } = &*self.terms;
+        check_covered(key.as_bytes(), prefix, *access)?;
+        if let Some(prefix) = read_prefix.as_deref().filter(|_| also_reads.load(Ordering::Relaxed)) {
+            check_covered(key.as_bytes(), prefix, Access::Read)?;
+        }
+        let mut used = self.used();
+        let used = used.get_or_insert_with(|| key.as_bytes().to_vec());
+        used.truncate(used.iter().zip(key.as_bytes()).take_while(|(left, right)| left == right).count());
+        Ok(())
+    }
+
+    /// Checks the permission against the newest snapshot and the clock, for all that was handed out.
+    pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
+        let GrantTerms { requester, bucket, access, also_reads, .. } = &*self.terms;
+        let control = control.snapshot();
+        let (key, bucket) = (requester.live_key(&control)?, control.bucket(*bucket));
+        let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
+        check(*access)?;
+        if also_reads.load(Ordering::Relaxed) { check(Access::Read) } else { Ok(()) }
+    }
+
+    fn used(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
+        self.terms.used.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {
+        self.used().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
+    }
+
+    /// Checks the permission once more before a response is returned.
+    pub(crate) fn release(
+        self,
+        control: &Control,
+        answer: Result<HttpResponse, ApiError>,
+    ) -> Result<HttpResponse, ApiError> {
+        if matches!(self.terms.access, Access::Write) {
+            // A failed condition stored nothing and describes the item: it was a read.
+            if answer.as_ref().is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED) {
+                self.check(control)?;
+            }
+            // DeleteBucket closes the bucket and then searches for items. It finds this write only if the bucket is
+            // still open.
+            let is_open =
+                control.snapshot().bucket(self.bucket()).is_some_and(|bucket| bucket.closed.is_none());
+            return if is_open { answer } else { answer.and(Err(ApiError::BucketClosedMeanwhile)) };
+        }
+        self.check(control)?;
+        let response = answer?;
+        // The 304 of a poll that timed out tells nothing about an item, unlike that of a read.
+        if response.status() != StatusCode::NOT_MODIFIED || response.headers().contains_key(ETAG) {
+            check_serving(control)?;
+        }
+        if response.body().size() != BodySize::Stream {
+            return Ok(response);
+        }
+        Ok(response
+            .map_body(|_, body| BoxBody::new(Revocable { body, grant: self, control: control.clone() })))
+    }
+}
+
+/// The key with this id, unless it has expired.
+pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Option<&AccessKey> {
+    control.key_by_id(id).filter(|key| !key.is_expired(now.0))
+}
+
+/// A node that is cut off from the control plane serves no request: a key may have been deleted.
+pub(crate) fn check_serving(control: &Control) -> Result<(), ApiError> {
+    if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
+}
+
+/// The prefix of the keys that begin with both; `None` if no key does.
+fn narrower<'p>(left: &'p str, right: &'p str) -> Option<&'p str> {
+    let (short, long) = if left.len() < right.len() { (left, right) } else { (right, left) };
+    // Some processors compare empty strings slowly, because those point to no memory.
+    (short.is_empty() || long.starts_with(short)).then_some(long)
+}
+
+fn check_covered(key: &[u8], prefix: &str, needed: Access) -> Result<(), ApiError> {
+    if prefix.is_empty() || key.starts_with(prefix.as_bytes()) {
+        return Ok(());
+    }
+    Err(ApiError::OutsidePrefix { needed, prefix: prefix.to_owned() })
+}
+
+/// A streamed response that is aborted when its grant is revoked.
+struct Revocable {
+    body: BoxBody,
+    grant: Grant,
+    control: Control,
+}
+
+impl MessageBody for Revocable {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        let page = Pin::new(&mut self.body).poll_next(context);
+        // Checked after the page was read, so that it holds nothing that was written after a revocation.
+        match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
+            Ok(()) => page,
+            Err(error) => Poll::Ready(Some(Err(error.into()))),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
+//! with a condition has only one part, so it happens as a whole or not at all.
+
+use super::ItemVersion;
+use super::expiry::requested_expiry;
+use super::request::{Nullable, Text, parse_list};
+use super::service::{Admitted, JSON, Outcome, Service};
+use crate::http::base64::BASE64;
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::json::push_string;
+use crate::http::limits::BATCH_ITEMS_MAX;
+use crate::http::preconditions::parse_condition;
+use actix_web::HttpResponse;
+use actix_web::http::header::CONTENT_TYPE;
+use base64::Engine;
+use serde::Deserialize;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use troupe_base::cluster_time::TtlStart;
+use troupe_base::ids::{Partition, ShardIndex, SortKey};
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
+use troupe_causality::{Context, Expiry, TokenKey, Value};
+use troupe_shard::{BatchPart, ItemWrite, Receipt, WriteError};
+
+pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let tokens = request.control.token_key.clone();
+    let ttl_start = service.replicas.time().read().ttl_start;
+    let (key, bytes_max) = (tokens.clone(), service.value_bytes_max);
+    let InsertBatch { writes, order, is_conditional } =
+        request.parse(move |body, grant| parse_insert_batch(body, grant, &key, bytes_max, ttl_start)).await?;
+    if is_conditional {
+        request.grant.require_read()?;
+        // The holder of the URL could otherwise replace values that it has not seen.
+        if request.is_body_open {
+            return Err(ApiError::ConditionalBatch {
+                rule: "be signed: presign the URL with the hash of its body",
+            });
+        }
+    }
+    let mut parts = Vec::with_capacity(writes.len());
+    for (shard, writes) in writes {
+        writes.iter().for_each(|write| request.count(Some(&write.partition)));
+        parts.push(BatchPart { shard, writes: Arc::new(writes) });
+    }
+    let (replicas, control, grant) =
+        (service.replicas.clone(), service.control.clone(), request.grant.clone());
+    let (layout, wants_tokens) = (request.control.layout.clone(), request.query.has_tokens);
+    Outcome::later(async move {
+        // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
+        if parts.len() > 1 {
+            replicas.check_all(&layout, &parts).await?;
+        }
+        grant.check(&control)?;
+        let answered = if wants_tokens { parts.clone() } else { Vec::new() };
+        let receipts = match parts.first() {
+            Some(part) if is_conditional => {
+                let written = replicas.write(&layout, part.shard, Arc::clone(&part.writes)).await;
+                vec![written.map_err(|error| refusal(error, &part.writes[0].partition, &tokens))?]
+            }
+            Some(_) | None => outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?,
+        };
+        if !wants_tokens {
+            return Ok(HttpResponse::NoContent().finish());
+        }
+        // Only a faulty peer sends too few receipts.
+        let body = versions(&order, &answered, &receipts, &tokens).await.ok_or(ApiError::PartlyWritten)?;
+        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
+    })
+}
+
+/// A batch, validated.
+#[derive(Debug, Default)]
+pub(super) struct InsertBatch {
+    /// The writes of each shard, in the client's order.
+    writes: BTreeMap<ShardIndex, Vec<ItemWrite>>,
+    /// The shard of each item, in the client's order.
+    order: Vec<ShardIndex>,
+    /// Whether any item has a condition. All items then lie in one partition.
+    is_conditional: bool,
+}
+
+/// One write of a batch. Unknown fields are refused: with a misspelt `v`, it would delete.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct InsertItem<'b> {
+    /// The partition key.
+    #[serde(borrow)]
+    pk: Text<'b>,
+    /// The sort key.
+    #[serde(borrow)]
+    sk: Text<'b>,
+    /// The causality token of the values to replace. Not with `if`.
+    #[serde(borrow, default)]
+    ct: Option<Text<'b>>,
+    /// The value in standard base64 with padding. `null` deletes. A batch with a condition needs it in every item.
+    #[serde(borrow, default)]
+    v: Nullable<Text<'b>>,
+    /// A condition: `absent`, `exists`, or the ETag that the item must have.
+    #[serde(borrow, default, rename = "if")]
+    condition: Option<Text<'b>>,
+    /// The value expires after this many seconds. Not in a deletion.
+    ttl: Option<u64>,
+    /// The value expires at this Unix second. Not with `ttl`, and not in a deletion.
+    expires: Option<u64>,
+}
+
+/// Reads and validates the whole body. Times to live count from `ttl_start`.
+pub(super) fn parse_insert_batch(
+    body: &[u8],
+    grant: &Grant,
+    tokens: &TokenKey,
+    value_bytes_max: usize,
+    ttl_start: TtlStart,
+) -> Result<InsertBatch, ApiError> {
+    let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
+    let mut batch = InsertBatch {
+        is_conditional: items.iter().any(|item| item.condition.is_some()),
+        ..InsertBatch::default()
+    };
+    if batch.is_conditional {
+        check_conditional(&items)?;
+    }
+    let mut last: Option<Partition> = None;
+    for (at, item) in items.iter().enumerate() {
+        let in_element = |cause: ApiError| ApiError::Element { at, cause: Box::new(cause) };
+        // A batch is mostly about one partition after the other.
+        let partition = match last.take() {
+            Some(last) if last.key.as_str() == item.pk.0 => last,
+            Some(_) | None => grant.partition(&item.pk.0).map_err(in_element)?,
+        };
+        let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
+        let condition =
+            item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
+        let context = match &item.ct {
+            Some(_) if condition.is_some() => return Err(in_element(ApiError::TokenAndCondition)),
+            Some(token) => tokens
+                .open_token(partition.hash, sort_key.as_str(), &token.0)
+                .map_err(|error| in_element(error.into()))?,
+            None => Context::empty(),
+        };
+        let expiry = requested_expiry(item.ttl, item.expires, || ttl_start).map_err(in_element)?;
+        let write = ItemWrite {
+            sort_key,
+            context,
+            value: value(&item.v, expiry, value_bytes_max).map_err(in_element)?,
+            partition: partition.clone(),
+            condition,
+        };
+        batch.order.push(partition.shard());
+        batch.writes.entry(partition.shard()).or_default().push(write);
+        last = Some(partition);
+    }
+    Ok(batch)
+}
+
+fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
+    let mut sort_keys = BTreeSet::new();
+    if items.len() > CONDITIONAL_ITEMS_MAX {
+        Err(ApiError::TooManyElements { elements_max: CONDITIONAL_ITEMS_MAX })
+    } else if items.iter().any(|item| item.pk != items[0].pk) {
+        Err(ApiError::ConditionalBatch {
+            rule: "name a single partition: only there can it happen as a whole",
+        })
+    } else if !items.iter().all(|item| sort_keys.insert(&item.sk.0)) {
+        Err(ApiError::ConditionalBatch { rule: "name each item once" })
+    } else if items.iter().any(|item| item.v == Nullable::Absent) {
+        Err(ApiError::ConditionalBatch { rule: "have 'v' in every item: the value, or null to delete" })
+    } else {
+        Ok(())
+    }
+}
+
+/// The error of a batch with conditions: `[{"pk":…,"sk":…,"ct":…,"etag":…},…]` if they failed.
+fn refusal(error: WriteError, partition: &Partition, tokens: &TokenKey) -> ApiError {
+    let WriteError::ConditionFailed(items) = error else { return error.into() };
+    let mut failed = vec![b'['];
+    for (at, item) in items.iter().enumerate() {
+        failed.extend_from_slice(if at > 0 { br#",{"pk":"# } else { br#"{"pk":"# });
+        push_string(&mut failed, partition.key.as_str());
+        failed.extend_from_slice(br#","sk":"#);
+        push_string(&mut failed, item.sort_key.as_str());
+        failed.push(b',');
+        ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens)
+            .push_fields(&mut failed);
+        failed.push(b'}');
+    }
+    failed.push(b']');
+    ApiError::BatchPreconditionFailed { failed }
+}
+
+/// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None` if one is too short.
+async fn versions(
+    order: &[ShardIndex],
+    parts: &[BatchPart],
+    receipts: &[Vec<Receipt>],
+    tokens: &TokenKey,
+) -> Option<Vec<u8>> {
+    let parts = parts.iter().zip(receipts);
+    let mut by_shard: BTreeMap<_, _> =
+        parts.map(|(part, receipts)| (part.shard, part.writes.iter().zip(receipts))).collect();
+    let mut out = vec![b'['];
+    for (at, shard) in order.iter().enumerate() {
+        if at > 0 && at.is_multiple_of(PAGE_ITEMS_MAX) {
+            tokio::task::yield_now().await;
+        }
+        let (write, Receipt { context, etag }) = by_shard.get_mut(shard)?.next()?;
+        out.extend_from_slice(if at > 0 { b",{" } else { b"{" });
+        ItemVersion::seal(write.partition.hash, &write.sort_key, context, *etag, tokens)
+            .push_fields(&mut out);
+        out.push(b'}');
+    }
+    out.push(b']');
+    Some(out)
+}
+
+/// One answer for all parts: an error that says "nothing was stored" is only true if no part was.
+fn outcome_of_parts(parts: Vec<Result<Vec<Receipt>, WriteError>>) -> Result<Vec<Vec<Receipt>>, ApiError> {
+    let is_stored_nowhere =
+        parts.iter().all(|part| part.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+    let receipts: Result<_, WriteError> = parts.into_iter().collect();
+    receipts.map_err(|error| if is_stored_nowhere { error.into() } else { ApiError::PartlyWritten })
+}
+
+fn value(
+    base64: &Nullable<Text<'_>>,
+    expiry: Option<Expiry>,
+    bytes_max: usize,
+) -> Result<Value<'static>, ApiError> {
+    let Nullable::Given(base64) = base64 else {
+        return if expiry.is_some() { Err(ApiError::ExpiringDeletion) } else { Ok(Value::Tombstone) };
+    };
+    if base64.0.len() / 4 * 3 > bytes_max + 2 {
+        return Err(ApiError::ValueTooLarge { bytes_max });
+    }
+    let bytes = BASE64.decode(base64.0.as_bytes()).map_err(|_| ApiError::Base64)?;
+    if bytes.len() > bytes_max {
+        return Err(ApiError::ValueTooLarge { bytes_max });
+    }
+    Ok(Value::until(Cow::Owned(bytes), expiry))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::{BucketId, KeyError};
+    use troupe_causality::{Item, TokenError};
+    use troupe_shard::UnknownCause;
+    use troupe_store::lane::PersistError;
+
+    fn parse(body: &str) -> Result<InsertBatch, ApiError> {
+        parse_insert_batch(
+            body.as_bytes(),
+            &Grant::unrestricted(BucketId([0; 32])),
+            &TokenKey::new(&[1; 32]),
+            4,
+            TtlStart::default(),
+        )
+    }
+
+    fn check_refused(body: &str, is_expected: fn(&ApiError) -> bool) {
+        let error = parse(body).unwrap_err();
+        let ApiError::Element { cause, .. } = &error else { panic!("{body}: {error}") };
+        assert!(is_expected(cause), "{body}: {cause}");
+    }
+
+    #[actix_web::test]
+    async fn sealing_many_tokens_lets_other_tasks_run() {
+        let body = vec![r#"{"pk":"p","sk":"a"}"#; 2 * PAGE_ITEMS_MAX + 1].join(",");
+        let InsertBatch { writes, order, .. } = parse(&format!("[{body}]")).unwrap();
+        let parts: Vec<_> =
+            writes.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) }).collect();
+        let receipt = |_| Receipt { context: Context::empty(), etag: Item::empty().etag() };
+        let (receipts, tokens) = ([order.iter().map(receipt).collect::<Vec<_>>()], TokenKey::new(&[1; 32]));
+        let (mut sealed, mut polls) = (std::pin::pin!(versions(&order, &parts, &receipts, &tokens)), 0);
+        let counted = std::future::poll_fn(|cx| {
+            polls += 1;
+            sealed.as_mut().poll(cx)
+        });
+        assert!(counted.await.is_some());
+        assert_eq!(polls, 3);
+    }
+
+    #[test]
+    fn missing_and_null_are_the_same() {
+        let writes =
+            parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":"b","ct":null,"v":null,"limit":null}]"#).unwrap();
+        let writes: Vec<_> = writes.writes.into_values().flatten().collect();
+        assert_eq!(writes.len(), 2);
+        assert!(writes.iter().all(|write| write.value == Value::Tombstone));
+        assert!(writes.iter().all(|write| write.context == Context::empty()));
+    }
+
+    #[test]
+    fn an_empty_batch_is_nothing_to_write() {
+        assert!(parse("[]").unwrap().writes.is_empty());
+        assert!(matches!(parse(""), Err(ApiError::Json(_))));
+        assert!(matches!(parse("{}"), Err(ApiError::Json(_))));
+        assert!(matches!(parse(r#"[{"pk":"p"}]"#), Err(ApiError::Json(_))));
+    }
+
+    #[test]
+    fn one_bad_element_refuses_the_batch_and_is_named() {
+        let error = parse(r#"[{"pk":"p","sk":"a"},{"pk":"p","sk":""}]"#).unwrap_err();
+        assert_eq!(error.to_string(), "element 1 of the list, counted from 0: a sort key may not be empty");
+        check_refused(r#"[{"pk":"","sk":"a"}]"#, |e| matches!(e, ApiError::Key(KeyError::Empty(_))));
+        let long = "k".repeat(1025);
+        check_refused(&format!(r#"[{{"pk":"p","sk":"{long}"}}]"#), |e| {
+            matches!(e, ApiError::Key(KeyError::TooLong { .. }))
+        });
+        check_refused(r#"[{"pk":"p","sk":"a","ct":"AAAA"}]"#, |e| {
+            matches!(e, ApiError::Token(TokenError::Malformed))
+        });
+        check_refused(r#"[{"pk":"p","sk":"a","v":"YQ"}]"#, |e| matches!(e, ApiError::Base64));
+        check_refused(r#"[{"pk":"p","sk":"a","v":"-_-_"}]"#, |e| matches!(e, ApiError::Base64));
+        check_refused(r#"[{"pk":"p","sk":"a","v":"YWFhYWE="}]"#, |e| {
+            matches!(e, ApiError::ValueTooLarge { bytes_max: 4 })
+        });
+        check_refused(r#"[{"pk":"p","sk":"a","v":"YWFhYWFhYWFh"}]"#, |e| {
+            matches!(e, ApiError::ValueTooLarge { bytes_max: 4 })
+        });
+    }
+
+    #[test]
+    fn the_same_key_twice_makes_two_writes_in_order() {
+        let writes = parse(r#"[{"pk":"p","sk":"a","v":"YQ=="},{"pk":"p","sk":"a","v":"Yg=="}]"#).unwrap();
+        let values: Vec<_> = writes.writes.into_values().flatten().map(|write| write.value).collect();
+        assert_eq!(values, [Value::Bytes(b"a"[..].into()), Value::Bytes(b"b"[..].into())]);
+    }
+
+    #[test]
+    fn a_batch_is_only_said_to_be_refused_if_no_part_was_stored() {
+        let refused = || Err(WriteError::TooManyConcurrentValues { max: 1 });
+        let full = || Err(PersistError::Fenced.into());
+        let unknown = || Err(WriteError::Unknown(UnknownCause::Timeout));
+        assert!(outcome_of_parts(vec![Ok(vec![]), Ok(vec![])]).is_ok());
+        assert!(matches!(
+            outcome_of_parts(vec![refused(), full()]),
+            Err(ApiError::Write(WriteError::TooManyConcurrentValues { .. }))
+        ));
+        assert!(matches!(outcome_of_parts(vec![Ok(vec![]), refused()]), Err(ApiError::PartlyWritten)));
+        assert!(matches!(outcome_of_parts(vec![full(), unknown()]), Err(ApiError::PartlyWritten)));
+    }
+}

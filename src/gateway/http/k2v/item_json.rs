@@ -1,0 +1,98 @@
+//! How an item looks in JSON.
+
+use super::expiry::push_expiries;
+use super::item_version::push_etag;
+use crate::http::json::{push_base64, push_string};
+use troupe_base::ids::PartitionHash;
+use troupe_causality::{Item, TokenKey, Value};
+
+/// Appends `["<base64>"|null,…]`: every distinct value once.
+pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
+    out.push(b'[');
+    if item.sibling_count() == 1 {
+        // Almost every item: nothing to compare, nothing to allocate.
+        item.siblings().for_each(|(_, value)| push_value(out, value));
+    } else {
+        for (at, value) in item.values().into_iter().enumerate() {
+            if at > 0 {
+                out.push(b',');
+            }
+            push_value(out, value);
+        }
+    }
+    out.push(b']');
+}
+
+/// Appends `{"sk":…,"ct":…,"v":[…]}`, and `"etag"` as well if `with_etag`, and `"expires"` if a value expires.
+pub(crate) fn push_item(
+    out: &mut Vec<u8>,
+    partition: PartitionHash,
+    sort_key: &str,
+    item: &Item<'_>,
+    tokens: &TokenKey,
+    with_etag: bool,
+) {
+    out.extend_from_slice(br#"{"sk":"#);
+    push_string(out, sort_key);
+    out.extend_from_slice(br#","ct":""#);
+    out.extend_from_slice(tokens.seal_item(partition, sort_key, item).as_bytes());
+    out.push(b'"');
+    if with_etag {
+        push_etag(out, item.etag());
+    }
+    out.extend_from_slice(br#","v":"#);
+    push_values(out, item);
+    push_expiries(out, item);
+    out.push(b'}');
+}
+
+fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
+    match value.bytes() {
+        None => out.extend_from_slice(b"null"),
+        Some(bytes) => push_base64(out, bytes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use troupe_base::ids::ActorId;
+    use troupe_causality::{Context, Dot};
+
+    fn item(values: &[Option<&'static str>]) -> Item<'static> {
+        let mut item = Item::empty();
+        for (time, value) in (1..).zip(values) {
+            let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
+            item.write(Dot { actor: ActorId(7), time }, &Context::empty(), value);
+        }
+        item
+    }
+
+    fn check(values: &[Option<&'static str>], expected: &str) {
+        let mut out = Vec::new();
+        push_values(&mut out, &item(values));
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+
+    #[test]
+    fn identical_concurrent_values_appear_once() {
+        check(&[Some("a")], r#"["YQ=="]"#);
+        check(&[Some("")], r#"[""]"#);
+        check(&[None], "[null]");
+        check(&[Some("a"), None, Some("b")], r#"["YQ==",null,"Yg=="]"#);
+        check(&[Some("a"), Some("a"), None, None], r#"["YQ==",null]"#);
+        check(&[None, None], "[null]");
+    }
+
+    #[test]
+    fn an_item_carries_its_key_its_token_and_its_values() {
+        let tokens = TokenKey::new(&[1; 32]);
+        let item = item(&[Some("a")]);
+        let mut out = Vec::new();
+        let partition = PartitionHash([3; 16]);
+        push_item(&mut out, partition, "k\"/é", &item, &tokens, false);
+        let token = tokens.seal_token(partition, "k\"/é", &item.token_context());
+        let expected = format!(r#"{{"sk":"k\"/é","ct":"{token}","v":["YQ=="]}}"#);
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
+    }
+}

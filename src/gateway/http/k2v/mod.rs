@@ -1,0 +1,58 @@
+//! The calls of the K2V API, one file each, and what they share.
+//!
+//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response.
+
+pub(crate) mod accept;
+mod delete_batch;
+mod delete_item;
+mod expiry;
+#[cfg(feature = "fuzzing")]
+pub mod fuzz;
+mod insert_batch;
+mod insert_item;
+mod item_json;
+mod item_version;
+pub(crate) mod listing;
+pub mod openapi;
+mod pages;
+mod poll;
+mod poll_item;
+mod poll_range;
+mod read_batch;
+mod read_index;
+mod read_item;
+mod request;
+mod service;
+mod take;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+pub(crate) use expiry::EXPIRES_HEADER;
+pub(crate) use item_version::{ETAG_COPY, ItemVersion};
+pub(crate) use service::{Admitted, NON_MONOTONIC_HEADER, Outcome, Service, TOKEN_HEADER};
+pub(crate) use watch::LAST_EVENT_ID;
+
+use super::error::ApiError;
+use super::route::Call;
+use troupe_shard::WriteError;
+
+/// Serves a request, or begins to.
+pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    if !request.control.layout.is_assigned() {
+        return Err(WriteError::NoLayout.into());
+    }
+    match request.call {
+        Call::ReadItem => read_item::serve(service, request),
+        Call::PollItem => poll_item::serve(service, request),
+        Call::InsertItem => insert_item::serve(service, request),
+        Call::DeleteItem => delete_item::serve(service, request),
+        Call::ReadIndex => read_index::serve(service, request),
+        Call::InsertBatch => insert_batch::serve(service, request).await,
+        Call::ReadBatch => read_batch::serve(service, request).await,
+        Call::DeleteBatch => delete_batch::serve(service, request).await,
+        Call::Take => take::serve(service, request),
+        Call::Watch => watch::serve(service, request),
+        Call::PollRange => poll_range::serve(service, request).await,
+    }
+}

@@ -1,0 +1,124 @@
+//! The loop that PollItem and PollRange share: subscribe, read, wait.
+
+use super::service::{Admitted, Service};
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::limits::{POLL_TIMEOUT_S_DEFAULT, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_MIN};
+use crate::http::stop::Stopping;
+use actix_web::HttpResponse;
+use std::time::Duration;
+use troupe_base::ids::NodeId;
+use troupe_causality::Expiry;
+use troupe_control::Control;
+use troupe_replication::Replicas;
+use troupe_replication::poll::core::{Effect, Event, PollCore};
+use troupe_replication::poll::read_set::ReadSetSubscription;
+use troupe_shard::Watched;
+
+/// How long a poll waits.
+pub(super) fn poll_timeout(seconds: Option<u64>) -> Duration {
+    let seconds = seconds.unwrap_or(POLL_TIMEOUT_S_DEFAULT);
+    Duration::from_secs(seconds.clamp(POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX))
+}
+
+/// What a poll waits for, for how long, and with which permission.
+pub(super) struct PollTerms {
+    watched: Watched,
+    timeout: Duration,
+    grant: Grant,
+    replicas: Replicas,
+    control: Control,
+    stopping: Stopping,
+}
+
+impl PollTerms {
+    pub(super) fn new(
+        service: &Service,
+        request: &Admitted<'_>,
+        watched: Watched,
+        timeout: Duration,
+    ) -> PollTerms {
+        let (stopping, control) = (service.stopping.clone(), service.control.clone());
+        PollTerms {
+            watched,
+            timeout,
+            grant: request.grant.clone(),
+            replicas: service.replicas.clone(),
+            control,
+            stopping,
+        }
+    }
+}
+
+/// What one read of a poll found.
+pub(super) enum PollRead {
+    /// The answer.
+    Changed(HttpResponse),
+    /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is to be renewed.
+    Unchanged { readers: Vec<NodeId>, expiry: Option<Expiry> },
+}
+
+/// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
+/// before each read.
+pub(super) async fn wait_for_changes(
+    mut terms: PollTerms,
+    mut read: impl AsyncFnMut() -> Result<PollRead, ApiError>,
+) -> Result<HttpResponse, ApiError> {
+    let mut deadline = std::pin::pin!(tokio::time::sleep(terms.grant.shorten(terms.timeout)));
+    let (mut poll, mut effect) = PollCore::start();
+    let (mut subscribed, mut response) = (None::<ReadSetSubscription>, None);
+    let (mut readers, mut expiry) = (Vec::new(), None);
+    loop {
+        let event = match (effect, &mut subscribed) {
+            (Effect::Subscribe, _) | (Effect::Wait, None) => {
+                // The old subscriptions free their slots first.
+                drop(subscribed.take());
+                let layout_changes = terms.control.layout_changes();
+                subscribed =
+                    Some(ReadSetSubscription::new(&terms.replicas, layout_changes, &terms.watched).await?);
+                Event::Subscribed
+            }
+            (Effect::Read, _) => {
+                terms.grant.check(&terms.control)?;
+                match read().await? {
+                    PollRead::Changed(changes) => response = Some(changes),
+                    PollRead::Unchanged { readers: read_at, expiry: next } => {
+                        (readers, expiry) = (read_at, next);
+                    }
+                }
+                Event::ReadDone { has_changes: response.is_some() }
+            }
+            (Effect::Wait, Some(subscribed)) => tokio::select! {
+                biased;
+                event = subscribed.next_event(&terms.replicas, &terms.watched, &readers) => event,
+                () = &mut deadline => Event::TimeIsUp,
+                () = until(expiry, &terms.replicas) => Event::Signalled,
+                () = terms.stopping.wait() => Event::TimeIsUp,
+            },
+            (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {
+                return Ok(response.unwrap_or_else(|| HttpResponse::NotModified().finish()));
+            }
+        };
+        // Effects run one at a time, so the core always has a next one.
+        effect = poll.step(event).unwrap_or(Effect::Wait);
+    }
+}
+
+/// Waits until the cluster's time has reached `expiry`; for ever without one.
+async fn until(expiry: Option<Expiry>, replicas: &Replicas) {
+    let Some(expiry) = expiry else { return std::future::pending().await };
+    tokio::time::sleep(Duration::from_millis(expiry.left_ms(replicas.time().now()))).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_polls_wait_is_clamped_to_what_is_reasonable() {
+        assert_eq!(poll_timeout(None), Duration::from_secs(300));
+        assert_eq!(poll_timeout(Some(0)), Duration::from_secs(1));
+        assert_eq!(poll_timeout(Some(7)), Duration::from_secs(7));
+        assert_eq!(poll_timeout(Some(u64::MAX)), Duration::from_secs(600));
+    }
+}

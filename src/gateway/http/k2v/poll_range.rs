@@ -1,0 +1,157 @@
+//! PollRange: the items of a range that changed since a seen marker, as soon as there are any.
+//!
+//! The poll subscribes, asks the replicas for their positions, and then reads. A commit after the subscription wakes the
+//! poll, and a commit before a position is in the snapshots taken afterwards. So the marker never covers a change that the
+//! client did not receive.
+//!
+//! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace it. So a poll whose
+//! marker is aging is answered with a new one, even without items.
+
+use super::item_json::push_item;
+use super::listing::Listing;
+use super::pages::{PageEnd, Pages, json_response_from, next_page};
+use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
+use super::request::{null_is_false, parse, range_query};
+use super::service::{Admitted, Outcome, Service};
+use crate::http::error::ApiError;
+use crate::http::json::push_string;
+use crate::http::response_budget::ResponseBudget;
+use serde::Deserialize;
+use std::time::Duration;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{Partition, PartitionHash};
+use troupe_causality::{Expiry, SeenMarker, TokenKey};
+use troupe_replication::ReadError;
+use troupe_replication::range_poll::shell::{RangeChange, RangeChanges};
+use troupe_replication::range_poll::{PollVerdict, renewal_of};
+use troupe_shard::Watched;
+use troupe_store::range::KeyRange;
+
+pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let partition = request.partition()?;
+    let tokens = request.control.token_key.clone();
+    let (polled, key) = (partition.clone(), tokens.clone());
+    let PollRange { range, timeout, seen, with_etags } =
+        request.parse(move |body, _| parse_poll_range(body, &polled, &key)).await?;
+    let (replicas, memory) = (service.replicas.clone(), service.response_budget(request));
+    let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
+    Outcome::later(async move {
+        let read = async || {
+            let issued = replicas.time().now().hides_upto;
+            let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
+            let changes =
+                replicas.changes(&partition, range.clone(), seen.clone().unwrap_or_default()).await?;
+            let pages = ChangedItems {
+                changes,
+                issued,
+                tokens: tokens.clone(),
+                partition: partition.hash,
+                with_etags,
+                has_items: false,
+            };
+            respond_if_changed(pages, renewal, &memory).await
+        };
+        wait_for_changes(terms, read).await
+    })
+}
+
+range_query! {
+    /// A range of items to wait for.
+    struct RawPoll {
+        /// How long to wait, in seconds. It has the default and the bounds of a poll of an item.
+        #[serde(default)]
+        timeout: Option<u64>,
+        /// The marker of an earlier response for this range, or for one that contains it.
+        #[serde(default)]
+        seen_marker: Option<String>,
+        /// Whether each item has its `etag`.
+        #[serde(default, deserialize_with = "null_is_false")]
+        etags: bool,
+    }
+}
+
+/// What a poll waits for, validated.
+#[derive(Debug)]
+pub(super) struct PollRange {
+    range: KeyRange,
+    timeout: Duration,
+    /// `None`: the client has seen nothing and waits for nothing.
+    seen: Option<SeenMarker>,
+    with_etags: bool,
+}
+
+/// Reads and validates the whole body.
+pub(super) fn parse_poll_range(
+    body: &[u8],
+    partition: &Partition,
+    tokens: &TokenKey,
+) -> Result<PollRange, ApiError> {
+    let mut poll: RawPoll = parse(body)?;
+    let listing = poll.take_bounds();
+    let seen = poll.seen_marker.map(|marker| tokens.open_marker(partition.hash, &marker)).transpose()?;
+    Ok(PollRange {
+        range: listing.range()?,
+        timeout: poll_timeout(poll.timeout),
+        seen,
+        with_etags: poll.etags,
+    })
+}
+
+/// Reads until the first unseen item, and only then starts a response. Without a time of `renewal`, the client needs a
+/// marker now.
+async fn respond_if_changed(
+    mut pages: ChangedItems,
+    renewal: Option<Expiry>,
+    memory: &ResponseBudget,
+) -> Result<PollRead, ApiError> {
+    let mut first = Vec::new();
+    loop {
+        // One commit may wake thousands of polls. The memory budget lets only a few of them read at a time.
+        let (end, share) = next_page(&mut pages, &mut first, memory).await?;
+        match PollVerdict::of(pages.has_items, end == PageEnd::Last, renewal.is_none()) {
+            PollVerdict::Respond => {
+                return Ok(PollRead::Changed(json_response_from(first, end, pages, share, memory.clone())));
+            }
+            PollVerdict::ReadMore => drop(share),
+            PollVerdict::Unchanged => {
+                return Ok(PollRead::Unchanged { readers: pages.changes.readers(), expiry: renewal });
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// The response body: `{"seenMarker":…,"items":[…]}`.
+struct ChangedItems {
+    changes: RangeChanges,
+    /// When the read began.
+    issued: WallMs,
+    tokens: TokenKey,
+    partition: PartitionHash,
+    with_etags: bool,
+    has_items: bool,
+}
+
+impl Pages for ChangedItems {
+    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
+        let ChangedItems { changes, issued, tokens, partition, with_etags, has_items } = self;
+        let mut emit = |change: RangeChange<'_>| match change {
+            RangeChange::Marker(marker) => {
+                out.extend_from_slice(br#"{"seenMarker":"#);
+                push_string(out, &tokens.seal_marker(*partition, &marker.issued_at(*issued)));
+                out.extend_from_slice(br#","items":["#);
+            }
+            RangeChange::Item(sort_key, item) => {
+                if std::mem::replace(has_items, true) {
+                    out.push(b',');
+                }
+                push_item(out, *partition, sort_key, item, tokens, *with_etags);
+            }
+        };
+        if !changes.next_page(item_bytes_max, &mut emit).await? {
+            return Ok(PageEnd::More);
+        }
+        out.extend_from_slice(b"]}");
+        Ok(PageEnd::Last)
+    }
+}

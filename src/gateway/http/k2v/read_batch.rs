@@ -1,0 +1,255 @@
+//! ReadBatch: many ranges, read page by page while they are sent.
+
+use super::item_json::push_item;
+use super::listing::{Listing, push_bounds, push_tail, single_item};
+use super::pages::{PageEnd, Pages, json_response};
+use super::request::{null_is_false, parse_list, range_query};
+use super::service::{Admitted, Outcome, Service};
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::json::{push_bool, push_optional_number, push_string};
+use crate::http::limits::BATCH_QUERIES_MAX;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use troupe_base::ids::Partition;
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_causality::{Item, TokenKey};
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_replication::{ReadError, Replicas};
+use troupe_store::range::KeyRange;
+
+pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let queries = request.parse(parse_read_batch).await?;
+    for query in &queries {
+        request.count(Some(&query.partition));
+    }
+    let tokens = request.control.token_key.clone();
+    let pages = ReadBatchPages::new(service.readers(request)?, tokens, queries);
+    Outcome::later(json_response(pages, service.response_budget(request)))
+}
+
+range_query! {
+    /// A range of items to read.
+    struct RawQuery {
+        /// The partition.
+        partition_key: String,
+        /// The maximum number of items, counted after filtering.
+        #[serde(default)]
+        limit: Option<u64>,
+        /// Whether keys descend from `start`.
+        #[serde(default, deserialize_with = "null_is_false")]
+        reverse: bool,
+        /// Only the item `start`. It forbids `prefix`, `end`, `limit` and `reverse`.
+        #[serde(default, deserialize_with = "null_is_false")]
+        single_item: bool,
+        /// Only items that hold several values.
+        #[serde(default, deserialize_with = "null_is_false")]
+        conflicts_only: bool,
+        /// Also items that hold nothing but tombstones.
+        #[serde(default, deserialize_with = "null_is_false")]
+        tombstones: bool,
+        /// Whether each item has its `etag`.
+        #[serde(default, deserialize_with = "null_is_false")]
+        etags: bool,
+    }
+}
+
+/// One query, validated.
+#[derive(Debug)]
+pub(super) struct ReadQuery {
+    partition: Partition,
+    listing: Listing,
+    range: KeyRange,
+    is_single_item: bool,
+    conflicts_only: bool,
+    with_tombstones: bool,
+    with_etags: bool,
+}
+
+/// Reads and validates the whole body.
+pub(super) fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
+    let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
+    let validated = queries.into_iter().enumerate().map(|(at, query)| {
+        ReadQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+    });
+    validated.collect()
+}
+
+impl ReadQuery {
+    fn new(mut query: RawQuery, grant: &Grant) -> Result<ReadQuery, ApiError> {
+        let listing = Listing { limit: query.limit, reverse: query.reverse, ..query.take_bounds() };
+        let range = if query.single_item { single_item(&listing)? } else { listing.range()? };
+        Ok(ReadQuery {
+            partition: grant.partition(&query.partition_key)?,
+            listing,
+            range,
+            is_single_item: query.single_item,
+            conflicts_only: query.conflicts_only,
+            with_tombstones: query.tombstones,
+            with_etags: query.etags,
+        })
+    }
+
+    fn reader(&self) -> ItemsReader {
+        let filter = ItemFilter {
+            with_tombstones: self.with_tombstones,
+            conflicts_only: self.conflicts_only,
+            ..ItemFilter::default()
+        };
+        let limit = if self.is_single_item { None } else { self.listing.limit };
+        ItemsReader::new(Selection::Range(self.range.clone()), filter, limit)
+    }
+}
+
+/// The answers to the queries of a ReadBatch.
+///
+/// Queries of one partition are read together, so that they share a snapshot. An answer that is read ahead of its turn
+/// is kept only until the page is sent, because no budget counts it.
+struct ReadBatchPages {
+    replicas: Replicas,
+    tokens: TokenKey,
+    queries: Vec<ReadQuery>,
+    /// The position of the query that is being answered.
+    at: usize,
+    /// Its reader, once its answer has begun.
+    reader: Option<ItemsReader>,
+    /// Whether a group reaches past queries of other partitions. Only the first page of a call that may fit into it does
+    /// that: later ones would drop most of what they had read.
+    groups_across: bool,
+}
+
+/// The answer to a query, or its beginning, before its turn.
+struct EarlyAnswer {
+    json: Vec<u8>,
+    reader: ItemsReader,
+    progress: ReadProgress,
+}
+
+impl ReadBatchPages {
+    fn new(replicas: Replicas, tokens: TokenKey, queries: Vec<ReadQuery>) -> ReadBatchPages {
+        let groups_across = queries.len() <= PAGE_ITEMS_MAX;
+        ReadBatchPages { replicas, tokens, queries, at: 0, reader: None, groups_across }
+    }
+
+    /// The positions of the current query and of those that are read with it.
+    fn group(&self, early: &BTreeMap<usize, EarlyAnswer>) -> Vec<usize> {
+        let partition = self.queries[self.at].partition.hash;
+        let is_member = |at: &usize| self.queries[*at].partition.hash == partition && !early.contains_key(at);
+        let next = (self.at..self.queries.len()).take(PAGE_ITEMS_MAX);
+        if self.groups_across {
+            next.filter(is_member).collect()
+        } else {
+            next.take_while(is_member).collect()
+        }
+    }
+
+    /// Reads the current query into `out`, and the others of its group into `early`.
+    async fn read_group(
+        &mut self,
+        out: &mut Vec<u8>,
+        early: &mut BTreeMap<usize, EarlyAnswer>,
+        limits: PageLimits,
+        budget: &mut PageBudget,
+    ) -> Result<ReadProgress, ReadError> {
+        let group = self.group(early);
+        let mut readers: Vec<ItemsReader> = group.iter().map(|at| self.queries[*at].reader()).collect();
+        if let Some(reader) = self.reader.take() {
+            readers[0] = reader;
+        }
+        let mut has_items: Vec<bool> = readers.iter().map(|reader| reader.emitted() > 0).collect();
+        let mut jsons = vec![Vec::new(); group.len() - 1];
+        let partition = &self.queries[self.at].partition;
+        let mut emit = |member: usize, sort_key: &str, item: &Item<'_>| {
+            let json = if member == 0 { &mut *out } else { &mut jsons[member - 1] };
+            if std::mem::replace(&mut has_items[member], true) {
+                json.push(b',');
+            }
+            push_item(
+                json,
+                partition.hash,
+                sort_key,
+                item,
+                &self.tokens,
+                self.queries[group[member]].with_etags,
+            );
+        };
+        // The group has a budget of its own, so that the end of a page does not split it.
+        let mut own = PageBudget::new(limits);
+        let read = self.replicas.read_ranges(partition, &mut readers, limits, &mut own, &mut emit).await;
+        budget.take_used(&own, limits);
+        let mut readers = readers.into_iter();
+        self.reader = readers.next();
+        let mut results = read?;
+        if results.len() < group.len() || results.last() == Some(&ReadProgress::More) {
+            // The group did not fit. Queries that come later get another chance to be read with their neighbours.
+            results.truncate(group.iter().zip(self.at..).take_while(|(at, next)| *at == next).count());
+        }
+        let mut results = results.into_iter();
+        let progress = results.next().unwrap_or(ReadProgress::More);
+        for ((at, json), (reader, progress)) in group[1..].iter().zip(jsons).zip(readers.zip(results)) {
+            early.insert(*at, EarlyAnswer { json, reader, progress });
+        }
+        Ok(progress)
+    }
+
+    async fn write_page(&mut self, out: &mut Vec<u8>, limits: PageLimits) -> Result<PageEnd, ReadError> {
+        let (mut budget, mut early) = (PageBudget::new(limits), BTreeMap::new());
+        while let Some(query) = self.queries.get(self.at) {
+            let answer: Option<EarlyAnswer> = early.remove(&self.at);
+            if answer.is_none() && budget.is_spent() {
+                return Ok(PageEnd::More);
+            }
+            if self.reader.is_none() {
+                out.push(if self.at == 0 { b'[' } else { b',' });
+                push_head(out, query);
+            }
+            let progress = match answer {
+                Some(EarlyAnswer { json, reader, progress }) => {
+                    out.extend_from_slice(&json);
+                    self.reader = Some(reader);
+                    progress
+                }
+                None => self.read_group(out, &mut early, limits, &mut budget).await?,
+            };
+            match progress {
+                ReadProgress::More => return Ok(PageEnd::More),
+                ReadProgress::End => push_tail(out, None),
+                ReadProgress::Limit(next_start) => push_tail(out, Some(&next_start)),
+            }
+            (self.at, self.reader) = (self.at + 1, None);
+            budget.take(QUERY_WEIGHT);
+        }
+        out.extend_from_slice(if self.at == 0 { b"[]" } else { b"]" });
+        Ok(PageEnd::Last)
+    }
+}
+
+impl Pages for ReadBatchPages {
+    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
+        let end = self.write_page(out, PageLimits { item_bytes_max, ..PageLimits::default() }).await;
+        self.groups_across = false;
+        end
+    }
+}
+
+/// What a query costs a page even if it finds nothing, in bytes: its echo and its snapshot.
+const QUERY_WEIGHT: usize = 256;
+
+fn push_head(out: &mut Vec<u8>, query: &ReadQuery) {
+    out.extend_from_slice(br#"{"partitionKey":"#);
+    push_string(out, query.partition.key.as_str());
+    out.push(b',');
+    push_bounds(out, &query.listing);
+    out.extend_from_slice(br#","limit":"#);
+    push_optional_number(out, query.listing.limit);
+    out.extend_from_slice(br#","reverse":"#);
+    push_bool(out, query.listing.reverse);
+    out.extend_from_slice(br#","singleItem":"#);
+    push_bool(out, query.is_single_item);
+    out.extend_from_slice(br#","conflictsOnly":"#);
+    push_bool(out, query.conflicts_only);
+    out.extend_from_slice(br#","tombstones":"#);
+    push_bool(out, query.with_tombstones);
+    out.extend_from_slice(br#","items":["#);
+}

@@ -1,0 +1,137 @@
+//! ReadIndex: the partitions of a bucket with their counters, merged from all lanes or replicas in key order.
+
+use super::listing::{Listing, push_bounds, push_tail};
+use super::pages::{PageEnd, Pages, json_response};
+use super::service::{Admitted, Outcome, Service};
+use crate::http::error::ApiError;
+use crate::http::json::{push_bool, push_number, push_optional_number, push_string};
+use crate::http::query::Query;
+use troupe_replication::ReadError;
+use troupe_replication::index::shell::{IndexEntry, IndexPages};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits};
+use troupe_store::counters::PartitionCounters;
+
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    request.count(None);
+    let listing = parse_read_index(&request.query)?;
+    let index = service.replicas.index(
+        request.grant.bucket(),
+        request.grant.partition_range(&listing)?,
+        listing.limit,
+    );
+    let pages = ReadIndexPages { head: Some(listing), index, has_rows: false };
+    Outcome::later(json_response(pages, service.response_budget(request)))
+}
+
+/// Reads the parameters of the listing from the query string.
+pub(super) fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
+    let limit = match query.limit.as_deref() {
+        None => None,
+        Some(limit) => Some(non_negative(limit).ok_or(ApiError::Parameter {
+            name: "limit",
+            rule: "must be a whole number that is not negative",
+        })?),
+    };
+    let reverse = match query.reverse.as_deref() {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => return Err(ApiError::Parameter { name: "reverse", rule: "must be true or false" }),
+    };
+    Ok(Listing {
+        prefix: query.prefix.as_deref().map(str::to_owned),
+        start: query.start.as_deref().map(str::to_owned),
+        end: query.end.as_deref().map(str::to_owned),
+        limit,
+        reverse,
+    })
+}
+
+/// Reads digits; `None` for anything else, a sign included, and for what does not fit.
+fn non_negative(digits: &str) -> Option<u64> {
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+}
+
+/// The response body.
+struct ReadIndexPages {
+    /// The parameters to echo, until the first page has done so.
+    head: Option<Listing>,
+    index: IndexPages,
+    has_rows: bool,
+}
+
+impl Pages for ReadIndexPages {
+    async fn next_page(&mut self, out: &mut Vec<u8>, _: usize) -> Result<PageEnd, ReadError> {
+        if let Some(listing) = self.head.take() {
+            push_head(out, &listing);
+        }
+        let mut budget = PageBudget::new(PageLimits::default());
+        while !budget.is_spent() {
+            match self.index.next().await? {
+                IndexEntry::Partition(key, counters) => {
+                    if std::mem::replace(&mut self.has_rows, true) {
+                        out.push(b',');
+                    }
+                    budget.take(key.len());
+                    push_row(out, &key, counters);
+                }
+                IndexEntry::End(next_start) => {
+                    push_tail(out, next_start.as_deref());
+                    return Ok(PageEnd::Last);
+                }
+            }
+        }
+        Ok(PageEnd::More)
+    }
+}
+
+fn push_head(out: &mut Vec<u8>, listing: &Listing) {
+    out.push(b'{');
+    push_bounds(out, listing);
+    out.extend_from_slice(br#","limit":"#);
+    push_optional_number(out, listing.limit);
+    out.extend_from_slice(br#","reverse":"#);
+    push_bool(out, listing.reverse);
+    out.extend_from_slice(br#","partitionKeys":["#);
+}
+
+fn push_row(out: &mut Vec<u8>, key: &str, counters: PartitionCounters) {
+    out.extend_from_slice(br#"{"pk":"#);
+    push_string(out, key);
+    for (name, count) in [
+        (&br#","entries":"#[..], counters.entries),
+        (br#","conflicts":"#, counters.conflicts),
+        (br#","values":"#, counters.values),
+        (br#","bytes":"#, counters.bytes),
+    ] {
+        out.extend_from_slice(name);
+        push_number(out, count);
+    }
+    out.push(b'}');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(query: &str, expected: Result<(Option<u64>, bool), &str>) {
+        let query = Query::parse(query).unwrap();
+        let parsed = parse_read_index(&query).map(|listing| (listing.limit, listing.reverse));
+        assert_eq!(parsed.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
+    }
+
+    #[test]
+    fn limit_is_digits_and_reverse_a_truth_value() {
+        const LIMIT: &str = "the query parameter 'limit' must be a whole number that is not negative";
+        const REVERSE: &str = "the query parameter 'reverse' must be true or false";
+        check("", Ok((None, false)));
+        check("limit=0&reverse=true", Ok((Some(0), true)));
+        check("limit=18446744073709551615", Ok((Some(u64::MAX), false)));
+        check("limit=18446744073709551616", Err(LIMIT));
+        for limit in ["", "-1", "%2B1", "1.0", "1e3", "%201", "٣"] {
+            check(&format!("limit={limit}"), Err(LIMIT));
+        }
+        for reverse in ["", "1", "True", "yes"] {
+            check(&format!("reverse={reverse}"), Err(REVERSE));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! ReadItem, and the form in which an item is answered.
+
+use super::ItemVersion;
+use super::accept::Accept;
+use super::expiry::{EXPIRES_HEADER, expires_header};
+use super::item_json::push_values;
+use super::poll::PollRead;
+use super::service::{Admitted, JSON, Outcome, Service};
+use crate::budget::Share;
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::http::error::ApiError;
+use crate::http::preconditions::{Preconditions, ReadVerdict};
+use crate::http::response_budget::{ResponseBudget, settle_any};
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use actix_web::{HttpResponse, HttpResponseBuilder};
+use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_causality::{Item, TokenKey, Value};
+use troupe_replication::Replicas;
+
+const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
+
+/// Responds with the item's current state.
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let item = RequestedItem::new(service, request)?;
+    let preconditions = Preconditions::of(request.head.headers())?;
+    Outcome::later(async move {
+        let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
+        let ((response, _), share) = item.read(respond).await?;
+        Ok(settle_any(response?, share))
+    })
+}
+
+/// The item that a ReadItem or PollItem names, with everything needed to respond.
+pub(super) struct RequestedItem {
+    pub(super) key: ItemKey,
+    partition: Partition,
+    accept: Accept,
+    replicas: Replicas,
+    tokens: TokenKey,
+    memory: ResponseBudget,
+}
+
+impl RequestedItem {
+    pub(super) fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
+        let accept = Accept::of(request.head)?;
+        let (partition, sort_key) = request.item()?;
+        Ok(RequestedItem {
+            key: ItemKey { partition: partition.hash, sort_key },
+            partition,
+            accept,
+            replicas: service.readers(request)?,
+            tokens: request.control.token_key.clone(),
+            memory: service.response_budget(request),
+        })
+    }
+
+    /// Reads the item, and makes its response if it `is_wanted`.
+    pub(super) async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
+        let render = |item: &Item<'_>| {
+            let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
+            let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
+            (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), next)
+        };
+        let (((response, expiry), readers), share) = self.read(render).await?;
+        Ok(match response {
+            Some(response) => PollRead::Changed(settle_any(response, share)),
+            None => PollRead::Unchanged { readers, expiry },
+        })
+    }
+
+    async fn read<T>(
+        &self,
+        render: impl Fn(&Item<'_>) -> T,
+    ) -> Result<((T, Vec<NodeId>), Option<Share>), ApiError> {
+        let RequestedItem { key, partition, replicas, memory, .. } = self;
+        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
+        memory.read(UNCOUNTED_BYTES_MAX, read).await
+    }
+
+    /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a success.
+    fn respond_on(&self, preconditions: &Preconditions, item: &Item<'_>) -> Result<HttpResponse, ApiError> {
+        let version = || ItemVersion::of(&self.key, item, &self.tokens);
+        // An item without siblings was never written, or its tombstone was collected.
+        if item.sibling_count() == 0 {
+            return Err(ApiError::NoSuchKey(version()));
+        }
+        let is_success = || !matches!(self.accept, Accept::Octets) || item.values().len() == 1;
+        match preconditions.judge_read(item.etag()) {
+            ReadVerdict::NotModified if is_success() => {
+                Ok(version().response(StatusCode::NOT_MODIFIED).finish())
+            }
+            ReadVerdict::Failed if is_success() => Err(ApiError::PreconditionFailed(version())),
+            ReadVerdict::Respond | ReadVerdict::NotModified | ReadVerdict::Failed => {
+                Ok(answer(&self.key, item, self.accept, &self.tokens))
+            }
+        }
+    }
+}
+
+/// The most that an answer with the item takes.
+fn answer_bytes(item: &Item<'_>) -> usize {
+    let value = |value: &Value<'_>| value.bytes().map_or(5, |bytes| bytes.len().div_ceil(3) * 4 + 3);
+    item.siblings().map(|(_, sibling)| value(sibling)).sum::<usize>() + 2
+}
+
+/// The answer for an item, by the table of the protocol: what the client accepts against how many values there are.
+/// An absent item, which only a poll answers with, counts as deleted.
+fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> HttpResponse {
+    let mut siblings = item.siblings();
+    let first = siblings.next().map(|(_, value)| value);
+    let is_single = match (first, siblings.next()) {
+        (_, None) => true,
+        (_, Some(_)) => item.values().len() == 1,
+    };
+    let with_token = |status| -> HttpResponseBuilder {
+        let mut response = ItemVersion::of(key, item, tokens).response(status);
+        // Both formats share the ETag, so a cache that revalidated one could serve it for the other.
+        response.insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")));
+        if let Some(expires) = expires_header(item) {
+            response.insert_header((EXPIRES_HEADER, expires));
+        }
+        response
+    };
+    match (accept, is_single, first.and_then(Value::bytes)) {
+        (Accept::Octets | Accept::Either, true, Some(bytes)) => {
+            with_token(StatusCode::OK).insert_header((CONTENT_TYPE, OCTETS)).body(bytes.to_vec())
+        }
+        // Garage's clients look at the type before they look at the status.
+        (Accept::Octets | Accept::Either, true, None) => {
+            with_token(StatusCode::NO_CONTENT).insert_header((CONTENT_TYPE, OCTETS)).finish()
+        }
+        (Accept::Octets, false, _) => with_token(StatusCode::CONFLICT).finish(),
+        (Accept::Json, _, _) | (Accept::Either, false, _) => {
+            let mut body = Vec::with_capacity(answer_bytes(item));
+            match first {
+                Some(_) => push_values(&mut body, item),
+                None => body.extend_from_slice(b"[null]"),
+            }
+            with_token(StatusCode::OK).insert_header((CONTENT_TYPE, JSON)).body(body)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::k2v::service::TOKEN_HEADER;
+    use actix_web::body::{MessageBody, to_bytes};
+    use troupe_base::ids::{ActorId, PartitionHash, SortKey};
+    use troupe_causality::{Context, Dot};
+
+    fn item(values: &[Option<&'static str>]) -> Item<'static> {
+        let mut item = Item::empty();
+        for (time, value) in (1..).zip(values) {
+            let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
+            item.write(Dot { actor: ActorId(7), time }, &Context::empty(), value);
+        }
+        item
+    }
+
+    const JSON: Option<&str> = Some("application/json");
+    const OCTETS: Option<&str> = Some("application/octet-stream");
+
+    fn key() -> ItemKey {
+        ItemKey { partition: PartitionHash([3; 16]), sort_key: SortKey::new("sk").unwrap() }
+    }
+
+    async fn check(
+        values: &[Option<&'static str>],
+        accept: Accept,
+        status: u16,
+        content_type: Option<&str>,
+        body: &str,
+    ) {
+        let (item, tokens) = (item(values), TokenKey::new(&[1; 32]));
+        let response = answer(&key(), &item, accept, &tokens);
+        let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
+        let token = tokens.seal_token(key().partition, key().sort_key.as_str(), &item.token_context());
+        assert_eq!(header(TOKEN_HEADER), Some(token));
+        assert_eq!(header(CONTENT_TYPE).as_deref(), content_type, "{values:?} {accept:?}");
+        assert_eq!(response.status().as_u16(), status, "{values:?} {accept:?}");
+        let bytes = to_bytes(response.into_body().boxed()).await.unwrap();
+        assert_eq!(bytes, body, "{values:?} {accept:?}");
+    }
+
+    #[actix_web::test]
+    async fn the_accept_table_holds() {
+        check(&[Some("a")], Accept::Json, 200, JSON, r#"["YQ=="]"#).await;
+        check(&[None], Accept::Json, 200, JSON, "[null]").await;
+        check(&[Some("a"), None], Accept::Json, 200, JSON, r#"["YQ==",null]"#).await;
+
+        check(&[Some("a")], Accept::Octets, 200, OCTETS, "a").await;
+        check(&[Some("")], Accept::Octets, 200, OCTETS, "").await;
+        check(&[None], Accept::Octets, 204, OCTETS, "").await;
+        check(&[Some("a"), Some("b")], Accept::Octets, 409, None, "").await;
+
+        check(&[Some("a")], Accept::Either, 200, OCTETS, "a").await;
+        check(&[None], Accept::Either, 204, OCTETS, "").await;
+        check(&[Some("a"), Some("b")], Accept::Either, 200, JSON, r#"["YQ==","Yg=="]"#).await;
+    }
+
+    #[actix_web::test]
+    async fn equal_concurrent_values_are_one_value() {
+        check(&[Some("a"), Some("a")], Accept::Octets, 200, OCTETS, "a").await;
+        check(&[None, None], Accept::Either, 204, OCTETS, "").await;
+    }
+}

@@ -1,0 +1,200 @@
+//! What every K2V call receives: the node's services and the admitted request.
+
+use super::ItemVersion;
+use crate::budget::Budget;
+use crate::http::body::process;
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::query::Query;
+use crate::http::response_budget::ResponseBudget;
+use crate::http::route::{Call, Target};
+use crate::http::stop::Stopping;
+use crate::metrics::Top;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::{HttpRequest, HttpResponse};
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use std::cell::OnceCell;
+use std::sync::Arc;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_causality::{Context, Value};
+use troupe_control::{Control, ControlSnapshot};
+use troupe_replication::Replicas;
+use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError};
+
+/// Carries a causality token in either direction.
+pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
+
+/// With `true`, a read does not wait for its repair.
+pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
+
+/// The type of every answer that is not raw bytes. Clients compare it by equality.
+pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
+
+/// What calls are served with.
+#[derive(Clone)]
+pub(crate) struct Service {
+    /// The replicas of all shards.
+    pub(crate) replicas: Replicas,
+    /// Longest value in bytes.
+    pub(crate) value_bytes_max: usize,
+    /// Buckets, keys, permissions, layout.
+    pub(crate) control: Control,
+    /// Whether polls should give up.
+    pub(crate) stopping: Stopping,
+    /// Memory for answers.
+    pub(crate) answers: Arc<Budget>,
+    /// Memory for requests.
+    pub(crate) requests: Arc<Budget>,
+}
+
+/// A request that may be served: signed by a key with the permission, its body read and compared with its digest.
+pub(crate) struct Admitted<'r> {
+    /// What it asks for.
+    pub(crate) call: Call,
+    /// Where, and what lets it do so.
+    pub(crate) grant: Grant,
+    /// The path.
+    pub(crate) target: Target<'r>,
+    /// The query string.
+    pub(crate) query: Query<'r>,
+    /// The head, for the headers that only some calls look at.
+    pub(crate) head: &'r HttpRequest,
+    /// The whole body.
+    pub(crate) body: &'r Bytes,
+    /// Whether the request is a presigned URL that lets its holder choose the body.
+    pub(crate) is_body_open: bool,
+    /// The control plane that the request was authorised by.
+    pub(crate) control: &'r ControlSnapshot,
+    /// The node's region, which every error names.
+    pub(crate) region: &'r str,
+    /// Where its operations are counted.
+    pub(crate) top: &'r Top,
+    /// The first partition that was counted, for the log.
+    pub(crate) first_partition: &'r OnceCell<Partition>,
+}
+
+/// What became of a request whose body was read.
+pub(crate) enum Outcome {
+    /// Its head needs no replica.
+    Now(HttpResponse),
+    /// It waits for replicas. It holds nothing of the request that it does not need: polls wait long.
+    Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
+}
+
+impl Outcome {
+    /// For an answer that has to wait.
+    pub(super) fn later(
+        answer: impl Future<Output = Result<HttpResponse, ApiError>> + 'static,
+    ) -> Result<Outcome, ApiError> {
+        Ok(Outcome::Later(Box::pin(answer)))
+    }
+}
+
+impl Admitted<'_> {
+    /// Counts one operation on a partition, or on the bucket's index.
+    pub(super) fn count(&self, partition: Option<&Partition>) {
+        self.top.count(self.grant.key, self.grant.bucket(), partition, self.call.access());
+        if let Some(partition) = partition {
+            self.first_partition.get_or_init(|| partition.clone());
+        }
+    }
+
+    /// Parses a body that may be large.
+    pub(super) async fn parse<T: Send + 'static>(
+        &self,
+        parse: impl FnOnce(&[u8], &Grant) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let grant = self.grant.clone();
+        process(self.body, move |body| parse(body, &grant)).await
+    }
+
+    /// The partition that the path names. Counts one operation on it.
+    pub(super) fn partition(&self) -> Result<Partition, ApiError> {
+        let partition = self.grant.partition(self.target.partition_key.as_deref().unwrap_or_default())?;
+        self.count(Some(&partition));
+        Ok(partition)
+    }
+
+    /// The item that path and query name.
+    pub(super) fn item(&self) -> Result<(Partition, SortKey), ApiError> {
+        let sort_key = self
+            .query
+            .sort_key
+            .as_deref()
+            .ok_or(ApiError::Parameter { name: "sort_key", rule: "is missing: it names the item" })?;
+        Ok((self.partition()?, SortKey::new(sort_key)?))
+    }
+
+    /// The causality token of a write.
+    pub(super) fn token(&self) -> Result<Option<&str>, ApiError> {
+        let mut tokens = self.head.headers().get_all(TOKEN_HEADER);
+        let rule = |rule| ApiError::Header { name: "x-garage-causality-token", rule };
+        match (tokens.next(), tokens.next()) {
+            (None, _) => Ok(None),
+            (Some(token), None) => {
+                token.to_str().map(Some).map_err(|_| rule("must be the causality token of a read, unchanged"))
+            }
+            (Some(_), Some(_)) => Err(rule("must be sent once")),
+        }
+    }
+}
+
+impl Service {
+    /// The memory budget for the response.
+    pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
+        ResponseBudget::new(&self.answers, request.grant.key)
+    }
+
+    /// The replicas, as the request wants them read.
+    pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
+        let mut values = request.head.headers().get_all(NON_MONOTONIC_HEADER).map(HeaderValue::as_bytes);
+        match (values.next(), values.next()) {
+            (None | Some(b"false"), None) => Ok(self.replicas.clone()),
+            (Some(b"true"), None) => Ok(self.replicas.non_monotonic()),
+            _ => Err(ApiError::Header {
+                name: "x-garage-non-monotonic-read",
+                rule: "must be sent once, as 'true' or 'false'",
+            }),
+        }
+    }
+
+    /// Writes the item that the request names: what InsertItem and DeleteItem have in common.
+    pub(super) fn write_item(
+        &self,
+        request: &Admitted<'_>,
+        condition: Option<Condition>,
+        value: Value<'static>,
+    ) -> Result<Outcome, ApiError> {
+        let (partition, sort_key) = request.item()?;
+        let tokens = request.control.token_key.clone();
+        if condition.is_some() {
+            // The outcome of a condition tells what the item is.
+            request.grant.require_read()?;
+        }
+        let context = match request.token()? {
+            Some(_) if condition.is_some() => return Err(ApiError::TokenAndCondition),
+            Some(token) => tokens.open_token(partition.hash, sort_key.as_str(), token)?,
+            None => Context::empty(),
+        };
+        let shard = partition.shard();
+        let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
+        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value, condition }]);
+        Outcome::later(async move {
+            let ItemWrite { partition, sort_key, .. } = &writes[0];
+            let version = |context, etag| ItemVersion::seal(partition.hash, sort_key, context, etag, &tokens);
+            match replicas.write(&layout, shard, Arc::clone(&writes)).await.as_deref() {
+                Ok([receipt]) => {
+                    Ok(version(&receipt.context, receipt.etag).response(StatusCode::NO_CONTENT).finish())
+                }
+                // Only a faulty peer sends another number of receipts.
+                Ok(_) => Err(WriteError::Unknown(UnknownCause::Remote).into()),
+                Err(WriteError::ConditionFailed(failed)) if failed.len() == 1 => {
+                    Err(ApiError::PreconditionFailed(version(&failed[0].context, failed[0].etag)))
+                }
+                Err(error) => Err(error.clone().into()),
+            }
+        })
+    }
+}

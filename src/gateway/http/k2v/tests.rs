@@ -1,0 +1,248 @@
+//! Calls on a node in memory. A test can hold a call between two of its steps, and the clock is virtual.
+
+use super::{Admitted, Outcome, Service, serve};
+use crate::budget::Budgets;
+use crate::http::error::ApiError;
+use crate::http::grant::{Grant, Requester};
+use crate::http::query::Query;
+use crate::http::route::{Target, route};
+use crate::http::sigv4::{Authenticated, PayloadCheck};
+use crate::http::stop::{StopSignal, stop_signal};
+use crate::metrics::Top;
+use actix::Arbiter;
+use actix_web::HttpResponse;
+use actix_web::body::{BoxBody, MessageBody, to_bytes};
+use actix_web::test::TestRequest;
+use futures_util::future::{LocalBoxFuture, poll_immediate};
+use serde_json::{Value, json};
+use std::cell::OnceCell;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT};
+use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
+use troupe_control::{Command, Control, ControlOptions, KeyId};
+use troupe_replication::Replicas;
+use troupe_shard::{ShardLimits, ShardParts, Shards};
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::{Epoch, Store};
+use troupe_test_kit::store::memory_store;
+use troupe_transport::NoPeers;
+
+const NODE: NodeId = NodeId([1; 32]);
+
+/// The key of the call under test, which the test may revoke.
+const CALLER: KeyId = KeyId([1; 12]);
+
+/// The key that prepares and inspects the bucket.
+const OWNER: KeyId = KeyId([2; 12]);
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+type Answer = LocalBoxFuture<'static, Result<HttpResponse, ApiError>>;
+
+/// A node with the bucket `app`, whose partition `p` has items.
+struct Scene {
+    service: Service,
+    _running: StopSignal,
+}
+
+impl Scene {
+    async fn with_items(count: usize) -> Scene {
+        let (store, arbiter) = (Arc::new(memory_store(Epoch(1))), Arbiter::current());
+        let lane = LaneActor::start_on(&arbiter, store.clone(), Box::new(|reason| panic!("{reason}")));
+        let (lane, peers) = (LaneHandle::new(lane.recipient()), NoPeers::peers());
+        let control = provisioned_control(lane.clone()).await;
+        let parts = ShardParts {
+            node: NODE,
+            peers: Arc::clone(&peers),
+            clock: ClusterClock::start(),
+            limits: ShardLimits::default(),
+            lanes: vec![(store as Arc<dyn Store>, lane)],
+            threads: vec![arbiter],
+            may_vote: Arc::new(|_| true),
+            has_peers: Arc::new(|_| false),
+            quotas: Arc::new(|_| None),
+        };
+        let shards = Shards::start(parts, &mut rand::rng()).unwrap();
+        let source = control.clone();
+        let (replicas, _) =
+            Replicas::new(NODE, shards, peers, Arc::new(move || source.snapshot().layout.clone()));
+        let ((running, stopping), Budgets { requests, answers }) = (stop_signal(), Budgets::default());
+        let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
+        let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
+        let scene = Scene { service, _running: running };
+        let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
+        scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
+        scene
+    }
+
+    /// Admits a POST. The call goes on only while its answer is polled.
+    async fn admit(&self, key: KeyId, uri: &str, body: &Value) -> Answer {
+        let head = TestRequest::post().uri(uri).to_http_request();
+        let (target, query) =
+            (Target::parse(head.path()).unwrap(), Query::parse(head.query_string()).unwrap());
+        let (call, control) = (route("POST", &target, &query).unwrap(), self.service.control.snapshot());
+        let signed =
+            Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
+        let admitted = Admitted {
+            call,
+            grant: Grant::new(&control, &Requester::new(&signed).unwrap(), "app", call.access()).unwrap(),
+            target,
+            query,
+            head: &head,
+            body: &body.to_string().into(),
+            is_body_open: false,
+            control: &control,
+            region: "garage",
+            top: &Top::default(),
+            first_partition: &OnceCell::new(),
+        };
+        match serve(&self.service, &admitted).await.unwrap() {
+            Outcome::Now(response) => Box::pin(std::future::ready(Ok(response))),
+            Outcome::Later(answer) => answer,
+        }
+    }
+
+    async fn revoke(&self) {
+        self.service.control.change(Command::DeleteKey { id: CALLER }).await.unwrap();
+    }
+
+    async fn items(&self) -> usize {
+        let answer = self.admit(OWNER, "/app?search", &json!([{ "partitionKey": "p" }])).await.await.unwrap();
+        let pages: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+        pages[0]["items"].as_array().unwrap().len()
+    }
+
+    /// Opens a watch, and returns it with its events up to `ready`.
+    async fn watch(&self, query: &Value) -> (BoxBody, String) {
+        let mut stream = self.admit(CALLER, "/app?watch", query).await.await.unwrap().into_body();
+        let mut events = String::new();
+        while !events.contains("event: ready") {
+            events += &next_chunk(&mut stream).await.1;
+        }
+        (stream, events)
+    }
+}
+
+async fn provisioned_control(lane: LaneHandle) -> Control {
+    let options = ControlOptions {
+        node: NODE,
+        first_parameters: LayoutParameters::replicated(1),
+        token_key: [7; 32],
+        incarnation: Incarnation(1),
+        has_peers: false,
+        node_key: [1; 32],
+    };
+    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(drop), options).await.unwrap();
+    let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+    let provision = |id| Command::Provision {
+        bucket: Some(("app".parse().unwrap(), BucketId([1; 32]))),
+        key: Some((id, "5e".repeat(32).parse().unwrap(), "key".parse().unwrap())),
+    };
+    for command in [
+        Command::StageLayout { roles: vec![(NODE, StagedRole::Assign(role))], parameters: None },
+        Command::ApplyLayout { version: 1 },
+        provision(CALLER),
+        provision(OWNER),
+    ] {
+        control.change(command).await.unwrap();
+    }
+    control
+}
+
+/// The seconds of silence, and the text that ends it.
+async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
+    let asked = Instant::now();
+    let chunk = std::future::poll_fn(|context| Pin::new(&mut *stream).poll_next(context));
+    let chunk = tokio::time::timeout(60 * MINUTE, chunk).await.expect("the stream is silent");
+    (asked.elapsed().as_secs(), String::from_utf8(chunk.unwrap().unwrap().to_vec()).unwrap())
+}
+
+#[actix_web::test]
+async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
+    tokio::time::pause();
+    let scene = Scene::with_items(1).await;
+    let take = scene.admit(CALLER, "/app/p?take", &json!({})).await;
+    let delete_batch = scene.admit(CALLER, "/app?delete", &json!([{ "partitionKey": "p" }])).await;
+    scene.revoke().await;
+    for answer in [take, delete_batch] {
+        assert_eq!(answer.await.unwrap_err().code(), "AccessDenied");
+    }
+    assert_eq!(scene.items().await, 1);
+}
+
+#[actix_web::test]
+async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_promises_nothing() {
+    tokio::time::pause();
+    const ITEMS: usize = 4 * PAGE_ITEMS_MAX;
+    let one_range = json!([{ "partitionKey": "p" }]);
+    let single = |at: usize| json!({ "partitionKey": "p", "start": at.to_string(), "singleItem": true });
+    for queries in [one_range, (0..10).map(single).collect()] {
+        let scene = Scene::with_items(ITEMS).await;
+        let mut answer = scene.admit(CALLER, "/app?delete", &queries).await;
+        while scene.items().await == ITEMS {
+            assert!(poll_immediate(&mut answer).await.is_none(), "it has more to delete");
+            sleep(Duration::from_millis(10)).await;
+        }
+        scene.revoke().await;
+        let left = scene.items().await;
+        let response = answer.await.unwrap_err().response("garage", "/app");
+        assert_eq!(response.status(), 503);
+        assert!(!response.headers().contains_key("x-troupe-applied"));
+        assert_eq!(scene.items().await, left);
+    }
+}
+
+#[actix_web::test]
+async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
+    tokio::time::pause();
+    let scene = Scene::with_items(1).await;
+    let mut streams = Vec::new();
+    for query in [json!({}), json!({ "partitions": ["p"] })] {
+        let (mut stream, _) = scene.watch(&query).await;
+        for _ in 0..3 {
+            assert_eq!(next_chunk(&mut stream).await, (15, ": keep-alive\n\n".to_owned()), "{query}");
+        }
+        streams.push(stream);
+    }
+    scene.revoke().await;
+    for stream in &mut streams {
+        let (silence_s, event) = next_chunk(stream).await;
+        assert!(silence_s <= 15 && event.starts_with("event: error"), "{silence_s} {event}");
+    }
+}
+
+#[actix_web::test]
+async fn the_watch_of_a_quiet_partition_gets_a_new_id_after_15_minutes() {
+    tokio::time::pause();
+    let scene = Scene::with_items(1).await;
+    let (mut stream, _) = scene.watch(&json!({ "partitions": ["p"] })).await;
+    let opened = Instant::now();
+    while !next_chunk(&mut stream).await.1.starts_with("id: ") {
+        assert!(opened.elapsed() < 16 * MINUTE, "the marker is not renewed");
+    }
+    assert!(opened.elapsed() >= 15 * MINUTE);
+}
+
+#[actix_web::test]
+async fn the_id_of_a_buckets_watch_resumes_for_15_minutes_and_not_after_30() {
+    tokio::time::pause();
+    let scene = Scene::with_items(1).await;
+    let (mut stream, mut events) = scene.watch(&json!({})).await;
+    // The node looks for logs without a subscriber now and then, so the moment at which the client leaves matters.
+    for stay in [5, 10, 14, 15].map(|minutes| minutes * MINUTE - Duration::from_secs(1)) {
+        sleep(stay).await;
+        for (away, starts_over) in [(15 * MINUTE, false), (31 * MINUTE, true)] {
+            let id = events.lines().rev().find_map(|line| line.strip_prefix("id: ")).unwrap().to_owned();
+            drop(stream);
+            sleep(away).await;
+            (stream, events) = scene.watch(&json!({ "lastEventId": id })).await;
+            assert_eq!(events.contains("event: reset"), starts_over, "{stay:?}, {away:?}: {events}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Watch: the changes of several partitions, or of a whole bucket, as server-sent events on one connection.
+//!
+//! The engine's feed decides what to send. `partitions` or `bucket` renders it as `events`, and `stream` sends those at the
+//! client's pace.
+
+mod bucket;
+mod events;
+mod partitions;
+mod stream;
+
+use super::request::parse;
+use super::service::{Admitted, Outcome, Service};
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::budget::{BudgetExhausted, Owner};
+use crate::http::error::ApiError;
+use crate::http::limits::{WATCH_PARTITIONS_MAX, WATCHED_PARTITION_BYTES};
+use crate::http::query::Query;
+use crate::http::response_budget::hold;
+use actix_web::http::Method;
+use actix_web::http::header::HeaderName;
+use bucket::BucketEvents;
+use partitions::PartitionEvents;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use troupe_base::ids::{Partition, PartitionKey};
+
+/// The header by which an `EventSource` resumes.
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
+/// stream that ends, but gives up after any other status than 200.
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let is_in_body = request.head.method() == Method::POST;
+    let query = if is_in_body { parse(request.body)? } else { WatchQuery::from_url(&request.query)? };
+    // A browser keeps its URL when it reconnects, so the header is the newer of the two.
+    let header = request.head.headers().get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or_default());
+    let last_id = header.or(query.last_event_id.as_deref()).unwrap_or_default();
+    let Some(keys) = query.keys()? else {
+        let asked = query.prefix.as_deref().unwrap_or_default();
+        if !asked.is_empty() {
+            PartitionKey::new(asked)?;
+        }
+        let prefix = request.grant.partition_prefix(asked)?;
+        request.count(None);
+        let source = BucketEvents::resume(service, request, prefix, last_id);
+        return Ok(Outcome::Now(stream::respond(service, request, source)));
+    };
+    let partitions: Vec<Partition> =
+        keys.iter().map(|key| request.grant.partition(key.as_str())).collect::<Result<_, _>>()?;
+    partitions.iter().for_each(|partition| request.count(Some(partition)));
+    let bytes =
+        partitions.iter().map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len()).sum();
+    let mut share = service.requests.empty_share(Owner::Key(request.grant.key));
+    if bytes > UNCOUNTED_BYTES_MAX {
+        share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+    }
+    let source = PartitionEvents::resume(service, request, partitions, last_id);
+    Ok(Outcome::Now(hold(stream::respond(service, request, source), share)))
+}
+
+/// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct WatchQuery {
+    /// The partition keys. Without them, the whole bucket.
+    partitions: Option<Vec<String>>,
+    /// Instead of `partitions`: only partition keys that begin with it.
+    prefix: Option<String>,
+    /// The id of the last event that was received, to resume from.
+    last_event_id: Option<String>,
+}
+
+impl WatchQuery {
+    /// Reads the form that an `EventSource` can send.
+    fn from_url(query: &Query<'_>) -> Result<WatchQuery, ApiError> {
+        let partitions = query.partitions.as_deref().map(serde_json::from_str).transpose();
+        Ok(WatchQuery {
+            partitions: partitions.map_err(|_| ApiError::WatchedPartitions)?,
+            prefix: query.prefix.as_deref().map(str::to_owned),
+            last_event_id: query.last_event_id.as_deref().map(str::to_owned),
+        })
+    }
+
+    /// The distinct keys of `partitions`; `None` without it.
+    fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
+        let Some(keys) = &self.partitions else { return Ok(None) };
+        if keys.is_empty() || self.prefix.is_some() {
+            return Err(ApiError::WatchedPartitions);
+        }
+        if keys.len() > WATCH_PARTITIONS_MAX {
+            return Err(ApiError::TooManyElements { elements_max: WATCH_PARTITIONS_MAX });
+        }
+        Ok(Some(keys.iter().map(|key| PartitionKey::new(key)).collect::<Result<_, _>>()?))
+    }
+}
+
+/// Reads both forms of a watch, for `fuzz`.
+#[cfg(feature = "fuzzing")]
+pub(super) fn parse_untrusted(query: &Query<'_>, body: &[u8]) {
+    for asked in [WatchQuery::from_url(query), parse(body)].into_iter().flatten() {
+        let _ = asked.keys().map_err(|error| error.to_string());
+        let _ = asked.last_event_id.as_deref().map(bucket::BucketEventId::parse);
+    }
+}

@@ -1,0 +1,166 @@
+//! The response of a watch: pages of events at the client's pace, until the client, the grant or the node ends.
+//!
+//! Nothing is queued for a slow client. The next page is read only when the connection has taken the previous one, and
+//! then shows the items as they are by that time.
+
+use super::events::{push_comment, push_error};
+use crate::budget::Share;
+use crate::http::error::ApiError;
+use crate::http::grant::{Grant, check_serving};
+use crate::http::k2v::pages::{PageEnd, Pages, next_page};
+use crate::http::k2v::service::{Admitted, Service};
+use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
+use crate::http::response_budget::ResponseBudget;
+use crate::http::stop::Stopping;
+use actix_web::HttpResponse;
+use actix_web::body::MessageBody;
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use bytes::Bytes;
+use futures_util::stream::unfold;
+use std::convert::Infallible;
+use tokio::time::{Instant, sleep, timeout_at};
+use troupe_control::Control;
+use troupe_replication::ReadError;
+use troupe_replication::feed::{Feed, FeedEvent};
+
+/// Writes the events of one kind of feed.
+pub(super) trait Render: Send + Unpin + 'static {
+    type Feed: Feed + Unpin;
+
+    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, <Self::Feed as Feed>::Position>);
+}
+
+/// A feed as pages of text. [`PageEnd::Last`] means that nothing is left for now, and no error is final.
+pub(super) struct Rendered<R: Render> {
+    pub(super) feed: R::Feed,
+    pub(super) events: R,
+}
+
+impl<R: Render> Pages for Rendered<R> {
+    async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
+        let Rendered { feed, events } = self;
+        let is_last = feed.next_page(item_bytes_max, &mut |event| events.push(out, event)).await?;
+        Ok(if is_last { PageEnd::Last } else { PageEnd::More })
+    }
+}
+
+/// A 200 response that sends the events of `source`.
+pub(super) fn respond(
+    service: &Service,
+    request: &Admitted<'_>,
+    source: Rendered<impl Render>,
+) -> HttpResponse {
+    let stream = EventStream {
+        source,
+        state: State::Reading,
+        failures: 0,
+        share: None,
+        memory: service.response_budget(request),
+        grant: request.grant.clone(),
+        control: service.control.clone(),
+        stopping: service.stopping.clone(),
+        region: request.region.to_owned(),
+        raw_path: request.head.uri().path().to_owned(),
+    };
+    let chunks = unfold(Box::new(stream), async |mut stream| {
+        let chunk = stream.next_chunk().await?;
+        Some((Ok::<_, Infallible>(chunk), stream))
+    });
+    HttpResponse::Ok()
+        .insert_header((CONTENT_TYPE, "text/event-stream"))
+        // Proxies must neither cache nor compress the stream, and nginx must not buffer it.
+        .insert_header((CACHE_CONTROL, "no-store, no-transform"))
+        .insert_header(("x-accel-buffering", "no"))
+        // A stream ends only for a reason that also ends the use of its connection.
+        .force_close()
+        .streaming(chunks)
+}
+
+struct EventStream<R: Render> {
+    source: Rendered<R>,
+    state: State,
+    /// Pages that found too few replicas, since the source last caught up.
+    failures: u32,
+    /// For the chunk that is being sent.
+    share: Option<Share>,
+    memory: ResponseBudget,
+    grant: Grant,
+    control: Control,
+    stopping: Stopping,
+    region: String,
+    raw_path: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Reading,
+    CaughtUp,
+    Over,
+}
+
+impl<R: Render> EventStream<R> {
+    /// `None` ends the response.
+    async fn next_chunk(&mut self) -> Option<Bytes> {
+        // The previous chunk was sent. No share is held while waiting for one.
+        self.share = None;
+        if self.state == State::Over {
+            return None;
+        }
+        let (mut out, mut stopping) = (Vec::new(), self.stopping.clone());
+        let filled = tokio::select! {
+            biased;
+            () = stopping.wait() => return None,
+            filled = self.fill(&mut out) => filled,
+        };
+        // Checked after the read, so that the chunk holds nothing that was written after a revocation.
+        if let Err(error) = self.check_grant().and(filled) {
+            let body = error.response(&self.region, &self.raw_path).into_body().try_into_bytes();
+            out = Vec::new();
+            push_error(&mut out, &body.unwrap_or_default());
+            self.state = State::Over;
+        }
+        Some(out.into())
+    }
+
+    /// Writes events, or a comment if there are none for [`WATCH_KEEP_ALIVE`].
+    async fn fill(&mut self, out: &mut Vec<u8>) -> Result<(), ApiError> {
+        let keep_alive_at = Instant::now() + self.grant.shorten(WATCH_KEEP_ALIVE);
+        loop {
+            if self.state == State::CaughtUp {
+                // The source is also asked at a timeout, so that it can renew the client's position.
+                let _ = timeout_at(keep_alive_at, self.source.feed.changed()).await;
+            } else {
+                tokio::task::yield_now().await;
+            }
+            self.state = State::Reading;
+            // Boxed, so that an idle stream does not carry the memory for it.
+            match Box::pin(next_page(&mut self.source, out, &self.memory)).await {
+                Ok((end, mut share)) => {
+                    if end == PageEnd::Last {
+                        (self.state, self.failures) = (State::CaughtUp, 0);
+                    }
+                    if !out.is_empty() {
+                        share.settle(out.len() + self.source.feed.pending_bytes());
+                        self.share = Some(share);
+                        return Ok(());
+                    }
+                }
+                Err(ApiError::Read(ReadError::Unavailable)) if self.failures < WATCH_RETRIES_MAX => {
+                    self.failures += 1;
+                    sleep(WATCH_RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+            if Instant::now() >= keep_alive_at {
+                push_comment(out);
+                return Ok(());
+            }
+        }
+    }
+
+    /// The error that the same request would get now.
+    fn check_grant(&self) -> Result<(), ApiError> {
+        check_serving(&self.control)?;
+        self.grant.check(&self.control)
+    }
+}

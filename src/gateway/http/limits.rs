@@ -1,0 +1,175 @@
+//! The bounds of the HTTP gateway: why this number, and what a client sees at the limit.
+
+use std::time::Duration;
+
+/// Longest body that is read for a call that needs none, only to check it against its signed digest. It
+/// also bounds the body of a take, which holds three keys at most.
+/// Beyond it: 413 `EntityTooLarge`.
+pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
+
+/// Characters of the explanation that is kept for a refused request. The rest is cut off.
+pub(super) const REFUSAL_DETAIL_CHARS: usize = 240;
+
+/// Bytes of large items that the console may hold at once: five items of the default maximum. At the limit, a page waits.
+pub(super) const OPERATOR_BYTES_MAX: usize = 64 << 20;
+
+/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
+pub(super) const OPERATOR_PAGES_MAX: usize = 16;
+
+/// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by reason alone.
+pub(crate) const DENIAL_SERIES_MAX: usize = 500;
+
+/// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
+pub(crate) const DENIAL_KEY_CHARS: usize = 10;
+
+/// The longest body of a refused request that is read and discarded, so that the connection can be reused. Beyond it:
+/// the connection is closed after the response.
+pub(crate) const DRAINED_BODY_BYTES_MAX: u64 = 64 << 10;
+
+/// Grace in seconds before a body must have begun to keep up with [`BODY_BYTES_PER_S_MIN`]. Beyond it: 408
+/// `RequestTimeout`.
+pub(crate) const BODY_GRACE_S: u64 = 20;
+
+/// The slowest pace at which a body may arrive after the grace, in bytes per second: 64 MiB in 70 minutes is not
+/// worth a connection, 64 MiB in 17 minutes is.
+pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 64 << 10;
+
+/// The longest body that an HTTP worker hashes and parses itself, which takes it some milliseconds. A longer one gets a
+/// thread of its own.
+pub(super) const INLINE_BODY_BYTES_MAX: usize = 1 << 20;
+
+/// Longer bodies that are hashed or parsed at once: twice the cores of a small machine. Others wait for their turn.
+pub(super) const BODY_THREADS_MAX: usize = 4;
+
+/// The longest `x-troupe-echo`, in bytes. A longer one is not sent back.
+pub(super) const ECHO_BYTES_MAX: usize = 64;
+
+/// What one element of a batch takes in memory once it is parsed, at most, besides its texts and values.
+pub(crate) const ELEMENT_BYTES: usize = 400;
+
+/// Most items of one InsertBatch. A row takes some 200 bytes of memory until it is written. Beyond it: 400.
+pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
+
+/// Most queries of one ReadBatch or DeleteBatch. A query takes some 200 bytes of memory until it is answered.
+/// Beyond it: 400.
+pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
+
+/// Bytes that a take expects of each item that it asks for, up to those of one page, and reserves for its response. If the
+/// first item is larger, the take reserves more and starts again.
+pub(crate) const TAKE_BYTES_PER_ITEM: usize = 32 << 10;
+
+/// The timeout of a poll that names none, in seconds.
+pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
+
+/// The shortest wait of a poll in seconds: a shorter one is raised to it.
+pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
+
+/// The longest wait of a poll in seconds: a longer one is lowered to it.
+pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
+
+/// Partitions that one watch may list. Each adds a seen marker to the event id: with three replicas, the id stays below
+/// 5 KiB and passes the header limits of proxies. Beyond it: 400.
+pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
+
+/// The body of a watch, in bytes: enough for the longest keys with every byte escaped, and an event id. Beyond it: 413.
+pub(crate) const WATCH_BODY_BYTES_MAX: usize = 512 << 10;
+
+/// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions and its marker.
+pub(crate) const WATCHED_PARTITION_BYTES: usize = 2 << 10;
+
+/// Change logs, one for each node, that the event id of a bucket's watch names. It keeps the id below 8 KiB. With more
+/// nodes, a client that resumes may get a `reset`.
+pub(crate) const WATCH_LOGS_MAX: usize = 256;
+
+/// Items whose last event a bucket's watch remembers, at 8 bytes each. An item that it has forgotten may be sent once
+/// for each replica.
+pub(crate) const WATCH_SENT_ITEMS: usize = 1024;
+
+/// The longest silence of an event stream, well below the 60 s after which proxies give up. An idle stream also checks
+/// its grant this often.
+pub(crate) const WATCH_KEEP_ALIVE: Duration = Duration::from_secs(15);
+
+/// How often a watch repeats a read that found too few replicas, which covers the loss of a node in mid-read. Beyond
+/// it: an `error` event with `ServiceUnavailable`.
+pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
+
+/// The pause before each of these retries.
+pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a stopping node still accepts connections that were being established.
+pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
+
+/// How long the accepting thread gets to stop.
+pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
+
+/// How long a stopping node sends `Connection: close` before it closes connections itself. Active clients send another
+/// request within this time.
+pub(crate) const LEAVE: Duration = Duration::from_millis(500);
+
+/// Requests in progress have this long to finish after a stop was asked for, in seconds.
+pub(crate) const DRAIN_S: u64 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::limits::{ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_TIMEOUT};
+    use crate::edge::limits::{
+        CLIENT_SILENCE, CONNECTIONS_MAX_DEFAULT, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX,
+        LEFTOVER_TIMEOUT,
+    };
+    use troupe_base::limits::{
+        BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, CONDITIONAL_ITEMS_MAX, ITEM_BYTES_MAX_DEFAULT,
+        LANE_BYTES_MAX, MARKER_BYTES_MAX, PAGE_BYTES_MAX, PARTITION_KEY_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX,
+        SHARD_COUNT, TAKE_ITEMS_MAX, TOKEN_BYTES_MAX,
+    };
+
+    /// The numbers in the second column of the table's row about `what`.
+    fn check(page: &str, what: &str, numbers: &[u64]) {
+        let row = page.lines().find(|line| line.starts_with(&format!("| {what} |")));
+        let cell = row.and_then(|row| row.split('|').nth(2)).unwrap_or_else(|| panic!("no row for {what}"));
+        let digits = cell.replace(',', "");
+        let found: Vec<u64> =
+            digits.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect();
+        assert_eq!(found, numbers, "{what}");
+    }
+
+    #[test]
+    fn the_documented_limits_are_the_limits() {
+        let page = include_str!("../../../docs/reference/k2v-api.md");
+        check(page, "partition key, sort key", &[PARTITION_KEY_BYTES_MAX as u64]);
+        check(
+            page,
+            "large requests of all clients together, and what is made of them",
+            &[REQUESTS_BYTES_MAX as u64 >> 20],
+        );
+        let unproven = ANONYMOUS_BYTES_MAX as u64 >> 20;
+        check(page, "of these, bodies whose hash is not stated", &[unproven]);
+        check(page, "large answers that are not taken yet", &[ANSWERS_BYTES_MAX as u64 >> 20]);
+        check(page, "a large answer or a poll's that waits for room", &[SHARE_TIMEOUT.as_secs()]);
+        check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
+        check(page, "items of an InsertBatch with a condition", &[CONDITIONAL_ITEMS_MAX as u64]);
+        let take = [TAKE_ITEMS_MAX as u64, PAGE_BYTES_MAX as u64 >> 10];
+        check(page, "items of a take", &take);
+        check(page, "queries of a ReadBatch or DeleteBatch", &[BATCH_QUERIES_MAX as u64]);
+        check(page, "concurrent values of one item", &[CONCURRENT_VALUES_MAX_DEFAULT as u64]);
+        let mib = |bytes: usize| bytes as u64 >> 20;
+        check(page, "bytes of the concurrent values of one item", &[mib(ITEM_BYTES_MAX_DEFAULT)]);
+        check(page, "items that one batch changes in one shard", &[mib(BATCH_BYTES_MAX)]);
+        let on_their_way = [mib(SHARD_BYTES_IN_FLIGHT_MAX), SHARD_COUNT as u64, mib(LANE_BYTES_MAX)];
+        check(page, "writes on their way to the disk", &on_their_way);
+        check(page, "causality token", &[TOKEN_BYTES_MAX as u64, 64]);
+        check(page, "session token", &[crate::http::sigv4::SESSION_TOKEN_BYTES_MAX as u64]);
+        check(page, "seen marker", &[MARKER_BYTES_MAX as u64, 64]);
+        let poll = [POLL_TIMEOUT_S_MIN, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_DEFAULT];
+        check(page, "timeout of a poll", &poll);
+        check(page, "partitions that a watch lists", &[WATCH_PARTITIONS_MAX as u64]);
+        check(page, "silence of an event stream", &[WATCH_KEEP_ALIVE.as_secs()]);
+        check(page, "head of a request", &[HEAD_TIMEOUT.as_secs()]);
+        let leftover = [LEFTOVER_BYTES_MAX as u64 >> 20, LEFTOVER_TIMEOUT.as_secs()];
+        check(page, "rest of a body that a refused request does not need", &leftover);
+        check(page, "connections", &[CONNECTIONS_MAX_DEFAULT as u64]);
+        check(page, "pace of a body", &[BODY_BYTES_PER_S_MIN, BODY_GRACE_S]);
+        check(page, "a client that takes nothing of its answer", &[CLIENT_SILENCE.as_secs()]);
+        check(page, "idle connection", &[KEEP_ALIVE.as_secs()]);
+    }
+}

@@ -1,0 +1,24 @@
+//! The HTTP gateway: what turns a request on the wire into a call on the actors, and back.
+
+mod base64;
+mod body;
+mod cors;
+pub mod delegation;
+mod denial;
+mod error;
+mod gateway;
+mod grant;
+mod json;
+pub mod k2v;
+pub mod limits;
+pub mod operator;
+mod percent;
+mod preconditions;
+mod query;
+mod request_log;
+mod response_budget;
+pub(crate) mod route;
+pub mod server;
+pub mod sigv4;
+mod stop;
+mod words;

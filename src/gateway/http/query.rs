@@ -1,0 +1,168 @@
+//! The query string: the parameters that K2V knows, each at most once.
+
+use super::percent::{PercentError, decode_query};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// The known parameters of a request, percent-decoded. `None` means absent; `Some("")` may come bare.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Query<'a> {
+    pub(crate) sort_key: Option<Cow<'a, str>>,
+    pub(crate) causality_token: Option<Cow<'a, str>>,
+    pub(crate) timeout: Option<Cow<'a, str>>,
+    pub(crate) prefix: Option<Cow<'a, str>>,
+    pub(crate) start: Option<Cow<'a, str>>,
+    pub(crate) end: Option<Cow<'a, str>>,
+    pub(crate) limit: Option<Cow<'a, str>>,
+    pub(crate) reverse: Option<Cow<'a, str>>,
+    pub(crate) partitions: Option<Cow<'a, str>>,
+    pub(crate) last_event_id: Option<Cow<'a, str>>,
+    pub(crate) has_watch: bool,
+    pub(crate) ttl: Option<Cow<'a, str>>,
+    pub(crate) expires: Option<Cow<'a, str>>,
+    pub(crate) has_search: bool,
+    pub(crate) has_delete: bool,
+    pub(crate) has_poll_range: bool,
+    pub(crate) has_take: bool,
+    pub(crate) has_tokens: bool,
+    /// The names that are none of the above.
+    others: BTreeSet<Cow<'a, str>>,
+}
+
+/// A query string that does not parse.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QueryError {
+    /// A name or a value does not decode.
+    #[error("a query parameter cannot be read: {0}")]
+    Encoding(#[from] PercentError),
+    /// A parameter appears twice.
+    #[error("the query parameter '{name}' is given more than once: send it once")]
+    Repeated { name: String },
+    /// A keyword has a value, as in `?search=x`.
+    #[error("the query keyword '{name}' takes no value: send '?{name}'")]
+    KeywordValue { name: &'static str },
+}
+
+impl<'a> Query<'a> {
+    /// Reads what follows the `?`.
+    pub(crate) fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
+        let mut query = Query::default();
+        for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = decode_query(name)?;
+            let is_repeated = match name.as_ref() {
+                "sort_key" => fill(&mut query.sort_key, value)?,
+                "causality_token" => fill(&mut query.causality_token, value)?,
+                "timeout" => fill(&mut query.timeout, value)?,
+                "prefix" => fill(&mut query.prefix, value)?,
+                "start" => fill(&mut query.start, value)?,
+                "end" => fill(&mut query.end, value)?,
+                "limit" => fill(&mut query.limit, value)?,
+                "reverse" => fill(&mut query.reverse, value)?,
+                "partitions" => fill(&mut query.partitions, value)?,
+                "last_event_id" => fill(&mut query.last_event_id, value)?,
+                "watch" => raise(&mut query.has_watch, "watch", value)?,
+                "ttl" => fill(&mut query.ttl, value)?,
+                "expires" => fill(&mut query.expires, value)?,
+                "search" => raise(&mut query.has_search, "search", value)?,
+                "delete" => raise(&mut query.has_delete, "delete", value)?,
+                "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
+                "take" => raise(&mut query.has_take, "take", value)?,
+                "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
+                _ => !query.others.insert(name.clone()),
+            };
+            if is_repeated {
+                return Err(QueryError::Repeated { name: name.into_owned() });
+            }
+        }
+        Ok(query)
+    }
+
+    /// The names of all its parameters.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        let known = [
+            ("sort_key", self.sort_key.is_some()),
+            ("causality_token", self.causality_token.is_some()),
+            ("timeout", self.timeout.is_some()),
+            ("prefix", self.prefix.is_some()),
+            ("start", self.start.is_some()),
+            ("end", self.end.is_some()),
+            ("limit", self.limit.is_some()),
+            ("reverse", self.reverse.is_some()),
+            ("partitions", self.partitions.is_some()),
+            ("last_event_id", self.last_event_id.is_some()),
+            ("watch", self.has_watch),
+            ("ttl", self.ttl.is_some()),
+            ("expires", self.expires.is_some()),
+            ("search", self.has_search),
+            ("delete", self.has_delete),
+            ("poll_range", self.has_poll_range),
+            ("take", self.has_take),
+            ("tokens", self.has_tokens),
+        ];
+        let known = known.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));
+        known.chain(self.others.iter().map(|name| &**name))
+    }
+}
+
+fn fill<'a>(slot: &mut Option<Cow<'a, str>>, value: &'a str) -> Result<bool, QueryError> {
+    Ok(slot.replace(decode_query(value)?).is_some())
+}
+
+fn raise(keyword: &mut bool, name: &'static str, value: &str) -> Result<bool, QueryError> {
+    if value.is_empty() {
+        Ok(std::mem::replace(keyword, true))
+    } else {
+        Err(QueryError::KeywordValue { name })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn repeated(name: &str) -> Result<Query<'static>, QueryError> {
+        Err(QueryError::Repeated { name: name.to_owned() })
+    }
+
+    #[test]
+    fn parameters_are_decoded_and_unknown_ones_are_ignored() {
+        let query = Query::parse("sort_key=a%2Fb+c&&x-id=ReadItem&start=&prefix").unwrap();
+        assert_eq!(query.sort_key.as_deref(), Some("a/b c"));
+        assert_eq!(query.start.as_deref(), Some(""));
+        assert_eq!(query.prefix.as_deref(), Some(""));
+        assert_eq!(query.end, None);
+        assert_eq!(Query::parse("").unwrap(), Query::default());
+    }
+
+    #[test]
+    fn a_keyword_comes_bare_or_with_an_empty_value() {
+        assert!(Query::parse("search").unwrap().has_search);
+        assert!(Query::parse("search=").unwrap().has_search);
+        assert!(Query::parse("%73earch").unwrap().has_search);
+        assert!(Query::parse("poll_range=").unwrap().has_poll_range);
+        assert_eq!(Query::parse("delete=1"), Err(QueryError::KeywordValue { name: "delete" }));
+    }
+
+    #[test]
+    fn a_repeated_parameter_is_refused_in_whatever_encoding() {
+        assert_eq!(Query::parse("sort_key=a&sort_key=a"), repeated("sort_key"));
+        assert_eq!(Query::parse("limit=1&%6cimit=2"), repeated("limit"));
+        assert_eq!(Query::parse("search&search="), repeated("search"));
+        assert_eq!(Query::parse("unknown=1&unknown=2"), repeated("unknown"));
+    }
+
+    #[test]
+    fn text_that_does_not_decode_is_refused() {
+        assert_eq!(Query::parse("sort_key=%ff"), Err(QueryError::Encoding(PercentError::Utf8)));
+        assert_eq!(Query::parse("sort_key=%"), Err(QueryError::Encoding(PercentError::Escape)));
+    }
+
+    proptest! {
+        #[test]
+        fn no_query_makes_it_panic(raw in "[a-z_=&%0-9é]*") {
+            let _ = Query::parse(&raw);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Counts the memory of a response until the client has received its last byte.
+
+use super::error::ApiError;
+use crate::budget::limits::COPIES_OF_AN_ITEM;
+use crate::budget::{Budget, Owner, Share};
+use actix_web::HttpResponse;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use bytes::Bytes;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use troupe_control::KeyId;
+use troupe_replication::ReadError;
+
+/// One access key's view of the memory budget for responses.
+#[derive(Debug, Clone)]
+pub(crate) struct ResponseBudget {
+    answers: Arc<Budget>,
+    owner: Owner,
+}
+
+impl ResponseBudget {
+    pub(crate) fn new(answers: &Arc<Budget>, key: KeyId) -> ResponseBudget {
+        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Key(key) }
+    }
+
+    /// For a budget that has one owner.
+    pub(crate) fn of_operators(answers: &Arc<Budget>) -> ResponseBudget {
+        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Anonymous }
+    }
+
+    /// Waits for a share of about `bytes`. The caller must build the response at once.
+    ///
+    /// # Errors
+    /// [`ApiError::AnswersBusy`]
+    pub(crate) async fn estimate(&self, bytes: usize) -> Result<Share, ApiError> {
+        self.answers.estimate(self.owner, bytes).await.map_err(|_| ApiError::AnswersBusy)
+    }
+
+    /// Waits for a share that covers an item of `bytes` in transit and the response that is built from it.
+    ///
+    /// # Errors
+    /// [`ApiError::AnswersBusy`]
+    pub(crate) async fn item(&self, bytes: usize) -> Result<Share, ApiError> {
+        let mut share = self.estimate(bytes.saturating_mul(COPIES_OF_AN_ITEM)).await?;
+        share.hold();
+        Ok(share)
+    }
+
+    /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory for it and runs `read`
+    /// again. Returns that share with the result.
+    ///
+    /// # Errors
+    /// [`ApiError::AnswersBusy`], or the error of the read.
+    pub(crate) async fn read<T>(
+        &self,
+        small_bytes: usize,
+        mut read: impl AsyncFnMut(usize) -> Result<T, ReadError>,
+    ) -> Result<(T, Option<Share>), ApiError> {
+        let (mut bytes_max, mut share) = (small_bytes, None);
+        loop {
+            match read(bytes_max).await {
+                // The item may have grown since the last attempt. No share is held while waiting for one.
+                Err(ReadError::TooLarge(bytes)) => {
+                    drop(share.take());
+                    (bytes_max, share) = (bytes, Some(self.item(bytes).await?));
+                }
+                read => return Ok((read?, share)),
+            }
+        }
+    }
+}
+
+/// Resizes an estimated share to the response's length, and holds it until the response is sent.
+pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
+    share.settle(match response.body().size() {
+        BodySize::None => 0,
+        BodySize::Sized(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),
+        // A stream counts its pages itself.
+        BodySize::Stream => 0,
+    });
+    hold(response, share)
+}
+
+/// Like [`settle`], for a response that may be too small to be counted.
+pub(crate) fn settle_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
+    match share {
+        Some(share) => settle(response, share),
+        None => response,
+    }
+}
+
+/// Keeps a share until the answer is sent.
+pub(crate) fn hold(response: HttpResponse, share: Share) -> HttpResponse {
+    if share.is_empty() {
+        return response;
+    }
+    response.map_body(|_, body| BoxBody::new(BodyWithShare { body, _share: share }))
+}
+
+struct BodyWithShare {
+    body: BoxBody,
+    _share: Share,
+}
+
+impl MessageBody for BodyWithShare {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Pin::new(&mut self.get_mut().body).poll_next(context)
+    }
+}

@@ -1,0 +1,178 @@
+//! The HTTP server around the gateway: the log of requests, the stop.
+
+use super::gateway::{Gateway, ServedRequest};
+use super::k2v::Service;
+use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
+use super::request_log::{self, SlowLog};
+use super::sigv4::VerifierConfig;
+use super::stop::{StopSignal, stop_signal};
+use crate::budget::Budgets;
+use crate::edge::{self, AcceptGate, BoundSocket, Capacity, Certificate, Listener};
+use crate::metrics::{CallMetrics, Top};
+use crate::watchdog::Beats;
+use actix_http::{ConnectionType, Request};
+use actix_web::App;
+use actix_web::dev::{Server, ServerHandle, ServiceRequest, ServiceResponse, fn_service};
+use std::io;
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::rc::Rc;
+use std::sync::Arc;
+use troupe_base::clock::monotonic_now;
+use troupe_base::request_timing::RequestTiming;
+use troupe_base::wake::batch_wakes;
+use troupe_config::{Config, ListenAddr};
+use troupe_control::Control;
+use troupe_replication::Replicas;
+
+/// The dependencies of the K2V server.
+pub struct K2vParts {
+    /// The replicas of all shards.
+    pub replicas: Replicas,
+    /// Buckets, keys, permissions, layout.
+    pub control: Control,
+    /// The limit of connections.
+    pub capacity: Arc<Capacity>,
+    /// The watchdog's heartbeats.
+    pub beats: Beats,
+    /// Where its requests are counted.
+    pub metrics: Arc<CallMetrics>,
+    /// Where operations are counted for `troupe top`.
+    pub top: Arc<Top>,
+    /// The certificate, if the port speaks TLS.
+    pub certificate: Option<Arc<Certificate>>,
+}
+
+/// The K2V server, bound and ready to be run.
+pub struct K2vServer {
+    /// Where it will listen; empty for a Unix socket.
+    pub addrs: Vec<SocketAddr>,
+    /// The future that runs it. Await or spawn it.
+    pub server: Server,
+    /// Opens the port. Connections are refused until then.
+    pub gate: AcceptGate,
+    /// Stops it.
+    pub stop: K2vStop,
+}
+
+/// Stops the K2V server.
+pub struct K2vStop {
+    handle: ServerHandle,
+    signal: StopSignal,
+    capacity: Arc<Capacity>,
+    gate: AcceptGate,
+}
+
+impl K2vStop {
+    /// Sends clients to other nodes: new connections are refused, and responses carry `Connection: close`.
+    pub async fn take_leave(&self) {
+        self.gate.stop_accepting();
+        tokio::time::sleep(HANDSHAKE).await;
+        // Accepting from a closed socket would be an error in the log.
+        self.handle.pause().await;
+        tokio::time::sleep(ACCEPT_PAUSED).await;
+        self.gate.close();
+        self.signal.leave();
+        if self.capacity.is_in_use() {
+            tokio::time::sleep(LEAVE).await;
+        }
+    }
+
+    /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest time to finish.
+    pub async fn stop(&self) {
+        self.signal.stop();
+        self.handle.stop(true).await;
+    }
+}
+
+/// Binds the K2V server to `addr`.
+///
+/// # Errors
+/// The address cannot be bound.
+pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K2vServer> {
+    let (signal, stopping) = stop_signal();
+    let budgets = Budgets::default();
+    let gateway = Gateway {
+        service: Service {
+            replicas: parts.replicas,
+            value_bytes_max: config.requests.value_bytes_max,
+            control: parts.control,
+            stopping,
+            answers: budgets.answers,
+            requests: Arc::clone(&budgets.requests),
+        },
+        top: parts.top,
+        denials: Arc::clone(&parts.metrics.denials),
+        activity: Arc::clone(&parts.metrics.activity),
+        verifier: VerifierConfig {
+            region: config.k2v.region.clone(),
+            clock_window: config.requests.clock_window,
+        },
+        body_bytes_max: config.requests.body_bytes_max,
+    };
+    let slow = SlowLog {
+        after: config.requests.slow_request,
+        shows_partition_keys: config.requests.log_partition_keys,
+    };
+    let judge = {
+        let gateway = gateway.clone();
+        move |request: &Request| gateway.judge(request)
+    };
+    let metrics = parts.metrics;
+    let app = move || {
+        tokio::spawn(batch_wakes());
+        // One gateway per worker, so that requests do not contend for its reference count.
+        let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
+        let serve = move |request: ServiceRequest| {
+            let shared = Rc::clone(&shared);
+            async move {
+                let (gateway, metrics) = &*shared;
+                Ok::<_, actix_web::Error>(serve(gateway, request, slow, metrics).await)
+            }
+        };
+        App::new().default_service(fn_service(serve))
+    };
+    let bound = BoundSocket::reserve(addr)?;
+    let (addrs, gate, closing) = (bound.addrs(), bound.gate()?, bound.gate()?);
+    let listener = Listener {
+        name: "K2V API",
+        bound,
+        certificate: parts.certificate,
+        workers: config.http_workers.map(NonZeroUsize::get),
+        drain_s: DRAIN_S,
+        capacity: Arc::clone(&parts.capacity),
+        requests: budgets.requests,
+        beats: parts.beats,
+    };
+    let server = edge::serve(listener, app, judge)?;
+    let stop = K2vStop { handle: server.handle(), signal, capacity: parts.capacity, gate: closing };
+    Ok(K2vServer { addrs, server, gate, stop })
+}
+
+async fn serve(
+    gateway: &Gateway,
+    mut request: ServiceRequest,
+    slow: SlowLog,
+    metrics: &CallMetrics,
+) -> ServiceResponse {
+    let started = monotonic_now();
+    let (in_flight, timing) = (metrics.begin(), RequestTiming::default());
+    let ServedRequest { mut response, asked, refusal, is_poll, partition } =
+        timing.scope(gateway.serve(&mut request)).await;
+    drop(in_flight);
+    if gateway.service.stopping.has_begun() {
+        response.head_mut().set_connection_type(ConnectionType::Close);
+    }
+    let took = started.elapsed();
+    let status = response.status().as_u16();
+    metrics.answered(asked.call, status, took);
+    metrics.activity.count((!is_poll).then_some(took));
+    if took > slow.after && !is_poll {
+        slow.write(&metrics.activity, asked, partition.as_ref(), status, took, &timing);
+    }
+    if let Some(code) = refusal {
+        request_log::refused(asked, status, code);
+    }
+    log::debug!("{} {} {status} {} µs", request.method(), request.uri().path(), took.as_micros());
+    ServiceResponse::new(request.into_parts().0, response)
+}

@@ -1,0 +1,128 @@
+//! Explains a signature mismatch by checking the signature again under each common mistake. This never admits a
+//! request.
+//!
+//! A mistake is named only if the signature is right under it, so only a holder of the secret learns anything.
+
+use super::canonical::CanonicalParts;
+use super::credentials::Claim;
+use super::head::Headers;
+use super::payload::UNSIGNED_PAYLOAD;
+use super::proof::Proof;
+use super::query::CanonicalQuery;
+use super::session::session_token;
+use super::signing_key::{SigningKey, signing_key};
+use super::{BodyHash, HeaderSource, RequestHead, SigV4Error, SignerKey, VerifierConfig, signer};
+use sha2::{Digest, Sha256};
+
+/// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.
+const ORIGINAL_HOST_HEADERS: [&str; 2] = ["x-forwarded-host", "x-signed-host"];
+
+/// The cause of a signature that does not match.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
+pub enum Mismatch {
+    /// A proxy replaced the `Host` header.
+    #[error(
+        "the request was signed for the host '{signed}' but arrived with the Host header '{arrived}': configure the \
+         proxy to pass that header on unchanged"
+    )]
+    Host { signed: String, arrived: String },
+    /// The signer follows the rule of S3.
+    #[error(
+        "the signature covers the path encoded once, as for S3: for the service 'k2v', percent-encode the path a second \
+         time when signing ('%20' is signed as '%2520')"
+    )]
+    PathEncodedOnce,
+    /// The signer was not given the body, as is usual for presigned URLs.
+    #[error(
+        "the signature covers an empty body, but the request has one: sign the SHA-256 of the body, or UNSIGNED-PAYLOAD \
+         for a URL that takes any body"
+    )]
+    EmptyBody,
+    /// The signer found a session token that belongs to other credentials.
+    #[error(
+        "the request has a session token, but was signed with the access key's own secret: unset AWS_SESSION_TOKEN, or \
+         sign with the secret that came with the token"
+    )]
+    StraySessionToken,
+    /// An unknown key, a wrong secret, or any other change of the request.
+    #[error(
+        "the access key is unknown or the signature does not match: check the key id, the secret key, and that no proxy \
+         changes the request, which arrived for the host '{arrived}'"
+    )]
+    Unexplained { arrived: String },
+}
+
+/// The unverified key id of a request.
+pub fn claimed_key_id<H: HeaderSource + ?Sized>(head: &RequestHead<'_, H>) -> Option<String> {
+    let mut query = CanonicalQuery::default();
+    query.read(head.raw_query).ok()?;
+    let claim = Claim::read(&Headers::collect(head.headers).ok()?, &query).ok()?;
+    claim.credential.split('/').next().map(str::to_owned)
+}
+
+/// Examines a request that was refused with [`SigV4Error::AccessDenied`]. `body` counts only if the head states no
+/// payload hash. An unknown key costs the same work as a wrong secret.
+pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
+    head: &RequestHead<'_, H>,
+    body: BodyHash,
+    config: &VerifierConfig,
+    lookup: impl FnOnce(&str) -> Option<K>,
+) -> Result<Mismatch, SigV4Error> {
+    let (mut headers, mut query) = (Headers::collect(head.headers)?, CanonicalQuery::default());
+    query.read(head.raw_query)?;
+    let (claim, region) = (Claim::read(&headers, &query)?, &config.region);
+    let key_id = claim.key_id_in_scope(region)?;
+    let key = lookup(key_id);
+    let session_token = session_token(&headers, &query)?;
+    let key_for = |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
+    let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
+        let (canonical, Claim { date, signature, .. }) = (Sha256::new_with_prefix(canonical), &claim);
+        let proof = Proof { canonical, date: *date, region, key: signing_key.clone(), signature: *signature };
+        payload_hashes.iter().any(|hash| proof.holds_for(hash, &mut Vec::new())) && key.is_some()
+    };
+    let signing_key = key_for(session_token.as_deref());
+    let holds =
+        |canonical: &[u8], payload_hashes: &[&[u8]]| holds_with(&signing_key, canonical, payload_hashes);
+    let (signed_headers, mut canonical) = (&claim.signed_headers, Vec::new());
+    let parts =
+        CanonicalParts { method: head.method, raw_path: head.raw_path, query: &query, signed_headers };
+    parts.write(&mut headers, &mut canonical)?;
+
+    let [body_hash, empty_hash] = [body, BodyHash::of(b"")].map(|hash| hex::encode(hash.0));
+    let payload_hashes = match headers.payload_hash {
+        Some(stated) => vec![stated.trim_ascii()],
+        None if claim.expires_s.is_some() => vec![body_hash.as_bytes(), UNSIGNED_PAYLOAD],
+        None => vec![body_hash.as_bytes()],
+    };
+    if session_token.is_some() && holds_with(&key_for(None), &canonical, &payload_hashes) {
+        return Ok(Mismatch::StraySessionToken);
+    }
+    if body_hash != empty_hash && holds(&canonical, &[empty_hash.as_bytes()]) {
+        return Ok(Mismatch::EmptyBody);
+    }
+    if holds(&with_line(&canonical, "/", head.raw_path), &payload_hashes) {
+        return Ok(Mismatch::PathEncodedOnce);
+    }
+    let arrived = first_value(&headers, "host").unwrap_or_default().to_owned();
+    let mut candidates = ORIGINAL_HOST_HEADERS.iter().filter_map(|name| first_value(&headers, name));
+    let is_signed =
+        |host: &&str| holds(&with_line(&canonical, "host:", &format!("host:{host}")), &payload_hashes);
+    Ok(match candidates.find(is_signed) {
+        Some(signed) => Mismatch::Host { signed: signed.to_owned(), arrived },
+        None => Mismatch::Unexplained { arrived },
+    })
+}
+
+/// The canonical request with `line` in place of the one that begins with `start`.
+fn with_line(canonical: &[u8], start: &str, line: &str) -> Vec<u8> {
+    let lines = canonical.split(|byte| *byte == b'\n');
+    let lines = lines.map(|old| if old.starts_with(start.as_bytes()) { line.as_bytes() } else { old });
+    lines.collect::<Vec<_>>().join(&b'\n')
+}
+
+/// In a chain of proxies each adds a value; the first is the client's.
+fn first_value<'h>(headers: &Headers<'h>, name: &str) -> Option<&'h str> {
+    let field = headers.fields.iter().find(|field| field.name == name)?;
+    std::str::from_utf8(field.value).ok()?.split(',').next().map(str::trim)
+}

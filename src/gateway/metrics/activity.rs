@@ -1,0 +1,186 @@
+//! The recent past of a gateway: its traffic by minute, and its last slow and refused requests.
+//!
+//! A request that is served in time costs one atomic addition. An idle node wakes once a minute.
+
+use super::histogram::{BOUNDS_US, bucket_of};
+use super::limits::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::ids::BucketId;
+use troupe_control::KeyId;
+
+const MINUTE_MS: u64 = 60_000;
+
+/// Shared by all HTTP workers.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// The counters of the minute that is under way.
+    latencies: [AtomicU64; BOUNDS_US.len() + 1],
+    polls: AtomicU64,
+    refused: AtomicU64,
+    /// The minutes before it that had requests, the oldest first.
+    minutes: Mutex<VecDeque<MinuteCounts>>,
+    refusals: Mutex<VecDeque<NotedRequest>>,
+    slow: Mutex<VecDeque<NotedRequest>>,
+}
+
+/// The requests that were answered in one minute.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MinuteCounts {
+    /// Minutes since 1970.
+    pub minute: u64,
+    /// Requests other than polls, by the bucket of their duration.
+    pub latencies: [u64; BOUNDS_US.len() + 1],
+    /// Polls, whose duration says nothing about the node.
+    pub polls: u64,
+    /// Requests that were answered with an error.
+    pub refused: u64,
+}
+
+/// A slow or refused request. It holds no sort key and no value.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NotedRequest {
+    /// When it was answered.
+    pub at: WallMs,
+    /// The name of the K2V call.
+    pub call: &'static str,
+    /// The HTTP status.
+    pub status: u16,
+    /// The word that the log and the metrics use.
+    pub reason: &'static str,
+    /// The reason in words.
+    pub detail: String,
+    /// The bucket, if the request got as far as finding it.
+    pub bucket: Option<BucketId>,
+    /// A key that exists.
+    pub key: Option<KeyId>,
+    /// The duration of a slow request.
+    pub took: Option<Duration>,
+    /// How many requests it stands for.
+    pub count: u64,
+}
+
+impl Activity {
+    /// Counts an answered request. `took` is `None` for a poll, which is slow on purpose.
+    pub(crate) fn count(&self, took: Option<Duration>) {
+        took.map_or(&self.polls, |took| &self.latencies[bucket_of(took)]).fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not displace all others.
+    pub(crate) fn note_refusal(&self, mut new: NotedRequest) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        let kind = |noted: &NotedRequest| (noted.call, noted.status, noted.reason, noted.bucket, noted.key);
+        let mut refusals = lock(&self.refusals);
+        if let Some(at) = refusals.iter().position(|old| kind(old) == kind(&new)) {
+            new.count += refusals.remove(at).map_or(0, |old| old.count);
+        }
+        refusals.truncate(RECENT_REQUESTS_MAX - 1);
+        refusals.push_front(new);
+    }
+
+    pub(crate) fn note_slow(&self, new: NotedRequest) {
+        let mut slow = lock(&self.slow);
+        slow.truncate(RECENT_REQUESTS_MAX - 1);
+        slow.push_front(new);
+    }
+
+    /// The last refusals, the newest first.
+    pub fn refusals(&self) -> Vec<NotedRequest> {
+        lock(&self.refusals).iter().cloned().collect()
+    }
+
+    /// The last slow requests, the newest first.
+    pub fn slow(&self) -> Vec<NotedRequest> {
+        lock(&self.slow).iter().cloned().collect()
+    }
+
+    /// The minutes of the last hour that had requests, including the one that is under way.
+    pub fn last_hour(&self, now: WallMs) -> Vec<MinuteCounts> {
+        let (minutes, minute) = (lock(&self.minutes), now.0 / MINUTE_MS);
+        let current = self.counts(minute, |counter| counter.load(Ordering::Relaxed));
+        let is_recent = |counts: &MinuteCounts| {
+            minute.checked_sub(counts.minute).is_some_and(|age| age < TRAFFIC_MINUTES)
+        };
+        minutes.iter().cloned().chain(current).filter(is_recent).collect()
+    }
+
+    /// Closes each minute of the wall clock as it ends. Never returns.
+    pub async fn keep_closing_minutes(self: Arc<Activity>) {
+        loop {
+            let now = wall_now().0;
+            tokio::time::sleep(Duration::from_millis(MINUTE_MS - now % MINUTE_MS)).await;
+            self.close(now / MINUTE_MS);
+        }
+    }
+
+    fn close(&self, minute: u64) {
+        let mut minutes = lock(&self.minutes);
+        minutes.extend(self.counts(minute, |counter| counter.swap(0, Ordering::Relaxed)));
+        if minutes.len() as u64 > TRAFFIC_MINUTES {
+            minutes.pop_front();
+        }
+    }
+
+    /// `None` if there was no request.
+    fn counts(&self, minute: u64, read: impl Fn(&AtomicU64) -> u64) -> Option<MinuteCounts> {
+        let latencies = self.latencies.each_ref().map(&read);
+        let (polls, refused) = (read(&self.polls), read(&self.refused));
+        let is_used = polls + refused + latencies.iter().sum::<u64>() > 0;
+        is_used.then_some(MinuteCounts { minute, latencies, polls, refused })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(status: u16) -> NotedRequest {
+        let (detail, at) = (String::new(), WallMs(0));
+        NotedRequest {
+            at,
+            call: "",
+            status,
+            reason: "",
+            detail,
+            bucket: None,
+            key: None,
+            took: None,
+            count: 1,
+        }
+    }
+
+    #[test]
+    fn the_traffic_of_an_hour_is_kept_and_older_traffic_is_dropped() {
+        let activity = Activity::default();
+        for minute in 0..200 {
+            (0..minute).for_each(|_| activity.count(None));
+            activity.close(minute);
+        }
+        activity.count(Some(Duration::ZERO));
+        let hour = activity.last_hour(WallMs(200 * MINUTE_MS));
+        assert_eq!(hour.len(), 60);
+        assert_eq!((hour[0].minute, hour[0].polls), (141, 141));
+        assert_eq!((hour[59].minute, hour[59].polls, hour[59].latencies[0]), (200, 0, 1));
+        assert_eq!(lock(&activity.minutes).len(), 60);
+        activity.close(200);
+        assert_eq!(activity.last_hour(WallMs(260 * MINUTE_MS)), []);
+    }
+
+    #[test]
+    fn a_flood_of_one_refusal_displaces_no_other_and_the_list_is_bounded() {
+        let activity = Activity::default();
+        activity.note_refusal(refusal(400));
+        (0..1000).for_each(|_| activity.note_refusal(refusal(403)));
+        let kept: Vec<_> = activity.refusals().iter().map(|noted| (noted.status, noted.count)).collect();
+        assert_eq!(kept, [(403, 1000), (400, 1)]);
+        (0..1000).for_each(|status| activity.note_refusal(refusal(status)));
+        assert_eq!(activity.refusals().len(), RECENT_REQUESTS_MAX);
+    }
+}

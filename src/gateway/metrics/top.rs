@@ -1,0 +1,182 @@
+//! The busiest partitions, buckets and access keys of a gateway.
+//!
+//! Operations are counted only while an operator takes a sample. At other times an operation costs one atomic load.
+
+use super::limits::{TOP_COUNTED_MAX, TOP_REPORTED_MAX, TOP_SAMPLES_MAX};
+use crate::http::route::Access;
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use troupe_base::ids::{BucketId, Partition};
+use troupe_control::KeyId;
+
+/// The samples that are being taken at a node. Shared by all HTTP workers.
+#[derive(Debug, Default)]
+pub struct Top {
+    /// How many of `samples` are in use.
+    running: AtomicUsize,
+    samples: Mutex<[Option<Sample>; TOP_SAMPLES_MAX]>,
+}
+
+/// No further sample can be taken now.
+#[derive(Debug, thiserror::Error)]
+#[error("the node takes {TOP_SAMPLES_MAX} samples at a time: try again when another `troupe top` has ended")]
+pub struct TooManySamples;
+
+/// The operations of some seconds.
+#[derive(Debug, Default)]
+pub struct Sample {
+    /// By partition.
+    pub partitions: HeavyHitters<Partition>,
+    /// By bucket.
+    pub buckets: HeavyHitters<BucketId>,
+    /// By access key.
+    pub keys: HeavyHitters<KeyId>,
+}
+
+/// A sample that is being taken. Dropping it ends the counting.
+pub struct Sampling<'t> {
+    top: &'t Top,
+    slot: usize,
+}
+
+impl Top {
+    /// Counts one operation: a call, or one element of a batch.
+    pub(crate) fn count(&self, key: KeyId, bucket: BucketId, partition: Option<&Partition>, access: Access) {
+        if self.running.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        for sample in self.samples().iter_mut().flatten() {
+            sample.keys.count(&key, access);
+            sample.buckets.count(&bucket, access);
+            if let Some(partition) = partition {
+                sample.partitions.count(partition, access);
+            }
+        }
+    }
+
+    /// Begins to count operations.
+    ///
+    /// # Errors
+    /// [`TooManySamples`], if every slot is taken.
+    pub fn begin(&self) -> Result<Sampling<'_>, TooManySamples> {
+        let mut samples = self.samples();
+        let slot = samples.iter().position(Option::is_none).ok_or(TooManySamples)?;
+        samples[slot] = Some(Sample::default());
+        self.running.fetch_add(1, Ordering::Relaxed);
+        Ok(Sampling { top: self, slot })
+    }
+
+    fn samples(&self) -> MutexGuard<'_, [Option<Sample>; TOP_SAMPLES_MAX]> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Sampling<'_> {
+    /// Returns what was counted since the beginning.
+    pub fn finish(self) -> Sample {
+        self.top.samples()[self.slot].as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
+impl Drop for Sampling<'_> {
+    fn drop(&mut self) {
+        self.top.samples()[self.slot] = None;
+        self.top.running.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The most frequent keys of a stream, in bounded memory: a Misra-Gries summary that decrements by the median (Anderson et al.,
+/// "A High-Performance Algorithm for Identifying Frequent Items in Data Streams", 2017).
+#[derive(Debug)]
+pub struct HeavyHitters<K>(HashMap<K, Operations>);
+
+/// The operations counted since the key entered the table: a lower bound of the real number.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Operations {
+    /// Operations that read.
+    pub reads: u64,
+    /// Operations that wrote.
+    pub writes: u64,
+    /// Reads plus writes, minus the decrements. The key leaves the table at zero.
+    weight: u64,
+}
+
+impl<K> Default for HeavyHitters<K> {
+    fn default() -> Self {
+        HeavyHitters(HashMap::new())
+    }
+}
+
+impl<K: Clone + Eq + Hash> HeavyHitters<K> {
+    /// The busiest keys, in descending order.
+    pub fn busiest(self) -> impl Iterator<Item = (K, Operations)> {
+        let mut rows: Vec<_> = self.0.into_iter().collect();
+        rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes));
+        rows.into_iter().take(TOP_REPORTED_MAX)
+    }
+
+    fn count(&mut self, key: &K, access: Access) {
+        if self.0.len() >= TOP_COUNTED_MAX {
+            self.decrement();
+        }
+        let row = self.0.entry(key.clone()).or_default();
+        row.weight += 1;
+        match access {
+            Access::Read => row.reads += 1,
+            Access::Write => row.writes += 1,
+        }
+    }
+
+    fn decrement(&mut self) {
+        let mut weights: Vec<u64> = self.0.values().map(|row| row.weight).collect();
+        let median = *weights.select_nth_unstable(self.0.len() / 2).1;
+        self.0.retain(|_, row| {
+            row.weight = row.weight.saturating_sub(median);
+            row.weight > 0
+        });
+    }
+}
+
+/// The name of a partition in the log: the beginning of its hash.
+pub fn partition_digest(partition: &Partition) -> String {
+    hex::encode(&partition.hash.0[..8])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_key_that_comes_late_is_found_among_more_keys_than_fit() {
+        let mut table = HeavyHitters::default();
+        for key in 1..=50_000 {
+            table.count(&key, Access::Read);
+            if key > 20_000 && key % 100 == 0 {
+                table.count(&0, Access::Write);
+            }
+            assert!(table.0.len() <= TOP_COUNTED_MAX);
+        }
+        let (key, counted) = table.busiest().next().unwrap();
+        assert_eq!((key, counted.reads), (0, 0));
+        assert!((300 - 50_300 / 512..=300).contains(&counted.writes), "{counted:?}");
+    }
+
+    #[test]
+    fn each_sample_counts_its_own_time_and_frees_its_slot() {
+        let top = Top::default();
+        let read = || top.count(KeyId([1; 12]), BucketId([2; 32]), None, Access::Read);
+        read();
+        let first = top.begin().unwrap();
+        read();
+        let others: Vec<_> = (1..TOP_SAMPLES_MAX).map(|_| top.begin().unwrap()).collect();
+        assert!(top.begin().is_err());
+        read();
+        drop(others);
+        assert_eq!(first.finish().keys.busiest().next().unwrap().1.reads, 2);
+        assert_eq!(top.running.load(Ordering::Relaxed), 0);
+        assert_eq!(top.begin().unwrap().finish().keys.busiest().count(), 0);
+    }
+}

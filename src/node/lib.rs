@@ -1,0 +1,436 @@
+//! A running node: the files, sockets, threads and signals around its [`Engine`], in the order in which they start and stop.
+//!
+//! ```text
+//! start:  stores and lanes ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
+//! stop:   K2V server (drained) ─▶ admin servers ─▶ engine (leaves) ─▶ links to other nodes ─▶ anti-entropy ─▶ shards ─▶
+//!         lanes (drained) ─▶ stores (marked as cleanly closed)
+//! ```
+
+mod admin;
+mod admin_view;
+mod archive;
+mod availability;
+mod backups;
+mod certificates;
+mod damaged_rows;
+mod disk;
+mod entropy;
+mod error;
+mod first_layout;
+pub mod identity;
+mod index;
+mod known_peers;
+mod lanes;
+mod last_time;
+mod metrics;
+mod new_cluster;
+mod operator;
+mod peers;
+mod removed;
+mod repair;
+mod restores;
+mod rpc;
+mod sample;
+mod servers;
+mod stop_signals;
+mod upkeep;
+mod variables;
+mod view;
+pub mod vital;
+mod workers;
+
+use actix::Arbiter;
+use admin::{AdminParts, AdminServers};
+use availability::Prober;
+use certificates::Certificates;
+use disk::Disk;
+use identity::Identity;
+use lanes::Lanes;
+use last_time::TimeSaver;
+use operator::OperatorService;
+use rpc::Rpc;
+use sample::Sample;
+use servers::{K2vPort, UnopenedPort};
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use stop_signals::StopSignals;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use troupe_actors::{Engine, EngineSettings, EngineStores};
+use troupe_admin::deletion::finish_abandoned_deletions;
+use troupe_admin::health::config_mismatches;
+use troupe_base::ids::NodeId;
+use troupe_base::wake::batch_wakes;
+use troupe_config::Config;
+use troupe_control::Control;
+use troupe_control::incarnation::actor::OpenedIncarnation;
+use troupe_control::membership::About;
+use troupe_gateway::edge::ConnectionLimits;
+use troupe_gateway::http::server::{self, K2vParts, K2vServer, K2vStop};
+use troupe_gateway::metrics::{CallMetrics, Top};
+use troupe_gateway::watchdog::Beats;
+use troupe_shard::ShardLimits;
+use troupe_store::CommitError;
+use troupe_store::lane::actor::OnBroken;
+use troupe_transport::Subsystem;
+use upkeep::Upkeep;
+use variables::Variables;
+use view::StoreView;
+
+pub use admin::reachable;
+pub use error::NodeError;
+pub use new_cluster::NewClusterPlan;
+
+/// The default number of threads for shard actors. Shards do little work per write, so one thread leaves the cores to
+/// HTTP and the lanes.
+const SHARD_WORKERS_DEFAULT: usize = 1;
+
+/// A running node.
+pub struct Node {
+    /// Its id.
+    pub id: NodeId,
+    /// Where the K2V API listens; `None` for a Unix socket.
+    pub k2v_addr: Option<SocketAddr>,
+    /// Where other nodes connect.
+    pub rpc_addr: SocketAddr,
+    /// Where the admin API listens; `None` if the configuration names no port.
+    pub admin_addr: Option<SocketAddr>,
+    /// Buckets, keys, permissions, layout.
+    pub control: Control,
+    stop_signals: StopSignals,
+    engine: Engine,
+    threads: EngineThreads,
+    lanes: Lanes,
+    rpc: Rpc,
+    admin: AdminServers,
+    k2v: K2vStop,
+    k2v_port: K2vPort,
+    /// Checks whether clients can be served.
+    prober: Prober,
+    /// The tasks that monitor the disk and detect duplicates of this node.
+    watches: [JoinHandle<()>; 2],
+    time_saver: TimeSaver,
+    failed: mpsc::UnboundedReceiver<NodeError>,
+    beats: Beats,
+    certificates: Certificates,
+    /// Set when the stop begins.
+    is_leaving: Arc<AtomicBool>,
+    stop_delay: Duration,
+}
+
+/// The threads on which the engine runs, besides the current one.
+struct EngineThreads {
+    shards: Vec<Arbiter>,
+    anti_entropy: Arbiter,
+}
+
+impl Node {
+    /// Starts a node within the current actix system. It serves as soon as it can.
+    ///
+    /// # Errors
+    /// [`NodeError`] names the cause.
+    pub async fn start(config: &Config) -> Result<Node, NodeError> {
+        let mut node = Node::prepare(config).await?;
+        node.serve();
+        Ok(node)
+    }
+
+    /// Starts a node without its K2V server. Clients are refused until [`Node::serve`], so the caller can provision the
+    /// node first.
+    ///
+    /// # Errors
+    /// [`NodeError`] names the cause.
+    pub async fn prepare(config: &Config) -> Result<Node, NodeError> {
+        let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
+        let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
+        let certificates = Certificates::read(config)?;
+        let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
+        let dir = &config.metadata_dir;
+        std::fs::create_dir_all(dir)
+            .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
+        new_cluster::check_finished(dir)?;
+        let (failures, failed) = mpsc::unbounded_channel();
+        let on_broken = || {
+            let failures = failures.clone();
+            // If the receiver is gone, the node is already stopping.
+            Box::new(move |failure: &CommitError| {
+                _ = failures.send(NodeError::StoreBroken(failure.clone()));
+            }) as OnBroken
+        };
+        let had_store = restores::has_store(dir);
+        let lanes = Lanes::open(dir, &config.store, &beats, on_broken)?;
+        // After the stores, whose locks keep a second process out of the directory.
+        let identity = identity::read_or_create(dir)?;
+        let id = identity.node;
+        let disk = Disk::default();
+        let watching = disk.watch(dir, &lanes);
+        let mut rpc = Rpc::bind(config, &identity, &lanes.stores, disk.clone())?;
+        let stores = engine_stores(dir, &lanes, &rpc)?;
+        let threads = EngineThreads::start(config, &beats)?;
+        let settings = engine_settings(config, &identity, &threads, had_store)?;
+        let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lanes.stores));
+        let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
+        let Engine { control, shards, replicas, .. } = engine.clone();
+        for warning in config_mismatches(control.snapshot().layout.version(), configured) {
+            log::warn!("{warning}");
+        }
+        let time_saver = TimeSaver::start(dir.clone(), clock);
+
+        let (is_leaving, metrics) = (Arc::new(AtomicBool::new(false)), Arc::new(CallMetrics::default()));
+        let (stores, peering) = (lanes.stores.clone(), rpc.peering());
+        let upkeep = Upkeep::start(config, &engine, &lanes, &is_leaving);
+        let is_open = Arc::new(AtomicBool::new(false));
+        let prober = Prober {
+            node: id,
+            control: control.clone(),
+            shards: shards.clone(),
+            disk,
+            rpc: rpc.counted(),
+            latest: Arc::default(),
+        };
+        let top = Arc::new(Top::default());
+        let view = Arc::new(StoreView {
+            dir: dir.clone(),
+            stores,
+            free_space: Sample::default(),
+            trees: Sample::default(),
+            shards,
+            replicas: replicas.clone(),
+            control: control.clone(),
+            peering,
+            membership: engine.membership.clone(),
+            data_loss: engine.data_loss.clone(),
+            prober: prober.clone(),
+            variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
+            entropy: engine.entropy.clone(),
+            tombstone_collector: engine.tombstone_collector.clone(),
+            expirer: engine.expirer.clone(),
+            upkeep,
+            is_open: Arc::clone(&is_open),
+            is_leaving: Arc::clone(&is_leaving),
+            calls: Arc::clone(&metrics),
+            top: Arc::clone(&top),
+            certificates: certificates.clone(),
+            rpc: rpc.counted(),
+        });
+        actix_rt::spawn(finish_abandoned_deletions(control.clone(), view.clone()));
+        actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
+        let certificate = certificates.admin.clone();
+        let parts = AdminParts {
+            node: id,
+            rpc_addr: rpc.addr,
+            control: control.clone(),
+            view,
+            replicas: replicas.clone(),
+            certificate,
+        };
+        // The admin servers accept their first call when this task yields, and so after the links have started.
+        let admin = AdminServers::start(config, parts, connection_limits, &failures)?;
+        rpc.start(
+            id,
+            &engine,
+            services.with(Subsystem::Operator, Arc::new(OperatorService(admin.api.clone()))),
+        )?;
+
+        let capacity = connection_limits.k2v();
+        let parts = K2vParts {
+            replicas,
+            control: control.clone(),
+            capacity,
+            beats: beats.clone(),
+            metrics,
+            top,
+            certificate: certificates.k2v.clone(),
+        };
+        let k2v = server::bind(k2v_addr, config, parts).map_err(|source| NodeError::Bind {
+            what: "K2V API",
+            addr: k2v_addr.to_string(),
+            source,
+        })?;
+        let K2vServer { addrs, server, gate, stop: k2v } = k2v;
+        let (rpc_addr, admin_addr, bound) = (rpc.addr, admin.addr, addrs.first().copied());
+        let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
+        let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {rpc_addr}");
+        let outlived = rpc.end_if_outlived(dir, failures.clone());
+        Ok(Node {
+            id,
+            k2v_addr: bound,
+            rpc_addr,
+            admin_addr,
+            control,
+            stop_signals,
+            engine,
+            threads,
+            lanes,
+            rpc,
+            admin,
+            k2v,
+            k2v_port: K2vPort::new(UnopenedPort { server, gate, line, is_open, failures }),
+            prober,
+            watches: [watching, outlived],
+            time_saver,
+            failed,
+            beats,
+            certificates,
+            is_leaving,
+            stop_delay: config.stop_delay,
+        })
+    }
+
+    /// Opens the K2V port as soon as requests can be served, or after a timeout.
+    pub fn serve(&mut self) {
+        self.k2v_port.open(self.prober.clone());
+    }
+
+    /// The heartbeat counters of the node's threads.
+    pub fn beats(&self) -> Beats {
+        self.beats.clone()
+    }
+
+    /// The TLS certificates of the node's ports.
+    pub fn certificates(&self) -> Certificates {
+        self.certificates.clone()
+    }
+
+    /// How many polls are waiting.
+    pub fn poller_count(&self) -> usize {
+        self.engine.shards.poller_count()
+    }
+
+    /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting polls, finishes requests
+    /// in progress, makes accepted writes durable and closes the stores. `on_stop` is called when the stop begins.
+    ///
+    /// # Errors
+    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if a store could not be closed
+    /// cleanly.
+    pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
+        if let Err(failure) = self.wait_to_stop(on_stop).await {
+            if self.k2v_port.was_opened() {
+                self.k2v.stop().await;
+            }
+            return Err(failure);
+        }
+        self.stop().await
+    }
+
+    /// Waits for a reason to stop. After a signal, load balancers get the configured time to notice. A second signal
+    /// cuts that short.
+    async fn wait_to_stop(&mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
+        let name = self.wait_for_signal().await?;
+        log::info!("node {} stops: {name}", self.id);
+        self.is_leaving.store(true, Ordering::Relaxed);
+        on_stop();
+        timeout(self.stop_delay, self.wait_for_signal()).await.map_or(Ok(()), |ended| ended.map(|_| ()))
+    }
+
+    async fn wait_for_signal(&mut self) -> Result<&'static str, NodeError> {
+        tokio::select! {
+            name = self.stop_signals.wait() => Ok(name),
+            Some(failure) = self.failed.recv() => Err(failure),
+        }
+    }
+
+    /// Stops the node as [`Node::run_until_signal`] does.
+    ///
+    /// # Errors
+    /// [`NodeError::Open`] if a store could not be closed cleanly; nothing is lost then either.
+    pub async fn stop(self) -> Result<(), NodeError> {
+        let Node {
+            id,
+            lanes,
+            engine,
+            threads,
+            rpc,
+            admin,
+            k2v,
+            mut k2v_port,
+            watches,
+            time_saver,
+            mut failed,
+            is_leaving,
+            ..
+        } = self;
+        // Set before the port closes, so that `/readyz` warns load balancers. It also cancels snapshots and repairs.
+        is_leaving.store(true, Ordering::Relaxed);
+        watches.iter().for_each(JoinHandle::abort);
+        // A server that never ran cannot be asked to stop.
+        if k2v_port.was_opened() {
+            k2v.take_leave().await;
+            k2v.stop().await;
+        }
+        admin.stop().await;
+        engine.leave().await;
+        rpc.stop().await;
+        // An interrupted round restarts after the next boot, and skips what it had repaired.
+        lanes::stop_and_join(vec![threads.anti_entropy]).await;
+        time_saver.stop().await;
+        // The shards learn the outcome of what they have queued. Stopping the lanes commits whatever they add.
+        lanes.drain().await;
+        drop(engine);
+        lanes::stop_and_join(threads.shards).await;
+        let stores = lanes.stop().await;
+        if let Ok(failure) = failed.try_recv() {
+            return Err(failure);
+        }
+        stores.close_clean()?;
+        log::logger().flush();
+        log::info!("node {id} stopped");
+        Ok(())
+    }
+}
+
+/// Workers and lanes beyond the first of each kind.
+fn more_threads(config: &Config) -> usize {
+    let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
+    let (http, shards) = (config.http_workers.unwrap_or(cores).get(), config.shard_workers);
+    let (shards, lanes) = (shards.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get), config.store.lanes);
+    http + shards + lanes.map_or(1, NonZeroUsize::get) - 3
+}
+
+impl EngineThreads {
+    fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
+        let workers = config.shard_workers.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get);
+        let shards = (0..workers).map(|_| vital::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
+        shards.iter().for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
+        Ok(EngineThreads { shards, anti_entropy: vital::arbiter(beats, "anti-entropy")? })
+    }
+}
+
+/// Also records that the node is verifying its data, which must precede any commit.
+fn engine_stores(dir: &Path, lanes: &Lanes, rpc: &Rpc) -> Result<EngineStores, NodeError> {
+    let positions = rpc.positions();
+    let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
+    let lanes = lanes.iter().map(|(store, lane)| (Arc::clone(store) as _, lane.clone())).collect();
+    Ok(EngineStores { lanes, positions, incarnation })
+}
+
+fn engine_settings(
+    config: &Config,
+    identity: &Identity,
+    threads: &EngineThreads,
+    had_store: bool,
+) -> Result<EngineSettings, NodeError> {
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    Ok(EngineSettings {
+        node_key: identity.key,
+        seed: rand::random(),
+        about: About { version: concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned(), hostname },
+        has_peers: !config.rpc.bootstrap_peers.is_empty(),
+        first_parameters: first_layout::parameters(config)?,
+        limits: ShardLimits {
+            concurrent_values_max: config.requests.concurrent_values_max,
+            item_bytes_max: config.requests.item_bytes_max,
+            tombstone_delay_ms: u64::try_from(config.requests.tombstone_delay.as_millis())
+                .unwrap_or(u64::MAX),
+            restored_at_ms: restores::last_restore_ms(&config.metadata_dir, had_store),
+            ..ShardLimits::default()
+        },
+        shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),
+        background_thread: threads.anti_entropy.handle(),
+    })
+}

@@ -1,0 +1,13 @@
+//! Test doubles for what lies underneath the engine. The code above them runs unchanged.
+//!
+//! | module | replaces |
+//! |---|---|
+//! | [`store`] | the journal's file and LMDB |
+//! | [`layouts`] | an operator who applies layouts |
+//! | [`network`] | the sockets between nodes |
+//!
+//! The contracts in `actors/tests/store` and `actors/tests/transport` check that each behaves like the real one.
+
+pub mod layouts;
+pub mod network;
+pub mod store;

@@ -1,0 +1,342 @@
+//! An in-process transport for tests, which can delay and drop messages.
+//!
+//! ```text
+//! MemoryNetwork ── per direction: lost? delay ──┐
+//!   MemoryNode A ── request ────────────────────┴──▶ Services of B
+//! ```
+
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::MESSAGE_BYTES_MAX;
+use troupe_transport::{
+    Environment, Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services,
+    Subsystem, Transport, UnknownOutcome,
+};
+
+/// The nodes and the paths between them. Clones share the same network.
+#[derive(Clone)]
+pub struct MemoryNetwork {
+    inner: Arc<Mutex<NetworkState>>,
+    runtime: Handle,
+}
+
+/// One node of a [`MemoryNetwork`].
+pub struct MemoryNode {
+    id: NodeId,
+    network: MemoryNetwork,
+}
+
+#[derive(Default)]
+struct NetworkState {
+    nodes: BTreeMap<NodeId, MemoryEndpoint>,
+    /// By sender and receiver. A path without an entry delivers at once.
+    paths: BTreeMap<(NodeId, NodeId), PathFaults>,
+    /// Keyed with the smaller id first. A pair without an entry is up.
+    pairs: BTreeMap<(NodeId, NodeId), MemoryLink>,
+    traffic: MemoryTraffic,
+}
+
+/// The messages sent, whether or not they arrived, except the gossip of membership and the control plane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct MemoryTraffic {
+    /// Requests, answers and tells.
+    pub messages: u64,
+    /// Bytes of their bodies.
+    pub bytes: u64,
+}
+
+struct MemoryEndpoint {
+    services: Services,
+    boot: u64,
+    environments: Vec<Environment>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct PathFaults {
+    loses_all: bool,
+    loses_next: usize,
+    delay: Duration,
+}
+
+#[derive(Default)]
+struct MemoryLink {
+    is_severed: bool,
+    /// Notified whenever the link goes down, which fails its pending requests. A `watch` channel would wake them in random order.
+    went_down: Arc<Notify>,
+}
+
+impl MemoryNetwork {
+    /// An empty network, whose messages are delivered by tasks of the current Tokio runtime.
+    ///
+    /// # Panics
+    /// Outside of a Tokio runtime.
+    pub fn new() -> MemoryNetwork {
+        MemoryNetwork { inner: Arc::default(), runtime: Handle::current() }
+    }
+
+    /// Creates a node's transport. The node is reachable after [`MemoryNetwork::start`].
+    pub fn node(&self, id: NodeId) -> Arc<MemoryNode> {
+        Arc::new(MemoryNode { id, network: self.clone() })
+    }
+
+    /// Starts node `id` with the boot number `boot`. A running node is stopped first.
+    pub fn start(&self, id: NodeId, boot: u64, services: Services) {
+        self.stop(id);
+        let mut inner = self.lock();
+        inner.nodes.insert(id, MemoryEndpoint { services, boot, environments: Vec::new() });
+        let up = inner.linked_with(id);
+        drop(inner);
+        up.iter().for_each(|end| end.services.link(end.peer, true));
+    }
+
+    /// Stops the node `id` as a crash does: its links go down.
+    pub fn stop(&self, id: NodeId) {
+        let mut inner = self.lock();
+        let down = inner.linked_with(id);
+        for end in &down {
+            inner.pair(end.at, end.peer).went_down.notify_waiters();
+        }
+        let stopped = inner.nodes.remove(&id);
+        drop(inner);
+        // The stopped node gets no more link events.
+        down.iter().filter(|end| end.at != id).for_each(|end| end.services.link(end.peer, false));
+        drop(stopped);
+    }
+
+    /// Sets the stores that node `id` reports to its peers.
+    pub fn set_environments(&self, id: NodeId, environments: Vec<Environment>) {
+        if let Some(node) = self.lock().nodes.get_mut(&id) {
+            node.environments = environments;
+        }
+    }
+
+    /// Loses everything that `from` sends to `to` from now on; the link stays up.
+    pub fn lose(&self, from: NodeId, to: NodeId) {
+        self.lock().path(from, to).loses_all = true;
+    }
+
+    /// Loses the next `count` messages from `from` to `to`: requests, answers and tells.
+    pub fn lose_next(&self, from: NodeId, to: NodeId, count: usize) {
+        self.lock().path(from, to).loses_next = count;
+    }
+
+    /// Delays everything that `from` sends to `to` from now on. Later messages may overtake earlier ones when the delay
+    /// is shortened.
+    pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
+        self.lock().path(from, to).delay = delay;
+    }
+
+    /// Drops everything between two nodes in both directions. The link stays up, like a real one before its timeout.
+    pub fn cut(&self, a: NodeId, b: NodeId) {
+        self.lose(a, b);
+        self.lose(b, a);
+    }
+
+    /// Takes the link between two nodes down, and notifies both.
+    pub fn sever(&self, a: NodeId, b: NodeId) {
+        let mut inner = self.lock();
+        let pair = inner.pair(a, b);
+        if std::mem::replace(&mut pair.is_severed, true) {
+            return;
+        }
+        pair.went_down.notify_waiters();
+        let both = inner.ends(a, b);
+        drop(inner);
+        both.iter().for_each(|end| end.services.link(end.peer, false));
+    }
+
+    /// Removes all faults between two nodes, and restores their link if it was severed.
+    pub fn reconnect(&self, a: NodeId, b: NodeId) {
+        let mut inner = self.lock();
+        *inner.path(a, b) = PathFaults::default();
+        *inner.path(b, a) = PathFaults::default();
+        let was_severed = std::mem::replace(&mut inner.pair(a, b).is_severed, false);
+        let both = if was_severed { inner.ends(a, b) } else { Vec::new() };
+        drop(inner);
+        both.iter().for_each(|end| end.services.link(end.peer, true));
+    }
+
+    /// The total traffic so far.
+    pub fn traffic(&self) -> MemoryTraffic {
+        self.lock().traffic
+    }
+
+    fn lock(&self) -> MutexGuard<'_, NetworkState> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the path's delay and counts the traffic. Returns `None` if the message is lost.
+    async fn travel(&self, from: NodeId, to: NodeId, subsystem: Subsystem, bytes: usize) -> Option<()> {
+        let path = {
+            let mut inner = self.lock();
+            if !matches!(subsystem, Subsystem::Control | Subsystem::Membership) {
+                inner.traffic.messages += 1;
+                inner.traffic.bytes += bytes as u64;
+            }
+            *inner.path(from, to)
+        };
+        if !path.delay.is_zero() {
+            tokio::time::sleep(path.delay).await;
+        }
+        let mut inner = self.lock();
+        let path = inner.path(from, to);
+        let is_lost = path.loses_all || path.loses_next > 0;
+        path.loses_next = path.loses_next.saturating_sub(1);
+        (!is_lost).then_some(())
+    }
+
+    fn services(&self, id: NodeId) -> Option<Services> {
+        self.lock().nodes.get(&id).map(|node| node.services.clone())
+    }
+
+    /// Delivers a request and returns its answer.
+    async fn deliver(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        subsystem: Subsystem,
+        body: Bytes,
+    ) -> Option<DeliveryResult> {
+        self.travel(from, to, subsystem, body.len()).await?;
+        let services = self.services(to)?;
+        let answer = match services.get(from, subsystem) {
+            Ok(serve) => serve.serve(from, body).await,
+            Err(refusal) => Err(refusal),
+        };
+        self.travel(to, from, subsystem, answer.as_ref().map_or(0, Bytes::len)).await?;
+        Some(answer)
+    }
+}
+
+impl Default for MemoryNetwork {
+    fn default() -> MemoryNetwork {
+        MemoryNetwork::new()
+    }
+}
+
+type DeliveryResult = Result<Bytes, Refusal>;
+
+/// One end of a link.
+struct LinkEndpoint {
+    at: NodeId,
+    services: Services,
+    peer: NodeId,
+}
+
+impl NetworkState {
+    fn path(&mut self, from: NodeId, to: NodeId) -> &mut PathFaults {
+        self.paths.entry((from, to)).or_default()
+    }
+
+    fn pair(&mut self, a: NodeId, b: NodeId) -> &mut MemoryLink {
+        self.pairs.entry((a.min(b), a.max(b))).or_default()
+    }
+
+    fn is_up(&self, a: NodeId, b: NodeId) -> bool {
+        let is_severed = self.pairs.get(&(a.min(b), a.max(b))).is_some_and(|pair| pair.is_severed);
+        a != b && !is_severed && self.nodes.contains_key(&a) && self.nodes.contains_key(&b)
+    }
+
+    /// Both ends of a link between running nodes.
+    fn ends(&self, a: NodeId, b: NodeId) -> Vec<LinkEndpoint> {
+        let (Some(at_a), Some(at_b)) = (self.nodes.get(&a), self.nodes.get(&b)) else { return Vec::new() };
+        let end =
+            |at, node: &MemoryEndpoint, peer| LinkEndpoint { at, services: node.services.clone(), peer };
+        vec![end(a, at_a, b), end(b, at_b, a)]
+    }
+
+    /// Both ends of every link of `id` that is up.
+    fn linked_with(&self, id: NodeId) -> Vec<LinkEndpoint> {
+        let peers = self.nodes.keys().filter(|peer| self.is_up(id, **peer));
+        peers.flat_map(|peer| self.ends(id, *peer)).collect()
+    }
+}
+
+impl MemoryNode {
+    /// Checks that `body` can be sent, and returns what signals the loss of the link.
+    fn link_to(&self, to: NodeId, body: &Bytes) -> Result<Arc<Notify>, NotSent> {
+        if body.len() > MESSAGE_BYTES_MAX {
+            return Err(NotSent::TooLong);
+        }
+        let mut inner = self.network.lock();
+        if !inner.nodes.contains_key(&self.id) {
+            return Err(NotSent::Stopping);
+        }
+        if !inner.is_up(self.id, to) {
+            return Err(NotSent::NoLink);
+        }
+        Ok(Arc::clone(&inner.pair(self.id, to).went_down))
+    }
+}
+
+impl Transport for MemoryNode {
+    fn ask(
+        &self,
+        to: NodeId,
+        _: Link,
+        subsystem: Subsystem,
+        body: Bytes,
+        deadline: Duration,
+        on_outcome: OnOutcome,
+    ) -> Result<(), NotSent> {
+        let went_down = self.link_to(to, &body)?.notified_owned();
+        let (network, from) = (self.network.clone(), self.id);
+        // A separate task: the peer keeps working even if the link or the caller goes away.
+        let carried = self.network.runtime.spawn(async move {
+            let delivered = async {
+                match network.deliver(from, to, subsystem, body).await {
+                    Some(answer) => answer,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::time::timeout(deadline, delivered).await
+        });
+        self.network.runtime.spawn(async move {
+            on_outcome(tokio::select! {
+                biased;
+                () = went_down => Err(UnknownOutcome::LinkLost.into()),
+                outcome = carried => match outcome {
+                    Ok(Ok(answer)) => answer.map_err(RequestError::Refused),
+                    Ok(Err(_)) | Err(_) => Err(UnknownOutcome::Deadline.into()),
+                },
+            });
+        });
+        Ok(())
+    }
+
+    fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
+        self.link_to(to, &body)?;
+        let (network, from) = (self.network.clone(), self.id);
+        self.network.runtime.spawn(async move {
+            network.travel(from, to, subsystem, body.len()).await?;
+            let services = network.services(to)?;
+            services.on_tell(from, subsystem, body);
+            Some(())
+        });
+        Ok(())
+    }
+
+    fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
+        let inner = self.network.lock();
+        let others = inner.nodes.iter().filter(|(id, _)| **id != self.id);
+        let states = others.map(|(id, node)| {
+            let state = LinkState {
+                is_up: inner.is_up(self.id, *id),
+                is_suspected: false,
+                addr: Some("memory:0".to_owned()),
+                round_trip_us: Some(1),
+                answer_p95_us: Some(1),
+                boot: node.boot,
+                environments: node.environments.clone(),
+                condition: NodeCondition::default(),
+            };
+            (*id, state)
+        });
+        Arc::new(states.collect())
+    }
+}
