@@ -72,7 +72,7 @@ pub const RECENT_CHANGES_MAX: usize = 256;
 /// Requests queued for one shard. Beyond it: 503, nothing applied. Requests of polls wait for a free slot instead.
 pub const SHARD_REQUESTS_MAX: usize = 4096;
 
-/// Messages that a shard handles before it yields to the other shards of its thread.
+/// Requests that a shard handles before it yields to the other shards of its thread.
 pub const SHARD_YIELD_MESSAGES: usize = 16;
 
 /// Bytes of new states that a shard builds before it yields to the other shards of its thread: about 0.1 ms of copying.

@@ -31,7 +31,7 @@ impl Drop for Batching {
     }
 }
 
-/// Delivers this thread's wake-ups of shards and links. Spawn it on a single-threaded runtime whose tasks never wait
+/// Delivers this thread's wake-ups of links. Spawn it on a single-threaded runtime whose tasks never wait
 /// for those without yielding. It runs until it is dropped.
 pub async fn batch_wakes() {
     let _batching = Batching;

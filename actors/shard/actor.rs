@@ -1,118 +1,42 @@
-//! The shell of a shard, which turns messages into events and carries out effects, and the worker that gives the shards
-//! of one thread their turns.
+//! The shell of a shard: an actix actor that turns messages into events and carries out effects.
 //!
-//! A shard is an actor: it has a mailbox, handles one message at a time, and shares no state. But it has no task of its
-//! own. One actix actor for each thread runs the shards that have input, and then sends what they all produced. A task
-//! for each shard would cost a wake-up for each message.
+//! actix drains an actor's mailbox before it runs anything else on the thread, and each clone of an address may exceed
+//! the mailbox's capacity. So the mailbox takes only the outcomes of work that the shard has begun, which that work
+//! bounds. Requests wait in a bounded channel, and the actor takes them in turns whenever its mailbox is empty. A
+//! flooded shard therefore handles its commits first, and yields to the other shards of its thread.
 
 use super::batch_sender::BatchSender;
+use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
 use super::lookup::BatchLookup;
-use super::mailbox::{
-    ChangesRequest, Mailbox, PeerAnswered, RunQueue, ShardInput, ShardRequest, SubscribeRequest,
-};
 use super::published::Publisher;
 use super::reply::ReplyTo;
-use super::row_check::{RowCheckResult, RowChecker};
+use super::request::ShardRequest;
+use super::row_check::RowChecker;
 use super::{
-    BatchId, Effect, Event, Fence, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged, WriteError,
+    BatchId, Effect, Event, Fence, PollError, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged,
+    Watched, WriteError,
 };
+use actix::dev::channel::channel;
 use actix::prelude::*;
-use futures_util::stream::poll_fn;
 use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
+use std::task::{self, Poll, ready};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::{PEER_TICK_MS, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
+use troupe_base::limits::{PEER_TICK_MS, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use troupe_base::request_timing::TimedWrite;
-use troupe_store::lane::{Batch, Completion, LaneHandle, LanePermit, Owner, PersistError, Persisted};
+use troupe_store::lane::{
+    Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
+};
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::{Snapshot, Store, Write};
-
-/// Runs the shards of one thread.
-pub(super) struct ShardWorker {
-    /// By the slots of their mailboxes.
-    shards: Vec<ShardActor>,
-    run_queue: Arc<RunQueue>,
-    sender: Rc<BatchSender>,
-    /// The shards that wait for an [`Event::Tick`] and have no timer yet.
-    await_timer: Vec<usize>,
-}
-
-/// The slots of the shards that have input.
-struct ReadyShards(Vec<usize>);
-
-impl ShardWorker {
-    pub(super) fn new(
-        shards: Vec<ShardActor>,
-        run_queue: Arc<RunQueue>,
-        sender: Rc<BatchSender>,
-    ) -> ShardWorker {
-        ShardWorker { shards, run_queue, sender, await_timer: Vec::new() }
-    }
-
-    /// Shards that ask for a tick at about the same time share a timer. So a tick may come a little late, never early.
-    fn schedule_tick(&mut self, slot: usize, ctx: &mut Context<Self>) {
-        if !std::mem::take(&mut self.shards[slot].wants_tick) {
-            return;
-        }
-        if self.await_timer.is_empty() {
-            ctx.run_later(Duration::from_millis(PEER_TICK_MS / 10), |worker, ctx| {
-                let slots = std::mem::take(&mut worker.await_timer);
-                ctx.run_later(Duration::from_millis(PEER_TICK_MS), |worker, ctx| worker.tick(slots, ctx));
-            });
-        }
-        self.await_timer.push(slot);
-    }
-
-    fn tick(&mut self, slots: Vec<usize>, ctx: &mut Context<Self>) {
-        for slot in slots {
-            self.shards[slot].step(Event::Tick);
-            self.schedule_tick(slot, ctx);
-        }
-        self.sender.flush();
-    }
-}
-
-impl Actor for ShardWorker {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Context<Self>) {
-        let (run_queue, mut has_run) = (Arc::clone(&self.run_queue), false);
-        ctx.add_stream(poll_fn(move |task| {
-            // Timers and other tasks of the thread run between two rounds. The queue wakes the task for the next one.
-            let ready = if has_run { Vec::new() } else { run_queue.take(task.waker()) };
-            has_run = !ready.is_empty();
-            if has_run { Poll::Ready(Some(ReadyShards(ready))) } else { Poll::Pending }
-        }));
-    }
-}
-
-impl StreamHandler<ReadyShards> for ShardWorker {
-    fn handle(&mut self, ReadyShards(slots): ReadyShards, ctx: &mut Context<Self>) {
-        for slot in slots {
-            if self.shards[slot].take_turn() == TurnEnd::Yielded {
-                self.run_queue.push(slot);
-            }
-            self.schedule_tick(slot, ctx);
-        }
-        self.sender.flush();
-    }
-}
-
-/// Why a shard's turn ended.
-#[derive(PartialEq, Eq)]
-enum TurnEnd {
-    /// It has no more input.
-    Idle,
-    /// It has used up its share, and needs another turn.
-    Yielded,
-}
 
 /// The actor of one shard.
 pub(super) struct ShardActor {
@@ -120,7 +44,7 @@ pub(super) struct ShardActor {
     core: ShardCore,
     services: ShardServices,
     sender: Rc<BatchSender>,
-    mailbox: Arc<Mailbox>,
+    address: Arc<ShardAddress>,
     /// The request that waits for the row check. No other is taken meanwhile.
     paused: Option<Box<ShardRequest>>,
     /// Bytes of the new states that this turn has produced.
@@ -132,9 +56,47 @@ pub(super) struct ShardActor {
     /// Lane capacity for the next batch. It is reserved before the batch takes effect, so that the lane never turns one
     /// away.
     permit: Option<LanePermit>,
-    /// Whether to ask the worker for a tick once the turn is over.
-    wants_tick: bool,
 }
+
+/// The sending end of a shard's queue of requests. They are boxed because a channel allocates 32 slots at a time, and a
+/// node has a thousand shards.
+pub(super) type RequestSender = mpsc::Sender<Box<ShardRequest>>;
+
+/// Where the outcomes of a shard's own work go.
+pub(super) struct ShardAddress {
+    actor: Addr<ShardActor>,
+    /// Receives the keys of the shard's commits.
+    change_logs: Arc<ChangeLogs>,
+}
+
+/// Another replica has stored a batch, or has failed to.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct PeerAnswered {
+    pub(super) batch: BatchId,
+    pub(super) peer: NodeId,
+    pub(super) durable: bool,
+}
+
+/// The timer of [`Effect::ScheduleTick`] has fired.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Tick;
+
+/// How far the row check of a shard has come.
+#[derive(Message)]
+#[rtype(result = "()")]
+enum RowCheckResult {
+    /// No row is missing, or the loss is recorded on disk.
+    Verified,
+    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has stopped.
+    RowsMissing { recounts: Vec<Write>, permit: Option<LanePermit> },
+    /// The loss could not be recorded.
+    Failed,
+}
+
+/// Gives the actor its queued requests. actix polls it after the mailbox.
+struct RequestTurns(mpsc::Receiver<Box<ShardRequest>>);
 
 /// A request that waits for [`Effect::Answer`].
 struct PendingReply {
@@ -153,66 +115,163 @@ pub(super) struct ShardServices {
     /// The number of pollers on this node.
     pub(super) poller_gauge: Arc<AtomicUsize>,
     pub(super) row_checker: Arc<RowChecker>,
+    pub(super) change_logs: Arc<ChangeLogs>,
 }
 
-impl ShardActor {
-    pub(super) fn new(
-        shard: ShardIndex,
-        core: ShardCore,
-        services: ShardServices,
-        sender: Rc<BatchSender>,
-        publisher: Publisher,
-        mailbox: Arc<Mailbox>,
-    ) -> ShardActor {
-        ShardActor {
-            shard,
-            core,
-            services,
-            sender,
-            mailbox,
-            paused: None,
-            turn_bytes: 0,
-            publisher,
-            requests: BTreeMap::new(),
-            next_request: RequestId(0),
-            polls: BTreeMap::new(),
-            permit: None,
-            wants_tick: false,
-        }
+impl ShardAddress {
+    /// Never finds the mailbox full. A shard that has stopped needs no outcome.
+    pub(super) fn send<M: Message<Result = ()> + Send + 'static>(&self, outcome: M)
+    where
+        ShardActor: Handler<M>,
+    {
+        let _ = self.actor.try_send(outcome);
+    }
+}
+
+impl OnPersisted for ShardAddress {
+    fn committed(&self, writes: &[Write]) {
+        self.change_logs.record(writes);
     }
 
-    /// Handles a bounded number of messages and bytes, so that a flooded shard does not starve the others.
-    fn take_turn(&mut self) -> TurnEnd {
-        self.turn_bytes = 0;
+    fn persisted(&self, persisted: Persisted) {
+        self.send(persisted);
+    }
+}
+
+impl fmt::Debug for ShardAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardAddress").finish_non_exhaustive()
+    }
+}
+
+impl Actor for ShardActor {
+    type Context = Context<Self>;
+}
+
+impl ActorFuture<ShardActor> for RequestTurns {
+    type Output = ();
+
+    /// One turn: a bounded number of requests and bytes.
+    fn poll(
+        mut self: Pin<&mut Self>,
+        shard: &mut ShardActor,
+        ctx: &mut Context<ShardActor>,
+        task: &mut task::Context<'_>,
+    ) -> Poll<()> {
+        shard.turn_bytes = 0;
         for _ in 0..SHARD_YIELD_MESSAGES {
-            let Some(input) = self.mailbox.take(self.paused.is_none(), self.core.awaits_answers()) else {
-                return TurnEnd::Idle;
-            };
-            self.handle(input);
-            if self.turn_bytes >= SHARD_YIELD_BYTES {
+            // The result of the row check comes through the mailbox, so this is polled again after it.
+            if shard.paused.is_some() {
+                return Poll::Pending;
+            }
+            let Some(request) = ready!(self.0.poll_recv(task)) else { return Poll::Ready(()) };
+            shard.handle(request, ctx);
+            if shard.turn_bytes >= SHARD_YIELD_BYTES {
                 break;
             }
         }
-        TurnEnd::Yielded
+        // A task that simply woke itself would get 30 turns for each turn of a shard that another thread has woken.
+        ctx.wait(tokio::task::yield_now().into_actor(shard));
+        Poll::Pending
     }
+}
 
-    fn handle(&mut self, input: ShardInput) {
-        match input {
-            ShardInput::Persisted(Persisted { batch, outcome, permit }) => {
-                self.persisted(batch, outcome);
-                drop(permit);
-            }
-            ShardInput::PeerAnswered(PeerAnswered { batch, peer, durable }) => {
-                self.step(Event::PeerAnswered { batch, peer, durable });
-            }
-            ShardInput::RowsChecked(result) => self.rows_checked(*result),
-            ShardInput::Request(request)
-                if request.relies_on_rows() && self.services.row_checker.is_due(self.shard) =>
-            {
-                self.verify_rows_first(request);
-            }
-            ShardInput::Request(request) => self.handle_request(request),
+impl Message for ShardRequest {
+    type Result = ();
+}
+
+impl Handler<Box<ShardRequest>> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, request: Box<ShardRequest>, _: &mut Context<Self>) {
+        if request.relies_on_rows() && self.services.row_checker.is_due(self.shard) {
+            self.verify_rows_first(request);
+        } else {
+            self.handle_request(*request);
         }
+    }
+}
+
+impl Handler<Persisted> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, Persisted { batch, outcome, permit }: Persisted, _: &mut Context<Self>) {
+        self.persisted(batch, outcome);
+        drop(permit);
+    }
+}
+
+impl Handler<PeerAnswered> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, PeerAnswered { batch, peer, durable }: PeerAnswered, _: &mut Context<Self>) {
+        self.step(Event::PeerAnswered { batch, peer, durable });
+    }
+}
+
+impl Handler<Tick> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, _: Tick, _: &mut Context<Self>) {
+        self.step(Event::Tick);
+    }
+}
+
+impl Handler<RowCheckResult> for ShardActor {
+    type Result = ();
+
+    fn handle(&mut self, result: RowCheckResult, _: &mut Context<Self>) {
+        match result {
+            RowCheckResult::Verified => {
+                self.services.row_checker.set_verified(self.shard);
+                if let Some(request) = self.paused.take() {
+                    self.handle_request(*request);
+                }
+            }
+            RowCheckResult::RowsMissing { recounts, permit } => {
+                self.permit = permit;
+                self.record_missing_rows(recounts);
+            }
+            // Dropping the paused request fails it. The next request starts a new check.
+            RowCheckResult::Failed => self.paused = None,
+        }
+    }
+}
+
+impl ShardActor {
+    /// Returns the shard's queue, which takes requests at once, and a function that starts the actor on the thread that
+    /// calls it. The actor runs until that thread stops. Requests that are still queued then are dropped, which fails
+    /// them.
+    pub(super) fn prepare(
+        shard: ShardIndex,
+        core: ShardCore,
+        services: ShardServices,
+        publisher: Publisher,
+    ) -> (RequestSender, impl FnOnce(Rc<BatchSender>) + Send) {
+        let (queue, requests) = mpsc::channel(SHARD_REQUESTS_MAX);
+        let start = move |sender| {
+            // A capacity of 0 is no limit: an outcome must never be refused.
+            let (actor, mailbox) = channel(0);
+            let (actor, change_logs) = (Addr::new(actor), Arc::clone(&services.change_logs));
+            let mut ctx = Context::with_receiver(mailbox);
+            ctx.spawn(RequestTurns(requests));
+            let actor = ShardActor {
+                shard,
+                core,
+                services,
+                sender,
+                address: Arc::new(ShardAddress { actor, change_logs }),
+                paused: None,
+                turn_bytes: 0,
+                publisher,
+                requests: BTreeMap::new(),
+                next_request: RequestId(0),
+                polls: BTreeMap::new(),
+                permit: None,
+            };
+            ctx.run(actor);
+        };
+        (queue, start)
     }
 
     fn handle_request(&mut self, request: ShardRequest) {
@@ -262,16 +321,16 @@ impl ShardActor {
                 let staged = self.stage_expiry(upto, rows);
                 self.submit(staged, answer, None);
             }
-            ShardRequest::Replica(event) => {
-                let (event, answer) = *event;
-                self.step(event);
+            ShardRequest::Replica { event, answer } => {
+                self.step(*event);
                 self.store_row();
                 send(answer, ());
             }
-            ShardRequest::Subscribe(subscribe) => self.subscribe(*subscribe),
+            ShardRequest::Subscribe { poll, watched, signal, answer } => {
+                send(answer, self.subscribe(poll, watched, signal));
+            }
             ShardRequest::Unsubscribe(poll) => self.unsubscribe(poll),
-            ShardRequest::Changes(request) => {
-                let ChangesRequest { partition, range, marker, answer } = *request;
+            ShardRequest::Changes { partition, range, marker, answer } => {
                 send(answer, self.core.changes(wall_now(), partition, &range, &marker));
             }
             ShardRequest::VerifyRows(answer) => send(answer, ()),
@@ -334,7 +393,7 @@ impl ShardActor {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
-                self.sender.send(self.shard, states, batch, peers, &self.mailbox);
+                self.sender.send(self.shard, states, batch, peers, &self.address);
             }
             Effect::Answer { request, outcome } => {
                 if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {
@@ -345,7 +404,10 @@ impl ShardActor {
                     self.sender.answer(answer, outcome.map(|()| receipts));
                 }
             }
-            Effect::ScheduleTick => self.wants_tick = true,
+            Effect::ScheduleTick => self.send_to_self(async {
+                tokio::time::sleep(Duration::from_millis(PEER_TICK_MS)).await;
+                Tick
+            }),
             Effect::Wake { poll } => {
                 if let Some(signal) = self.polls.get(&poll) {
                     signal.notify_one();
@@ -359,7 +421,7 @@ impl ShardActor {
         let Some(permit) = self.permit.take() else {
             return self.persisted(batch, Err(PersistError::Stopping));
         };
-        let completion = Completion { batch, permit, done: Arc::<Mailbox>::clone(&self.mailbox) };
+        let completion = Completion { batch, permit, done: Arc::<ShardAddress>::clone(&self.address) };
         let batch = Batch::new(Owner::Shard(self.shard), fence, writes, completion);
         self.sender.persist(&self.services.lane, batch);
     }
@@ -383,33 +445,16 @@ impl ShardActor {
     }
 
     /// Runs the row check before `request` relies on absent rows. Later requests wait as well.
-    fn verify_rows_first(&mut self, request: ShardRequest) {
-        self.paused = Some(Box::new(request));
-        let (services, shard, mailbox) = (self.services.clone(), self.shard, Arc::clone(&self.mailbox));
-        actix::spawn(async move {
+    fn verify_rows_first(&mut self, request: Box<ShardRequest>) {
+        self.paused = Some(request);
+        let (services, shard) = (self.services.clone(), self.shard);
+        self.send_to_self(async move {
             let Some(recounts) = services.row_checker.check(services.store, shard).await else {
-                return mailbox.rows_checked(RowCheckResult::Verified);
+                return RowCheckResult::Verified;
             };
             let permit = services.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await.ok();
-            mailbox.rows_checked(RowCheckResult::RowsMissing { recounts, permit });
+            RowCheckResult::RowsMissing { recounts, permit }
         });
-    }
-
-    fn rows_checked(&mut self, result: RowCheckResult) {
-        match result {
-            RowCheckResult::Verified => {
-                self.services.row_checker.set_verified(self.shard);
-                if let Some(request) = self.paused.take() {
-                    self.handle_request(*request);
-                }
-            }
-            RowCheckResult::RowsMissing { recounts, permit } => {
-                self.permit = permit;
-                self.record_missing_rows(recounts);
-            }
-            // Dropping the paused request fails it. The next request starts a new check.
-            RowCheckResult::Failed => self.paused = None,
-        }
     }
 
     /// The shard may be used again once the loss is recorded on disk.
@@ -423,22 +468,26 @@ impl ShardActor {
         let request =
             self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
         self.step(Event::RowsMissing { request, recounts });
-        let mailbox = Arc::clone(&self.mailbox);
-        actix::spawn(async move {
-            let is_stored = matches!(stored.await, Ok(Ok(_)));
-            mailbox.rows_checked(if is_stored { RowCheckResult::Verified } else { RowCheckResult::Failed });
+        self.send_to_self(async move {
+            if matches!(stored.await, Ok(Ok(_))) { RowCheckResult::Verified } else { RowCheckResult::Failed }
         });
     }
 
-    fn subscribe(&mut self, subscribe: SubscribeRequest) {
-        let SubscribeRequest { poll, watched, signal, answer } = subscribe;
-        let admitted = self.core.admit_poller();
-        if admitted.is_ok() {
-            self.polls.insert(poll, signal);
-            self.services.poller_gauge.fetch_add(1, Ordering::Relaxed);
-            self.step(Event::Subscribe { poll, watched });
-        }
-        send(answer, admitted);
+    /// Runs `work` beside the actor, and puts its result into the mailbox.
+    fn send_to_self<M: Message<Result = ()> + Send + 'static>(&self, work: impl Future<Output = M> + 'static)
+    where
+        Self: Handler<M>,
+    {
+        let address = Arc::clone(&self.address);
+        actix::spawn(async move { address.send(work.await) });
+    }
+
+    fn subscribe(&mut self, poll: PollId, watched: Watched, signal: Arc<Notify>) -> Result<(), PollError> {
+        self.core.admit_poller()?;
+        self.polls.insert(poll, signal);
+        self.services.poller_gauge.fetch_add(1, Ordering::Relaxed);
+        self.step(Event::Subscribe { poll, watched });
+        Ok(())
     }
 
     fn unsubscribe(&mut self, poll: PollId) {
@@ -452,10 +501,4 @@ impl ShardActor {
 /// The caller may have hung up, which changes nothing for the shard.
 fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
-}
-
-impl Drop for ShardActor {
-    fn drop(&mut self) {
-        self.mailbox.stop();
-    }
 }

@@ -4,14 +4,15 @@
 //! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
 //! all of them, at both ends.
 
-use super::mailbox::{Mailbox, PeerAnswered};
+use super::actor::{PeerAnswered, ShardAddress};
 use super::message::{MergeAnswer, MergeRequest};
 use super::reply::{ReplyTo, WriteOutcome};
 use super::short_clock::Omitted;
 use super::{BatchId, States, short_clock};
 use bytes::Bytes;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -24,13 +25,14 @@ use troupe_causality::Context;
 use troupe_store::lane::{Batch, LaneHandle};
 use troupe_transport::{Link, OnOutcome, Peers, Subsystem};
 
-/// Collects what the shards of one thread send, until the next flush.
+/// Collects what the shards of one thread send, and sends it once the shards that are ready have had their turns.
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
     /// A node has few lanes.
     batches: RefCell<Vec<(LaneHandle, Vec<Batch>)>>,
     replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
+    is_flush_scheduled: Cell<bool>,
 }
 
 /// The next message to one node.
@@ -45,7 +47,7 @@ struct PendingMerge {
     batch: BatchId,
     peer: NodeId,
     is_durable: bool,
-    shard: Arc<Mailbox>,
+    shard: Arc<ShardAddress>,
     /// What to send again if the peer cannot restore a shortened clock.
     whole: Option<(ShardIndex, Arc<States>)>,
 }
@@ -53,7 +55,7 @@ struct PendingMerge {
 impl Drop for PendingMerge {
     fn drop(&mut self) {
         let PendingMerge { batch, peer, is_durable: durable, .. } = *self;
-        self.shard.answered(PeerAnswered { batch, peer, durable });
+        self.shard.send(PeerAnswered { batch, peer, durable });
     }
 }
 
@@ -65,11 +67,13 @@ impl BatchSender {
             peer_batches: RefCell::default(),
             batches: RefCell::default(),
             replies: RefCell::default(),
+            is_flush_scheduled: Cell::new(false),
         }
     }
 
     /// Queues a batch for a lane.
-    pub(super) fn persist(&self, lane: &LaneHandle, batch: Batch) {
+    pub(super) fn persist(self: &Rc<Self>, lane: &LaneHandle, batch: Batch) {
+        self.schedule_flush();
         let mut batches = self.batches.borrow_mut();
         match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
             Some((_, batches)) => batches.push(batch),
@@ -78,15 +82,32 @@ impl BatchSender {
     }
 
     /// Queues an answer. A thread that was woken for the first one would send it on alone.
-    pub(super) fn answer(&self, to: ReplyTo, outcome: WriteOutcome) {
+    pub(super) fn answer(self: &Rc<Self>, to: ReplyTo, outcome: WriteOutcome) {
+        self.schedule_flush();
         self.replies.borrow_mut().push((to, outcome));
     }
 
-    /// Sends what is queued.
-    pub(super) fn flush(&self) {
+    fn schedule_flush(self: &Rc<Self>) {
+        if self.is_flush_scheduled.replace(true) {
+            return;
+        }
+        let sender = Rc::clone(self);
+        actix::spawn(async move {
+            // A new task runs before the shards that other threads have woken. One that has yielded runs after them.
+            tokio::task::yield_now().await;
+            sender.is_flush_scheduled.set(false);
+            sender.flush();
+        });
+    }
+
+    fn flush(&self) {
         for (peer, peer_batch) in self.peer_batches.take() {
             self.send_now(peer, peer_batch.body.into(), peer_batch.merges);
         }
+        self.flush_within_node();
+    }
+
+    fn flush_within_node(&self) {
         self.flush_lanes();
         self.replies.take().into_iter().for_each(|(to, outcome)| to.send(outcome));
     }
@@ -101,13 +122,14 @@ impl BatchSender {
 
     /// Queues a merge for the other replicas of a shard.
     pub(super) fn send(
-        &self,
+        self: &Rc<Self>,
         shard: ShardIndex,
         states: States,
         batch: BatchId,
         to: Vec<NodeId>,
-        mailbox: &Arc<Mailbox>,
+        address: &Arc<ShardAddress>,
     ) {
+        self.schedule_flush();
         let states = Arc::new(states);
         // Peers that get the same clock share the bytes.
         let (mut body, mut encoded) = (Bytes::new(), None);
@@ -118,7 +140,7 @@ impl BatchSender {
                 body = MergeRequest::encode_short(shard, &states, short.clone()).into();
                 encoded = Some(short);
             }
-            let merge = PendingMerge { batch, peer, is_durable: false, shard: Arc::clone(mailbox), whole };
+            let merge = PendingMerge { batch, peer, is_durable: false, shard: Arc::clone(address), whole };
             if body.len() > PIECE_BYTES_MAX {
                 self.send_now(peer, body.clone(), vec![merge]);
             } else {
@@ -145,6 +167,13 @@ impl BatchSender {
         // Whatever other nodes receive must already be on its way to this node's disk, even if this thread stops now.
         self.flush_lanes();
         self.sender.send(peer, body, merges);
+    }
+}
+
+/// A thread may stop between a shard's turn and the flush. Its links have closed by then.
+impl Drop for BatchSender {
+    fn drop(&mut self) {
+        self.flush_within_node();
     }
 }
 

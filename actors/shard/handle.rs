@@ -1,19 +1,19 @@
 //! The handle through which the rest of the node reaches its shards.
 
 use super::acceptor::{read_for_leader, unless_expected};
-use super::actor::{ShardActor, ShardServices, ShardWorker};
+use super::actor::{RequestSender, ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
-use super::mailbox::{ChangesRequest, Mailbox, RunQueue, ShardRequest, SubscribeRequest, TrySendError};
 use super::published::{PublishedShard, Publisher};
 use super::reply::{ReplyTo, Tally, WriteOutcome};
+use super::request::ShardRequest;
 use super::row_check::{HasPeers, RowChecker};
 use super::{
     BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
     Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
     ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
-use actix::prelude::{Actor, ArbiterHandle};
+use actix::ArbiterHandle;
 use rand::Rng;
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeSet;
@@ -22,7 +22,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ClusterClock;
@@ -49,7 +50,7 @@ pub struct Shards {
 
 struct ShardsInner {
     /// By shard index.
-    mailboxes: Vec<Arc<Mailbox>>,
+    queues: Vec<RequestSender>,
     /// By shard index.
     published: Vec<Arc<PublishedShard>>,
     /// The threads of the shards.
@@ -109,7 +110,7 @@ impl Shards {
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
         let ShardParts { node, peers, clock, limits, lanes, threads, may_vote, has_peers, quotas } = parts;
         let mut inner = ShardsInner {
-            mailboxes: Vec::new(),
+            queues: Vec::new(),
             published: Vec::new(),
             arbiters: threads.clone(),
             stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
@@ -127,8 +128,7 @@ impl Shards {
             random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
             drawn: AtomicU64::new(0),
         };
-        let mut by_arbiter: Vec<(Arc<RunQueue>, Vec<_>)> =
-            threads.iter().map(|_| Default::default()).collect();
+        let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
             let (store, lane) = lanes[lane_of(shard, lanes.len())].clone();
             let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
@@ -148,31 +148,26 @@ impl Shards {
             if is_damaged {
                 core.step(Event::Distrusted);
             }
-            let (run_queue, shards) = &mut by_arbiter[thread_of(shard, threads.len())];
             let publisher =
                 Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
-            let mailbox =
-                Arc::new(Mailbox::new(Arc::clone(run_queue), shards.len(), Arc::clone(&inner.change_logs)));
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
                 inner.row_checker.set_verified(shard);
             }
             inner.published.push(Arc::clone(publisher.shared()));
-            inner.mailboxes.push(Arc::clone(&mailbox));
             let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
-            let services = ShardServices { store, lane, poller_gauge, row_checker };
-            shards.push((shard, core, services, publisher, mailbox));
+            let change_logs = Arc::clone(&inner.change_logs);
+            let services = ShardServices { store, lane, poller_gauge, row_checker, change_logs };
+            let (queue, start) = ShardActor::prepare(shard, core, services, publisher);
+            inner.queues.push(queue);
+            by_arbiter[thread_of(shard, threads.len())].push(start);
         }
         inner.change_logs.seed(rng.next_u64());
-        for (arbiter, (run_queue, shards)) in threads.iter().zip(by_arbiter) {
+        for (arbiter, starts) in threads.iter().zip(by_arbiter) {
             let peers = Arc::clone(&peers);
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers));
-                let shards = shards.into_iter().map(|(shard, core, services, publisher, mailbox)| {
-                    ShardActor::new(shard, core, services, Rc::clone(&sender), publisher, mailbox)
-                });
-                // The shards are reached only through their mailboxes, so the worker's address is not needed.
-                drop(ShardWorker::new(shards.collect(), run_queue, sender).start());
+                starts.into_iter().for_each(|start| start(Rc::clone(&sender)));
             });
         }
         Ok(Shards { inner: Arc::new(inner) })
@@ -217,7 +212,12 @@ impl Shards {
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
             let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
-            self.send_or_refuse(*shard, ShardRequest::Write { writes, plan, timing, answer });
+            self.send_or_refuse(*shard, answer, |answer| ShardRequest::Write {
+                writes,
+                plan,
+                timing,
+                answer,
+            });
         }
         drop(plan);
         let outcomes = tally.outcomes().await;
@@ -241,8 +241,7 @@ impl Shards {
         self.admit_write(shard).await?;
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
-        let request = ShardRequest::Check { writes, plan, answer };
-        self.mailbox(shard).try_send(request).map_err(|refused| refused.into_parts().0)?;
+        self.reserve(shard)?.send(Box::new(ShardRequest::Check { writes, plan, answer }));
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
@@ -264,7 +263,7 @@ impl Shards {
             Some(item.is_none())
         };
         let can_skip = |write: &ItemWrite| {
-            let has_capacity = self.mailbox(write.partition.shard()).requests() < SHARD_REQUESTS_MAX;
+            let has_capacity = self.queue(write.partition.shard()).capacity() > 0;
             !has_quota && has_capacity && is_new(write).unwrap_or(false)
         };
         writes.map(can_skip).collect()
@@ -288,7 +287,7 @@ impl Shards {
     pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
         let (tally, answers) = Tally::new(merges.len());
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
-            self.send_or_refuse(shard, ShardRequest::Merge { states, answer });
+            self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge { states, answer });
         }
         tally.outcomes().await.into_iter().map(|outcome| outcome.map(drop)).collect()
     }
@@ -336,7 +335,7 @@ impl Shards {
     /// Sends a request that changes rows, and waits for its outcome.
     async fn commit(&self, shard: ShardIndex, request: impl FnOnce(ReplyTo) -> ShardRequest) -> WriteOutcome {
         let (answer, answered) = oneshot::channel();
-        self.send_or_refuse(shard, request(answer.into()));
+        self.send_or_refuse(shard, answer.into(), request);
         match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
@@ -344,26 +343,39 @@ impl Shards {
         }
     }
 
-    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is refused at once.
-    fn send_or_refuse(&self, shard: ShardIndex, request: ShardRequest) {
-        let Err(refused) = self.mailbox(shard).try_send(request) else { return };
-        if let (
-            error,
-            ShardRequest::Write { answer, .. }
-            | ShardRequest::Merge { answer, .. }
-            | ShardRequest::Decided { answer, .. }
-            | ShardRequest::Register { answer, .. }
-            | ShardRequest::Replace { answer, .. }
-            | ShardRequest::Expire { answer, .. }
-            | ShardRequest::Remove { answer, .. },
-        ) = refused.into_parts()
-        {
-            answer.send(Err(error));
+    fn send_or_refuse(
+        &self,
+        shard: ShardIndex,
+        answer: ReplyTo,
+        request: impl FnOnce(ReplyTo) -> ShardRequest,
+    ) {
+        match self.reserve(shard) {
+            Ok(slot) => slot.send(Box::new(request(answer))),
+            Err(error) => answer.send(Err(error)),
         }
     }
 
-    pub(super) fn mailbox(&self, shard: ShardIndex) -> &Arc<Mailbox> {
-        &self.inner.mailboxes[shard.index()]
+    /// A request that changes rows does not wait for queue capacity: if the queue is full, it is refused at once.
+    fn reserve(&self, shard: ShardIndex) -> Result<mpsc::Permit<'_, Box<ShardRequest>>, WriteError> {
+        self.queue(shard).try_reserve().map_err(|refused| match refused {
+            TrySendError::Full(()) => WriteError::Overloaded,
+            TrySendError::Closed(()) => WriteError::Stopping,
+        })
+    }
+
+    /// Waits for queue capacity, and then for the answer to a request that changes no rows.
+    async fn ask<T>(
+        &self,
+        shard: ShardIndex,
+        request: impl FnOnce(oneshot::Sender<T>) -> ShardRequest,
+    ) -> Result<T, PollError> {
+        let (answer, answered) = oneshot::channel();
+        self.queue(shard).send(Box::new(request(answer))).await.map_err(|_| PollError::Stopping)?;
+        answered.await.map_err(|_| PollError::Stopping)
+    }
+
+    pub(super) fn queue(&self, shard: ShardIndex) -> &RequestSender {
+        &self.inner.queues[shard.index()]
     }
 }
 
@@ -571,7 +583,7 @@ impl Shards {
 
     /// The number of queued requests: of all shards together, and of the shard with the most.
     pub fn waiting(&self) -> (usize, usize) {
-        let waiting = self.inner.mailboxes.iter().map(|mailbox| mailbox.requests());
+        let waiting = self.inner.queues.iter().map(|queue| SHARD_REQUESTS_MAX - queue.capacity());
         waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
     }
 
@@ -597,10 +609,8 @@ impl Shards {
     /// Runs the shard's row check if it is due. Returns once the check has ended or the shard has stopped.
     pub async fn verify_rows(&self, shard: ShardIndex) {
         if !self.is_verified(shard) {
-            let (answer, answered) = oneshot::channel();
             // A shard that has stopped stays unverified, so its reads keep failing.
-            let _ = self.mailbox(shard).send(ShardRequest::VerifyRows(answer)).await;
-            let _ = answered.await;
+            let _ = self.ask(shard, ShardRequest::VerifyRows).await;
         }
     }
 
@@ -624,10 +634,8 @@ impl Shards {
         range: KeyRange,
         marker: SeenMarker,
     ) -> Result<Changes, PollError> {
-        let (answer, answered) = oneshot::channel();
-        let request = ShardRequest::Changes(Box::new(ChangesRequest { partition, range, marker, answer }));
-        self.mailbox(partition.shard()).send(request).await.map_err(|_| PollError::Stopping)?;
-        answered.await.unwrap_or(Err(PollError::Stopping))
+        self.ask(partition.shard(), |answer| ShardRequest::Changes { partition, range, marker, answer })
+            .await?
     }
 
     /// The keys of this node's commits, for the buckets that are watched.
@@ -650,11 +658,8 @@ impl Shards {
         let signal = Arc::new(Notify::new());
         // Created before the request is sent, so that a poller that hangs up meanwhile is still unsubscribed.
         let subscription =
-            Subscription { poll, mailbox: Arc::clone(self.mailbox(shard)), signal: Arc::clone(&signal) };
-        let (answer, answered) = oneshot::channel();
-        let request = ShardRequest::Subscribe(Box::new(SubscribeRequest { poll, watched, signal, answer }));
-        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
-        answered.await.unwrap_or(Err(PollError::Stopping))?;
+            Subscription { poll, queue: self.queue(shard).clone(), signal: Arc::clone(&signal) };
+        self.ask(shard, |answer| ShardRequest::Subscribe { poll, watched, signal, answer }).await??;
         Ok(subscription)
     }
 }
@@ -718,17 +723,14 @@ impl Shards {
     }
 
     async fn notify(&self, shard: ShardIndex, event: Event) -> Result<(), PollError> {
-        let (answer, answered) = oneshot::channel();
-        let request = ShardRequest::Replica(Box::new((event, answer)));
-        self.mailbox(shard).send(request).await.map_err(|_| PollError::Stopping)?;
-        answered.await.map_err(|_| PollError::Stopping)
+        self.ask(shard, |answer| ShardRequest::Replica { event: Box::new(event), answer }).await
     }
 }
 
 /// A poller's subscription at a shard. Dropping it unsubscribes.
 pub struct Subscription {
     poll: PollId,
-    mailbox: Arc<Mailbox>,
+    queue: RequestSender,
     signal: Arc<Notify>,
 }
 
@@ -741,14 +743,14 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Err(TrySendError::Full(request)) = self.mailbox.try_send(ShardRequest::Unsubscribe(self.poll))
-        {
-            let mailbox = Arc::clone(&self.mailbox);
+        let request = Box::new(ShardRequest::Unsubscribe(self.poll));
+        if let Err(TrySendError::Full(request)) = self.queue.try_send(request) {
+            let queue = self.queue.clone();
             // Another node's subscription is dropped on a thread without actors. Without a runtime, the node has
             // stopped.
             if let Ok(runtime) = Handle::try_current() {
                 // A shard that has stopped has no pollers left.
-                runtime.spawn(async move { mailbox.send(*request).await.ok() });
+                runtime.spawn(async move { queue.send(request).await.ok() });
             }
         }
     }

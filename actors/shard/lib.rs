@@ -10,8 +10,7 @@
 //! ```
 //!
 //! * [`ShardCore`] decides: the next state of an item, its dot, and when requests are answered and pollers woken.
-//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. One
-//!   `ShardWorker` runs the shards of a thread.
+//! * `ShardActor` reads the items that the core asks for, and carries out the core's effects. It is an actix actor.
 //! * [`Shards`] is the handle through which the rest of the node reaches all shards.
 
 mod acceptor;
@@ -29,7 +28,6 @@ mod event;
 mod handle;
 mod in_flight;
 mod lookup;
-mod mailbox;
 pub mod message;
 mod overlay;
 mod pollers;
@@ -38,6 +36,7 @@ mod quorum;
 mod quota;
 mod register;
 mod reply;
+mod request;
 mod row_check;
 mod serve;
 pub mod short_clock;

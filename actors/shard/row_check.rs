@@ -18,21 +18,10 @@ use tokio::sync::Semaphore;
 use troupe_base::blocking;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX, SHARD_COUNT};
-use troupe_store::lane::LanePermit;
 use troupe_store::{Snapshot, Store, StoreError, Write};
 
 /// Whether other nodes hold replicas of a shard.
 pub type HasPeers = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
-
-/// How far the row check of a shard has come.
-pub(super) enum RowCheckResult {
-    /// No row is missing, or the loss is recorded on disk.
-    Verified,
-    /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has stopped.
-    RowsMissing { recounts: Vec<Write>, permit: Option<LanePermit> },
-    /// The loss could not be recorded.
-    Failed,
-}
 
 /// Runs the row checks of a node's shards.
 pub(super) struct RowChecker {

@@ -1,16 +1,17 @@
 //! Shards as running actors: their memory while the disk hangs, and fairness between them.
 
 use super::*;
-use crate::mailbox::ShardRequest;
+use crate::request::ShardRequest;
 use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
+use futures_util::FutureExt;
 use rand::SeedableRng;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::ActorId;
-use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_YIELD_MESSAGES};
+use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
-use troupe_store::lane::{Batch, LaneHandle, PersistAll};
+use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::tree::Tree;
@@ -84,7 +85,7 @@ fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Re
     let (shard, plan) = (write.partition.shard(), sole_plan());
     let request =
         ShardRequest::Write { writes: Arc::new(vec![write]), plan, timing: None, answer: answer.into() };
-    assert!(shards.mailbox(shard).try_send(request).is_ok(), "the queue is full");
+    assert!(shards.queue(shard).try_send(Box::new(request)).is_ok(), "the queue is full");
     answered
 }
 
@@ -178,7 +179,7 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
                 outcome = &mut other, if at_other.is_none() => at_other = Some(outcome.unwrap().map(|_| seen)),
                 outcome = &mut first, if at_first.is_none() => at_first = Some(outcome.unwrap().map(|_| seen)),
                 Some(Batch { owner, payload, .. }) = batches.recv() => {
-                    seen += usize::from(owner == troupe_store::lane::Owner::Shard(flooded));
+                    seen += usize::from(owner == Owner::Shard(flooded));
                     payload.send(Ok(()));
                 }
             }
@@ -205,6 +206,77 @@ fn a_shard_that_is_flooded_with_large_values_yields_sooner() {
     let (at_other, at_first) = flood(30, vec![7; MIB]);
     assert!(at_other <= HOPS_MAX, "the other shard waited for {at_other} MiB");
     assert!(at_first <= HOPS_MAX, "the first commit was handled after {at_first} MiB");
+}
+
+/// The runtime prefers tasks that their own thread has woken, as a flooded shard is. Clients live on other threads.
+#[test]
+fn a_flooded_shard_yields_to_shards_that_another_thread_has_woken_and_they_share_a_message() {
+    let client = async {
+        let (shards, mut batches) = start(ShardLimits::default());
+        let flooded = Owner::Shard(index());
+        let others: Vec<_> = (0..20).map(|n| write_to(&format!("other {n}"), "k", b"v")).collect();
+        assert!(others.iter().all(|write| write.partition.shard() != index()));
+        // A paused clock advances once all shards have started and are idle.
+        tokio::time::pause();
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        (0..2_000).for_each(|n| drop(enqueue(&shards, write_to("p", &n.to_string(), b"v"))));
+        let send_others = || others.iter().for_each(|write| drop(enqueue(&shards, write.clone())));
+        std::thread::scope(|scope| drop(scope.spawn(send_others)));
+        while batches.recv().await.unwrap().owner == flooded {}
+        let with_the_first = std::iter::from_fn(|| batches.try_recv().ok());
+        assert_eq!(with_the_first.filter(|batch| batch.owner != flooded).count(), others.len() - 1);
+        let handled = 2_000 - shards.waiting().0;
+        assert!(handled <= HOPS_MAX * SHARD_YIELD_MESSAGES, "the other shards waited for {handled} writes");
+    };
+    System::new().block_on(async { actix_rt::spawn(client).await.unwrap() });
+}
+
+/// Starts the shards on a thread that does nothing until the sender is dropped, and fills the queue of one.
+fn start_with_full_queue() -> (Shards, Arbiter, std::sync::mpsc::SyncSender<()>) {
+    let (thread, (go_on, is_over)) = (Arbiter::new(), std::sync::mpsc::sync_channel(0));
+    thread.spawn_fn(move || while is_over.recv().is_ok() {});
+    go_on.send(()).unwrap();
+    let threads = vec![thread.handle()];
+    let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { threads, ..parts });
+    let fill = || shards.queue(index()).try_send(Box::new(ShardRequest::Unsubscribe(PollId(u64::MAX))));
+    assert_eq!(std::iter::from_fn(|| fill().ok()).count(), SHARD_REQUESTS_MAX);
+    (shards, thread, go_on)
+}
+
+#[test]
+fn a_full_queue_refuses_a_write_and_lets_a_poller_wait() {
+    System::new().block_on(async {
+        let (shards, _thread, go_on) = start_with_full_queue();
+        let write = write_to("p", "k", b"v");
+        let mut poller = Box::pin(shards.subscribe(Watched::Item(write.key())));
+        assert!(poller.as_mut().now_or_never().is_none());
+        assert_eq!(shards.waiting(), (SHARD_REQUESTS_MAX, SHARD_REQUESTS_MAX));
+        assert_eq!(
+            shards.write(index(), Arc::new(vec![write]), sole_plan()).await,
+            Err(WriteError::Overloaded)
+        );
+        drop(go_on);
+        assert!(poller.await.is_ok());
+    });
+}
+
+#[test]
+fn a_shard_that_stops_fails_the_requests_that_wait() {
+    System::new().block_on(async {
+        let (shards, thread, go_on) = start_with_full_queue();
+        let (write, queued) = (write_to("p", "k", b"v"), enqueue(&shards, write_to("other", "k", b"v")));
+        let mut poller = Box::pin(shards.subscribe(Watched::Item(write.key())));
+        assert!(poller.as_mut().now_or_never().is_none());
+        thread.stop();
+        drop(go_on);
+        thread.join().unwrap();
+        assert!(matches!(poller.await, Err(PollError::Stopping)));
+        assert!(queued.await.is_err());
+        assert_eq!(
+            shards.write(index(), Arc::new(vec![write]), sole_plan()).await,
+            Err(WriteError::Stopping)
+        );
+    });
 }
 
 /// A batch over many shards skips the dry run for such an item.

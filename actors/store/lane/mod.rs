@@ -111,7 +111,8 @@ impl OnPersisted for mpsc::UnboundedSender<Persisted> {
 }
 
 /// The outcome of a batch. An owner receives its outcomes in the order of sending.
-#[derive(Debug)]
+#[derive(Message, Debug)]
+#[rtype(result = "()")]
 pub struct Persisted {
     /// Which batch.
     pub batch: BatchId,
