@@ -56,12 +56,7 @@ pub(crate) fn start() {
     let output = builder.build();
     log::set_max_level(output.filter());
     if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default(), dropped })).is_ok() {
-        actix_rt::spawn(async {
-            loop {
-                tokio::time::sleep(limits::WINDOW).await;
-                log::logger().flush();
-            }
-        });
+        actix_rt::spawn(troupe_base::job::every(limits::WINDOW, async || log::logger().flush()));
     }
     if !["", "text", "json"].contains(&format.as_str()) {
         log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");

@@ -8,6 +8,7 @@
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
 //! | [`request_timing`] | where a slow request spent its time |
+//! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
 
 #[cfg(not(target_os = "linux"))]
@@ -18,6 +19,7 @@ pub mod clock;
 pub mod cluster_time;
 pub mod coverage;
 pub mod ids;
+pub mod job;
 pub mod limits;
 pub mod mutation;
 pub mod request_timing;

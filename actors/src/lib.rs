@@ -24,14 +24,15 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
+use troupe_base::job::Progress;
 use troupe_control::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
 use troupe_control::membership::{About, MemberId, Membership};
 use troupe_control::{Control, ControlOptions, OnCluster, StartError};
 use troupe_replication::Replicas;
-use troupe_replication::anti_entropy::expiries::Expirer;
-use troupe_replication::anti_entropy::tombstones::shell::CollectorParts;
-use troupe_replication::anti_entropy::{Entropy, EntropyParts, EntropyService, TombstoneCollector};
+use troupe_replication::anti_entropy::expiries::{self, ExpiryProgress};
+use troupe_replication::anti_entropy::tombstones::{self, CollectionProgress, CollectorParts};
+use troupe_replication::anti_entropy::{Entropy, EntropyParts, EntropyService};
 use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::lane::LaneHandle;
 use troupe_store::{Snapshot, Store, StoreError};
@@ -53,9 +54,9 @@ pub struct Engine {
     /// Anti-entropy.
     pub entropy: Entropy,
     /// The collection of tombstones.
-    pub tombstone_collector: TombstoneCollector,
+    pub tombstone_collector: Progress<CollectionProgress>,
     /// The deletion of expired values.
-    pub expirer: Expirer,
+    pub expirer: Progress<ExpiryProgress>,
     /// The task that keeps data loss detection up to date.
     data_loss_task: AbortHandle,
 }
@@ -155,11 +156,11 @@ impl Engine {
             Replicas::new(node, shards.clone(), Arc::clone(&peers), current_layout(&control));
 
         let (layout, thread) = (current_layout(&control), &settings.background_thread);
-        let expirer = Expirer::start(node, shards.clone(), Arc::clone(&layout), thread);
+        let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
         let (entropy, entropy_service) = start_entropy(&data_loss, peers, rng.next_u64(), thread)?;
         let delay = Duration::from_millis(settings.limits.tombstone_delay_ms);
         let tombstone_collector =
-            TombstoneCollector::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
+            tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
         actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 

@@ -7,8 +7,8 @@ use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
+use troupe_base::job;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::{self as control, Control, ControlSnapshot};
 use troupe_replication::{CollectedTotals, Replicas};
@@ -83,7 +83,7 @@ impl QuotaTracker {
 
     /// Runs forever.
     pub(super) async fn keep_refreshing(self, replicas: Replicas) {
-        loop {
+        job::repeat(async move || {
             let snapshot = self.control.snapshot();
             let nodes = snapshot.layout.nodes().len();
             let buckets: Vec<BucketId> = with_quota(&snapshot).collect();
@@ -99,8 +99,9 @@ impl QuotaTracker {
                     own_copies: copies(self.node, &self.control),
                 }));
             }
-            sleep(INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX))).await;
-        }
+            Some(INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX)))
+        })
+        .await;
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::job;
 use troupe_control::Control;
 use troupe_shard::{HasPeers, Shards};
 
@@ -21,15 +21,15 @@ pub(super) fn has_peers(node: NodeId, control: Control) -> HasPeers {
 
 /// Checks one shard at a time, for at most half of the time, because requests trigger checks too. Runs forever.
 pub(super) async fn verify_all_shards(shards: Shards) {
-    loop {
+    job::repeat(async move || {
         for shard in ShardIndex::all() {
             let began = monotonic_now();
             shards.verify_rows(shard).await;
-            let took = began.elapsed();
-            if took > SHORT {
-                sleep(took).await;
+            if began.elapsed() > SHORT {
+                job::rest(began, 1).await;
             }
         }
-        sleep(INTERVAL).await;
-    }
+        Some(INTERVAL)
+    })
+    .await;
 }

@@ -218,7 +218,7 @@ impl NodeView for StoreView {
     }
 
     fn not_serving(&self) -> Option<&'static str> {
-        if self.is_leaving.load(Ordering::Relaxed) {
+        if self.stop.has_begun() {
             Some("the node is stopping")
         } else if self.control.snapshot().lacks_role(self.prober.node) {
             Some("the node has no role: give it one with `troupe layout assign` on a node that has one")

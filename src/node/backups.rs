@@ -19,13 +19,13 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use troupe_admin::SnapshotArchive;
 use troupe_admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
 use troupe_base::blocking;
+use troupe_base::job::{self, Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_config::{Bytes, SnapshotConfig};
 use troupe_store::StoreError;
@@ -77,10 +77,10 @@ struct BackupsInner {
     stores: StoreSet,
     metadata_dir: PathBuf,
     dir: PathBuf,
-    is_leaving: Arc<AtomicBool>,
+    stop: Stop,
     /// Held while a snapshot is taken.
     taking: Mutex<()>,
-    progress: Mutex<SnapshotProgress>,
+    progress: Progress<SnapshotProgress>,
     downloads: Arc<Semaphore>,
     /// Held by a request, so that requests do not queue up on threads.
     requested: Semaphore,
@@ -101,27 +101,22 @@ pub(super) struct SnapshotProgress {
 }
 
 impl Backups {
-    pub(super) fn new(
-        config: &SnapshotConfig,
-        metadata_dir: &Path,
-        stores: StoreSet,
-        is_leaving: Arc<AtomicBool>,
-    ) -> Backups {
+    pub(super) fn new(config: &SnapshotConfig, metadata_dir: &Path, stores: StoreSet, stop: Stop) -> Backups {
         let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));
         Backups(Arc::new(BackupsInner {
             stores,
             metadata_dir: metadata_dir.to_owned(),
             dir,
-            is_leaving,
+            stop,
             taking: Mutex::new(()),
-            progress: Mutex::default(),
+            progress: Progress::default(),
             downloads: Arc::new(Semaphore::new(SNAPSHOT_DOWNLOADS_MAX)),
             requested: Semaphore::new(1),
         }))
     }
 
     pub(super) fn progress(&self) -> SnapshotProgress {
-        self.0.progress().clone()
+        self.0.progress.get()
     }
 
     /// Takes a snapshot and returns its path. Blocks until it is durable.
@@ -139,10 +134,10 @@ impl Backups {
         let permit =
             Arc::clone(&self.0.downloads).try_acquire_owned().map_err(|_| SnapshotError::Downloading)?;
         let _taking = self.0.taking.lock().unwrap_or_else(PoisonError::into_inner);
-        self.0.progress().is_busy = true;
+        self.0.progress.lock().is_busy = true;
         // With this name, the next snapshot removes any leftovers of a crash or a failure.
         let taken = self.0.take_alone(PARTIAL);
-        self.0.progress().is_busy = false;
+        self.0.progress.lock().is_busy = false;
         let path = taken?;
         let archive = archive::open(&path, permit);
         let _ = fs::remove_dir_all(&path);
@@ -152,32 +147,25 @@ impl Backups {
     /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the latest few.
     pub(super) fn keep_taking(&self, interval: Duration) {
         let parts = Arc::clone(&self.0);
-        actix_rt::spawn(async move {
-            loop {
-                let inner = Arc::clone(&parts);
-                let failure = match blocking::run(move || inner.take_if_due(interval)).await {
-                    Ok(Ok(wait)) => {
-                        parts.progress().automatic_failure = None;
-                        tokio::time::sleep(wait.min(CHECK_INTERVAL)).await;
-                        continue;
-                    }
-                    Ok(Err(SnapshotError::Stopping)) => return,
-                    Ok(Err(error)) => error.to_string(),
-                    Err(error) => error.to_string(),
-                };
-                log::warn!("the automatic snapshot failed and will be retried: {failure}");
-                parts.progress().automatic_failure = Some(failure);
-                tokio::time::sleep(CHECK_INTERVAL.min(interval)).await;
-            }
-        });
+        actix_rt::spawn(job::repeat(async move || {
+            let inner = Arc::clone(&parts);
+            let failure = match blocking::run(move || inner.take_if_due(interval)).await {
+                Ok(Ok(wait)) => {
+                    parts.progress.lock().automatic_failure = None;
+                    return Some(wait.min(CHECK_INTERVAL));
+                }
+                Ok(Err(SnapshotError::Stopping)) => return None,
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            log::warn!("the automatic snapshot failed and will be retried: {failure}");
+            parts.progress.lock().automatic_failure = Some(failure);
+            Some(CHECK_INTERVAL.min(interval))
+        }));
     }
 }
 
 impl BackupsInner {
-    fn progress(&self) -> MutexGuard<'_, SnapshotProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes an automatic snapshot if one is due. Returns the time until the next check.
     fn take_if_due(&self, interval: Duration) -> Result<Duration, SnapshotError> {
         let wait = self.until_due(interval);
@@ -205,9 +193,9 @@ impl BackupsInner {
     fn take(&self, kind: &str) -> Result<PathBuf, SnapshotError> {
         // Wait for the snapshot in progress.
         let _taking = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
-        self.progress().is_busy = true;
+        self.progress.lock().is_busy = true;
         let taken = self.take_alone(kind);
-        let mut progress = self.progress();
+        let mut progress = self.progress.lock();
         progress.is_busy = false;
         match &taken {
             Ok(path) => {
@@ -228,7 +216,7 @@ impl BackupsInner {
             let path = path.to_owned();
             move |source| SnapshotError::Io { path, source }
         };
-        if self.is_leaving.load(Ordering::Relaxed) {
+        if self.stop.has_begun() {
             return Err(SnapshotError::Stopping);
         }
         fs::create_dir_all(&self.dir).map_err(failed(&self.dir))?;
@@ -243,7 +231,7 @@ impl BackupsInner {
             return Err(SnapshotError::NoRoom { dir: self.dir.clone(), needed, free });
         }
         {
-            let mut progress = self.progress();
+            let mut progress = self.progress.lock();
             (progress.copied_bytes, progress.all_bytes) = (0, all_bytes);
         }
         let path = unused_name(&self.dir, kind);
@@ -273,8 +261,8 @@ impl BackupsInner {
         let mut began = Instant::now();
         let copied = self.stores.copy_to(partial, &mut |bytes| {
             let took = began.elapsed();
-            self.progress().copied_bytes += bytes as u64;
-            if self.is_leaving.load(Ordering::Relaxed) {
+            self.progress.lock().copied_bytes += bytes as u64;
+            if self.stop.has_begun() {
                 abort_reason = Some(SnapshotError::Stopping);
                 return ControlFlow::Break(());
             }

@@ -3,10 +3,10 @@
 use super::repair::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
 use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::PartitionHash;
+use troupe_base::job;
 use troupe_base::limits::DAMAGED_ITEMS_MAX;
 use troupe_store::set::StoreSet;
 
@@ -18,24 +18,21 @@ const RETRY: Duration = Duration::from_secs(60);
 
 /// Starts the background task. Ends with the runtime.
 pub(super) fn keep_replacing(stores: StoreSet, repairs: Repairs) {
-    actix_rt::spawn(async move {
-        let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
-        loop {
-            sleep(INTERVAL).await;
-            tried.retain(|_, at| at.elapsed() < RETRY);
-            let found = stores.iter().flat_map(|store| store.tree().damage().take());
-            let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
-            for partition in partitions {
-                if tried.contains_key(&partition) || tried.len() >= DAMAGED_ITEMS_MAX {
-                    continue;
-                }
-                let repairs = repairs.clone();
-                // The outcome for each item is logged there.
-                if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await {
-                    log::error!("a partition with damaged items cannot be read: {error}");
-                }
-                tried.insert(partition, monotonic_now());
+    let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
+    actix_rt::spawn(job::every(INTERVAL, async move || {
+        tried.retain(|_, at| at.elapsed() < RETRY);
+        let found = stores.iter().flat_map(|store| store.tree().damage().take());
+        let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
+        for partition in partitions {
+            if tried.contains_key(&partition) || tried.len() >= DAMAGED_ITEMS_MAX {
+                continue;
             }
+            let repairs = repairs.clone();
+            // The outcome for each item is logged there.
+            if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await {
+                log::error!("a partition with damaged items cannot be read: {error}");
+            }
+            tried.insert(partition, monotonic_now());
         }
-    });
+    }));
 }

@@ -2,13 +2,15 @@
 
 use troupe_admin::Gauge;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_replication::anti_entropy::expiries::Expirer;
-use troupe_replication::anti_entropy::{Entropy, TombstoneCollector};
+use troupe_base::job::Progress;
+use troupe_replication::anti_entropy::Entropy;
+use troupe_replication::anti_entropy::expiries::ExpiryProgress;
+use troupe_replication::anti_entropy::tombstones::CollectionProgress;
 
 /// Adds the gauges of both actors. `recovering_shards` comes from the shards, so that it agrees with the node's health.
 pub(super) fn add_gauges(
     entropy: &Entropy,
-    tombstone_collector: &TombstoneCollector,
+    tombstone_collector: &Progress<CollectionProgress>,
     recovering_shards: usize,
     gauges: &mut Vec<Gauge>,
 ) {
@@ -28,7 +30,7 @@ pub(super) fn add_gauges(
     );
     add("shards_recovering", "Shards that are recovering from data loss.", recovering_shards as u64);
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
-    let collection = tombstone_collector.progress();
+    let collection = tombstone_collector.get();
     add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
     add("tombstones_collected", "Tombstones collected since the start.", collection.forgotten);
     add(
@@ -41,8 +43,12 @@ pub(super) fn add_gauges(
 }
 
 /// Adds the gauges of expiry.
-pub(super) fn add_expiry_gauges(expirer: &Expirer, clock: &ClusterClock, gauges: &mut Vec<Gauge>) {
-    let (progress, time) = (expirer.progress(), clock.read());
+pub(super) fn add_expiry_gauges(
+    expirer: &Progress<ExpiryProgress>,
+    clock: &ClusterClock,
+    gauges: &mut Vec<Gauge>,
+) {
+    let (progress, time) = (expirer.get(), clock.read());
     let mut add = |name, help, value| gauges.push(Gauge { name, help, value });
     add("expiry_items", "Items whose expired values were deleted since the start.", progress.expired as f64);
     add(

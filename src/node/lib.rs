@@ -55,7 +55,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use stop_signals::StopSignals;
 use tokio::sync::mpsc;
@@ -65,6 +65,7 @@ use troupe_actors::{Engine, EngineSettings, EngineStores};
 use troupe_admin::deletion::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
+use troupe_base::job::Stop;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
@@ -118,8 +119,7 @@ pub struct Node {
     failed: mpsc::UnboundedReceiver<NodeError>,
     beats: Beats,
     certificates: Certificates,
-    /// Set when the stop begins.
-    is_leaving: Arc<AtomicBool>,
+    stop: Stop,
     stop_delay: Duration,
 }
 
@@ -181,9 +181,9 @@ impl Node {
         }
         let time_saver = TimeSaver::start(dir.clone(), clock);
 
-        let (is_leaving, metrics) = (Arc::new(AtomicBool::new(false)), Arc::new(CallMetrics::default()));
+        let (stop, metrics) = (Stop::default(), Arc::new(CallMetrics::default()));
         let (stores, peering) = (lanes.stores.clone(), rpc.peering());
-        let upkeep = Upkeep::start(config, &engine, &lanes, &is_leaving);
+        let upkeep = Upkeep::start(config, &engine, &lanes, &stop);
         let is_open = Arc::new(AtomicBool::new(false));
         let prober = Prober {
             node: id,
@@ -212,7 +212,7 @@ impl Node {
             expirer: engine.expirer.clone(),
             upkeep,
             is_open: Arc::clone(&is_open),
-            is_leaving: Arc::clone(&is_leaving),
+            stop: stop.clone(),
             calls: Arc::clone(&metrics),
             top: Arc::clone(&top),
             certificates: certificates.clone(),
@@ -277,7 +277,7 @@ impl Node {
             failed,
             beats,
             certificates,
-            is_leaving,
+            stop,
             stop_delay: config.stop_delay,
         })
     }
@@ -323,7 +323,7 @@ impl Node {
     async fn wait_to_stop(&mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         let name = self.wait_for_signal().await?;
         log::info!("node {} stops: {name}", self.id);
-        self.is_leaving.store(true, Ordering::Relaxed);
+        self.stop.begin();
         on_stop();
         timeout(self.stop_delay, self.wait_for_signal()).await.map_or(Ok(()), |ended| ended.map(|_| ()))
     }
@@ -352,11 +352,11 @@ impl Node {
             watches,
             time_saver,
             mut failed,
-            is_leaving,
+            stop,
             ..
         } = self;
         // Set before the port closes, so that `/readyz` warns load balancers. It also cancels snapshots and repairs.
-        is_leaving.store(true, Ordering::Relaxed);
+        stop.begin();
         watches.iter().for_each(JoinHandle::abort);
         // A server that never ran cannot be asked to stop.
         if k2v_port.was_opened() {

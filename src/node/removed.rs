@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::NodeId;
+use troupe_base::job;
 use troupe_control::layout::{LayoutVersion, StagedRole};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::tcp::Tcp;
@@ -25,12 +26,7 @@ pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> i
         excluded = removed;
     };
     update();
-    async move {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            update();
-        }
-    }
+    job::every(CHECK_INTERVAL, async move || update())
 }
 
 /// Nodes that an operator removed from the layout and that have handed over their shards.

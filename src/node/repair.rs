@@ -7,20 +7,19 @@
 //! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with those of the other
 //! replicas.
 
-mod pace;
 mod progress;
 
 pub(super) use progress::{RepairKind, RepairProgress, RepairState};
 
-use pace::Pace;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use troupe_admin::model::{RepairType, ScrubCommand};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::job::{Pace, Progress, Stop};
 use troupe_base::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
 use troupe_base::whole_file;
 use troupe_control::Control;
@@ -57,7 +56,7 @@ pub(super) struct RepairParts {
     pub(super) replicas: Replicas,
     pub(super) control: Control,
     pub(super) runtime: Handle,
-    pub(super) is_leaving: Arc<AtomicBool>,
+    pub(super) stop: Stop,
 }
 
 struct RepairsInner {
@@ -65,7 +64,7 @@ struct RepairsInner {
     /// Held while one partition is repaired. Two concurrent corrections would each subtract the same excess.
     partition_lock: Arc<Mutex<()>>,
     bytes_per_s: AtomicU64,
-    progress: Mutex<RepairProgress>,
+    progress: Progress<RepairProgress>,
 }
 
 impl Repairs {
@@ -75,12 +74,12 @@ impl Repairs {
             parts,
             partition_lock: Arc::default(),
             bytes_per_s: AtomicU64::new(REPAIR_BYTES_PER_S),
-            progress: Mutex::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
+            progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0)),
         }));
         let kept = std::fs::read_to_string(repairs.0.parts.metadata_dir.join(FILE)).unwrap_or_default();
         if let Some(kept) = RepairProgress::of_text(&kept) {
             let is_running = kept.state == RepairState::Running;
-            *repairs.0.progress() = kept;
+            *repairs.0.progress.lock() = kept;
             if is_running {
                 repairs.spawn();
             }
@@ -89,7 +88,7 @@ impl Repairs {
     }
 
     pub(super) fn progress(&self) -> RepairProgress {
-        self.0.progress().clone()
+        self.0.progress.get()
     }
 
     pub(super) fn bytes_per_s(&self) -> u64 {
@@ -108,7 +107,7 @@ impl Repairs {
             RepairType::Compact(command) => (RepairKind::Compact, command),
             _ => return Err("Troupe does not offer this repair".to_owned()),
         };
-        let mut progress = self.0.progress();
+        let mut progress = self.0.progress.lock();
         let is_other = progress.kind != kind || progress.state == RepairState::Idle;
         match command {
             ScrubCommand::Start if progress.state != RepairState::Idle => {
@@ -141,7 +140,7 @@ impl Repairs {
             parts: self.0.parts.clone(),
             partition_lock: Arc::clone(&self.0.partition_lock),
             bytes_per_s: AtomicU64::new(self.bytes_per_s()),
-            progress: Mutex::new(RepairProgress::new(RepairKind::Scrub, RepairState::Running, 0)),
+            progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Running, 0)),
         };
         let store = Arc::clone(found.parts.stores.store_of(partition.shard()));
         let mut run = RepairRun::new(&found, 0);
@@ -151,24 +150,20 @@ impl Repairs {
     fn spawn(&self) {
         let shared = Arc::clone(&self.0);
         let run = {
-            let mut progress = shared.progress();
+            let mut progress = shared.progress.lock();
             progress.run += 1;
             progress.run
         };
         // A repair reads the whole store and sleeps, so it has its own thread. A panic there does not end the node.
         let thread = std::thread::Builder::new().name("repair".to_owned());
         if let Err(error) = thread.spawn(move || RepairRun::new(&shared, run).go_on()) {
-            let mut progress = self.0.progress();
+            let mut progress = self.0.progress.lock();
             (progress.state, progress.failure) = (RepairState::Paused, Some(error.to_string()));
         }
     }
 }
 
 impl RepairsInner {
-    fn progress(&self) -> MutexGuard<'_, RepairProgress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn save(&self, text: &str) {
         if let Err(error) = whole_file::replace(&self.parts.metadata_dir, FILE, text.as_bytes()) {
             log::warn!(
@@ -201,14 +196,14 @@ impl RepairRun<'_> {
         let mut saved = Instant::now();
         while self.is_wanted() {
             let (done, kind) = {
-                let progress = self.shared.progress();
+                let progress = self.shared.progress.lock();
                 (progress.shards, progress.kind)
             };
             let outcome = match kind {
                 RepairKind::Compact => self.compact(),
                 _ => ShardIndex::new(done).map(|shard| self.shard(kind, shard)),
             };
-            let mut progress = self.shared.progress();
+            let mut progress = self.shared.progress.lock();
             if progress.run != self.run || progress.state != RepairState::Running {
                 return;
             }
@@ -245,9 +240,9 @@ impl RepairRun<'_> {
     }
 
     fn is_wanted(&self) -> bool {
-        let progress = self.shared.progress();
+        let progress = self.shared.progress.lock();
         let is_current_run = progress.run == self.run && progress.state == RepairState::Running;
-        is_current_run && !self.shared.parts.is_leaving.load(Ordering::Relaxed)
+        is_current_run && !self.shared.parts.stop.has_begun()
     }
 
     /// Runs one step on the first unfinished store; `None` if all are finished.
@@ -268,10 +263,7 @@ impl RepairRun<'_> {
                 (self.copied.min(used - 1) as u128 * SHARD_COUNT as u128 / u128::from(used)) as usize;
             let before = number + usize::from(step.is_complete);
             let done = (before * SHARD_COUNT + of_store) / stores.len();
-            return Some(Ok(match self.spend(step.bytes) {
-                ControlFlow::Continue(()) => ControlFlow::Continue(done),
-                ControlFlow::Break(()) => ControlFlow::Break(()),
-            }));
+            return Some(Ok(self.spend(step.bytes).map_continue(|()| done)));
         }
         None
     }
@@ -330,7 +322,7 @@ impl RepairRun<'_> {
                     self.mark_incomplete(partition.shard())?;
                 }
                 self.correct(partition.shard(), write).map_err(|error| error.to_string())?;
-                self.shared.progress().corrected += 1;
+                self.shared.progress.lock().corrected += 1;
             }
             return Ok(ControlFlow::Continue(()));
         }
@@ -373,7 +365,7 @@ impl RepairRun<'_> {
         };
         let Partition { bucket, key, .. } = partition;
         let name = format!("item {:?} of partition {:?} in bucket {bucket}", sort_key.as_str(), key.as_str());
-        let mut progress = self.shared.progress();
+        let mut progress = self.shared.progress.lock();
         progress.damaged += 1;
         match &outcome {
             Ok(()) => {

@@ -4,10 +4,9 @@ use super::backups::Backups;
 use super::damaged_rows;
 use super::lanes::Lanes;
 use super::repair::{RepairParts, Repairs};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
 use troupe_actors::Engine;
+use troupe_base::job::Stop;
 use troupe_config::Config;
 use troupe_store::lane::LaneHandle;
 
@@ -19,16 +18,11 @@ pub(super) struct Upkeep {
 }
 
 impl Upkeep {
-    /// Starts the tasks. Work in progress ends soon after `is_leaving` is set.
-    pub(super) fn start(
-        config: &Config,
-        engine: &Engine,
-        lanes: &Lanes,
-        is_leaving: &Arc<AtomicBool>,
-    ) -> Upkeep {
+    /// Starts the tasks. Work in progress ends soon after `stop` begins.
+    pub(super) fn start(config: &Config, engine: &Engine, lanes: &Lanes, stop: &Stop) -> Upkeep {
         let Engine { control, shards, replicas, .. } = engine.clone();
         let (dir, stores) = (&config.metadata_dir, &lanes.stores);
-        let backups = Backups::new(&config.snapshots, dir, stores.clone(), Arc::clone(is_leaving));
+        let backups = Backups::new(&config.snapshots, dir, stores.clone(), stop.clone());
         if let Some(interval) = config.snapshots.interval {
             backups.keep_taking(interval);
         }
@@ -41,7 +35,7 @@ impl Upkeep {
             replicas,
             control,
             runtime: Handle::current(),
-            is_leaving: Arc::clone(is_leaving),
+            stop: stop.clone(),
         });
         damaged_rows::keep_replacing(stores.clone(), repairs.clone());
         Upkeep { backups, repairs, lanes }

@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use troupe_actors::DataLossStatus;
 use troupe_admin::model::FreeSpaceResp;
+use troupe_base::job::{Progress, Stop};
 use troupe_control::Control;
 use troupe_control::membership::Membership;
 use troupe_gateway::metrics::{CallMetrics, CountedPeers, Top};
 use troupe_replication::Replicas;
-use troupe_replication::anti_entropy::expiries::Expirer;
-use troupe_replication::anti_entropy::{Entropy, TombstoneCollector};
+use troupe_replication::anti_entropy::Entropy;
+use troupe_replication::anti_entropy::expiries::ExpiryProgress;
+use troupe_replication::anti_entropy::tombstones::CollectionProgress;
 use troupe_shard::Shards;
 use troupe_store::lmdb::StoreStats;
 use troupe_store::set::StoreSet;
@@ -38,14 +40,14 @@ pub(super) struct StoreView {
     pub(super) data_loss: DataLossStatus,
     pub(super) prober: Prober,
     pub(super) entropy: Entropy,
-    pub(super) tombstone_collector: TombstoneCollector,
-    pub(super) expirer: Expirer,
+    pub(super) tombstone_collector: Progress<CollectionProgress>,
+    pub(super) expirer: Progress<ExpiryProgress>,
     pub(super) variables: Variables,
     pub(super) upkeep: Upkeep,
     /// Set when clients can connect.
     pub(super) is_open: Arc<AtomicBool>,
     /// Set when the stop begins.
-    pub(super) is_leaving: Arc<AtomicBool>,
+    pub(super) stop: Stop,
     /// Requests of clients.
     pub(super) calls: Arc<CallMetrics>,
     pub(super) top: Arc<Top>,

@@ -9,8 +9,9 @@ use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_control as control;
 use troupe_control::membership::{MemberState, Membership};
+use troupe_replication::anti_entropy::EntropyProgress;
 use troupe_replication::anti_entropy::expiries::ExpiryProgress;
-use troupe_replication::anti_entropy::{CollectionProgress, EntropyProgress};
+use troupe_replication::anti_entropy::tombstones::CollectionProgress;
 use troupe_store::journalled::JournalStats;
 
 /// Lists all workers. The comparisons with other nodes come last, so the ids of all other workers are stable while the
@@ -20,8 +21,8 @@ pub(super) fn list(view: &StoreView) -> Vec<WorkerInfoResp> {
     let mut workers =
         vec![anti_entropy(&progress), hand_over(&progress), control(view), membership(&view.membership)];
     workers.extend([snapshots(&view.upkeep.backups.progress()), repair(view.upkeep.repairs.progress())]);
-    workers.push(tombstone_collector(view.tombstone_collector.progress()));
-    workers.push(expirer(view.expirer.progress()));
+    workers.push(tombstone_collector(view.tombstone_collector.get()));
+    workers.push(expirer(view.expirer.get()));
     let lanes = view.stores.iter().enumerate();
     workers.extend(lanes.map(|(lane, store)| checkpoint(lane, &store.journal_stats())));
     workers.extend(comparisons(&progress));

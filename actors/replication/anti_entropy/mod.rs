@@ -47,4 +47,3 @@ pub use replica::{FetchedStates, LocalReplica, ShardSummary};
 pub use round::ResponseLimits;
 pub use span::Span;
 pub use stored::{StoredReplica, StoredShards};
-pub use tombstones::{CollectionProgress, TombstoneCollector};

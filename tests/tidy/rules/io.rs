@@ -21,6 +21,7 @@ const ADDITIONS: &[(&str, &str)] = &[
         "the task that collects tombstones, on the same thread",
     ),
     ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
+    ("actors/base/job.rs", "the pauses of background jobs"),
     ("actors/base/whole_file.rs", "small files, replaced as a whole, for several shells"),
 ];
 

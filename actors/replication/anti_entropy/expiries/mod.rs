@@ -6,4 +6,4 @@ mod core;
 mod shell;
 
 pub use self::core::{DuePage, ExpiryPass};
-pub use shell::{Expirer, ExpiryProgress};
+pub use shell::{ExpiryProgress, start};

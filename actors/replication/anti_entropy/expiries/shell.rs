@@ -2,7 +2,6 @@
 
 use super::{DuePage, ExpiryPass};
 use actix::ArbiterHandle;
-use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use tokio::time::sleep;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
+use troupe_base::job::{self, Progress};
 use troupe_base::limits::{EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
@@ -26,111 +26,92 @@ pub struct ExpiryProgress {
     pub lag_ms: u64,
 }
 
-/// A handle to the deletion of expired values on a running node. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct Expirer {
-    progress: Arc<ArcSwap<ExpiryProgress>>,
+/// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's storage nodes count
+/// towards the cluster's time when this returns.
+pub fn start(
+    node: NodeId,
+    shards: Shards,
+    layout: CurrentLayout,
+    arbiter: &ArbiterHandle,
+) -> Progress<ExpiryProgress> {
+    let time = shards.time().clone();
+    let follow_clocks = move || {
+        time.set_peers(layout().version().storage_nodes().into_iter().filter(|peer| *peer != node));
+        time.tick();
+    };
+    follow_clocks();
+    arbiter.spawn(job::every(Duration::from_secs(1), async move || follow_clocks()));
+    let progress = Progress::default();
+    arbiter.spawn(run(shards, progress.clone()));
+    progress
 }
 
-impl Expirer {
-    /// Starts on `arbiter`, which it blocks with store reads. The clocks of the layout's storage nodes count towards the
-    /// cluster's time when this returns.
-    pub fn start(node: NodeId, shards: Shards, layout: CurrentLayout, arbiter: &ArbiterHandle) -> Expirer {
-        let time = shards.time().clone();
-        let follow_clocks = move || {
-            time.set_peers(layout().version().storage_nodes().into_iter().filter(|peer| *peer != node));
-            time.tick();
-        };
-        follow_clocks();
-        arbiter.spawn(async move {
-            loop {
-                sleep(Duration::from_secs(1)).await;
-                follow_clocks();
-            }
-        });
-        let handle = Expirer::default();
-        arbiter.spawn(handle.clone().run(shards));
-        handle
-    }
-
-    /// The current counters.
-    pub fn progress(&self) -> ExpiryProgress {
-        **self.progress.load()
-    }
-
-    async fn run(self, shards: Shards) {
-        let second = || shards.time().read().deletes_upto.0 / 1000;
-        let new_counts = || (vec![ExpiryPass::new(WallMs(0)); shards.stores().len()], monotonic_now());
-        let ((mut counts, mut counted_since), mut is_failing) = (new_counts(), false);
-        loop {
-            let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
-            // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
-            let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
-            let age = monotonic_now().saturating_duration_since(counted_since);
-            if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
-                shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
-                (counts, counted_since) = new_counts();
-            }
-            let passes = shards.stores().iter().zip(&mut counts);
-            let passes = passes.map(|(store, counting)| self.pass(&shards, store, upto, counting));
-            let failure = join_all(passes).await.into_iter().find_map(Result::err);
-            if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
-                log::warn!("expired values stay hidden but are not deleted yet: {error}");
-            }
-            is_failing = failure.is_some();
-            if !is_failing {
-                self.update(|progress| progress.lag_ms = 0);
-            }
-            if is_failing || second() == upto.0 / 1000 {
-                sleep(Duration::from_millis(1000 - shards.time().read().deletes_upto.0 % 1000)).await;
-            }
+async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
+    let second = || shards.time().read().deletes_upto.0 / 1000;
+    let new_counts = || (vec![ExpiryPass::new(WallMs(0)); shards.stores().len()], monotonic_now());
+    let ((mut counts, mut counted_since), mut is_failing) = (new_counts(), false);
+    loop {
+        let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
+        // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
+        let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
+        let age = monotonic_now().saturating_duration_since(counted_since);
+        if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
+            shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
+            (counts, counted_since) = new_counts();
+        }
+        let passes = shards.stores().iter().zip(&mut counts);
+        let passes = passes.map(|(store, counting)| pass(&shards, store, upto, counting, &progress));
+        let failure = join_all(passes).await.into_iter().find_map(Result::err);
+        if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
+            log::warn!("expired values stay hidden but are not deleted yet: {error}");
+        }
+        is_failing = failure.is_some();
+        if !is_failing {
+            progress.lock().lag_ms = 0;
+        }
+        if is_failing || second() == upto.0 / 1000 {
+            sleep(Duration::from_millis(1000 - shards.time().read().deletes_upto.0 % 1000)).await;
         }
     }
+}
 
-    /// One pass over one store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
-    /// there was any.
-    async fn pass(
-        &self,
-        shards: &Shards,
-        store: &Arc<dyn Store>,
-        upto: WallMs,
-        counting: &mut ExpiryPass,
-    ) -> Result<(), String> {
-        let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
-        let totals = store.digests().buckets();
-        loop {
-            // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
-            counting.extend_to(shards.time().now().hides_upto.max(upto));
-            while let Some(due) = next_page(counting, &**store)? {
-                totals.hide(&due.totals);
-                tokio::task::yield_now().await;
-            }
-            let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
-            totals.unhide(&page.totals);
-            let began = monotonic_now();
-            let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);
-            self.update(|progress| progress.lag_ms = lag_ms);
-            let steps = page.rows.into_iter().map(|(shard, rows)| async move {
-                (rows.len() as u64, shards.expire(shard, upto, rows).await)
-            });
-            for (rows, stored) in join_all(steps).await {
-                match stored {
-                    Ok(()) => self.update(|progress| progress.expired += rows),
-                    Err(error) => {
-                        self.update(|progress| progress.failures += rows);
-                        outcome = Err(error.with_source());
-                    }
+/// One pass over one store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
+/// there was any.
+async fn pass(
+    shards: &Shards,
+    store: &Arc<dyn Store>,
+    upto: WallMs,
+    counting: &mut ExpiryPass,
+    progress: &Progress<ExpiryProgress>,
+) -> Result<(), String> {
+    let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
+    let totals = store.digests().buckets();
+    loop {
+        // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
+        counting.extend_to(shards.time().now().hides_upto.max(upto));
+        while let Some(due) = next_page(counting, &**store)? {
+            totals.hide(&due.totals);
+            tokio::task::yield_now().await;
+        }
+        let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
+        totals.unhide(&page.totals);
+        let began = monotonic_now();
+        let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);
+        progress.lock().lag_ms = lag_ms;
+        let steps = page
+            .rows
+            .into_iter()
+            .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
+        for (rows, stored) in join_all(steps).await {
+            match stored {
+                Ok(()) => progress.lock().expired += rows,
+                Err(error) => {
+                    progress.lock().failures += rows;
+                    outcome = Err(error.with_source());
                 }
             }
-            sleep(monotonic_now().saturating_duration_since(began) * EXPIRY_PAUSE_FACTOR).await;
         }
-    }
-
-    /// Only the one task that runs the passes calls this.
-    fn update(&self, change: impl FnOnce(&mut ExpiryProgress)) {
-        let mut progress = self.progress();
-        change(&mut progress);
-        self.progress.store(Arc::new(progress));
+        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
     }
 }
 

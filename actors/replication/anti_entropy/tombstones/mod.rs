@@ -4,8 +4,7 @@
 //! durably up to which position tombstones may be collected, so that it refuses older seen markers. The next removes the rows.
 
 mod core;
-mod handle;
-pub mod shell;
+mod shell;
 
 pub use self::core::{Sweep, SweepPage};
-pub use handle::{CollectionProgress, TombstoneCollector};
+pub use shell::{CollectionProgress, CollectorParts, start};

@@ -1,11 +1,11 @@
 //! The shell: runs a pass at intervals, and removes the rows that it finds through the shards.
 
-use super::{CollectionProgress, Sweep, TombstoneCollector};
+use super::Sweep;
 use actix::ArbiterHandle;
-use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::job::{self, Progress};
 use troupe_base::limits::{TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::{Removal, Shards};
@@ -23,30 +23,36 @@ pub struct CollectorParts {
     pub delay: Duration,
 }
 
-impl TombstoneCollector {
-    /// Starts on `arbiter`, which it blocks with store reads.
-    pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> TombstoneCollector {
-        let handle = TombstoneCollector::default();
-        let collector = handle.clone();
-        let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
-        let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
-        arbiter.spawn(async move {
-            loop {
-                tokio::time::sleep(interval).await;
-                pass(&parts, &collector).await;
-            }
-        });
-        handle
-    }
+/// Counters of tombstone collection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CollectionProgress {
+    /// Tombstones collected since the start.
+    pub forgotten: u64,
+    /// Tombstones that the last pass kept: they are too young, or not known to have reached all replicas.
+    pub kept: u64,
+    /// Passes over all shards since the start.
+    pub passes: u64,
+    /// Shards finished in the current pass; `None` between passes.
+    pub shards: Option<usize>,
+}
+
+/// Starts the collector on `arbiter`, which it blocks with store reads.
+pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<CollectionProgress> {
+    let progress = Progress::default();
+    let reported = progress.clone();
+    let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
+    let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
+    arbiter.spawn(job::every(interval, async move || pass(&parts, &reported).await));
+    progress
 }
 
 /// One pass over all shards that this node holds.
-async fn pass(parts: &CollectorParts, collector: &TombstoneCollector) {
-    let before = collector.progress();
+async fn pass(parts: &CollectorParts, reported: &Progress<CollectionProgress>) {
+    let before = reported.get();
     let mut progress = CollectionProgress { kept: 0, passes: before.passes + 1, ..before };
     for shard in ShardIndex::all() {
         progress.shards = Some(shard.index());
-        collector.progress.store(Arc::new(progress));
+        *reported.lock() = progress;
         let layout = (parts.layout)();
         if !layout.is_holder(parts.node, shard) {
             continue;
@@ -58,7 +64,7 @@ async fn pass(parts: &CollectorParts, collector: &TombstoneCollector) {
         }
     }
     progress.shards = None;
-    collector.progress.store(Arc::new(progress));
+    *reported.lock() = progress;
 }
 
 async fn sweep(
@@ -85,7 +91,7 @@ async fn sweep(
         if page.is_last {
             break;
         }
-        tokio::time::sleep(began.elapsed() * TOMBSTONE_PAUSE_FACTOR).await;
+        job::rest(began, TOMBSTONE_PAUSE_FACTOR).await;
     }
     if next > Position(0) || is_sole_replica {
         // An error only means that the shard has stopped.
