@@ -31,6 +31,14 @@ pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     folder.sync_all()
 }
 
+/// Makes new and removed names in a folder durable.
+///
+/// # Errors
+/// An I/O error.
+pub fn sync_dir(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
 /// Overwrites the file in place, which keeps its blocks allocated.
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;

@@ -8,13 +8,13 @@
 //! The caller provides what lies underneath: stores, a transport, a clock and threads. The server passes files and
 //! sockets, and tests pass memory. No safety rule can be switched off, and all of them hold before a peer is served.
 
-mod data_loss;
+mod integrity;
 mod quotas;
-mod row_check;
 
-pub use data_loss::DataLossStatus;
+pub use integrity::data_loss::DataLossStatus;
 
 use actix::ArbiterHandle;
+use integrity::{data_loss, row_check};
 use quotas::QuotaTracker;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};

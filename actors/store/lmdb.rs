@@ -5,7 +5,7 @@
 //! up and are never used.
 //!
 //! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that has it open),
-//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `witness`).
+//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `integrity/witness.rs`).
 
 mod compact;
 mod copy;
@@ -14,21 +14,18 @@ mod databases;
 mod destination;
 mod env;
 mod error;
-pub(crate) mod loss;
 mod open;
 mod packing;
-mod reserve;
+pub(crate) mod reserve;
 mod snapshot;
 mod stats;
 mod tree;
-pub(crate) mod witness;
 
 pub use compact::CompactionStep;
 pub use copy::CopyError;
 pub(crate) use copy::copy_rows;
 pub use env::LmdbOptions;
 pub use error::OpenError;
-pub use loss::FileLoss;
 pub use snapshot::LmdbSnapshot;
 pub use stats::StoreStats;
 pub use tree::LmdbTree;

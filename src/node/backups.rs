@@ -27,6 +27,7 @@ use troupe_admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
 use troupe_base::blocking;
 use troupe_base::job::{self, Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
+use troupe_base::whole_file::sync_dir;
 use troupe_config::{Bytes, SnapshotConfig};
 use troupe_store::StoreError;
 use troupe_store::lmdb::CopyError;
@@ -362,10 +363,6 @@ fn remove_partial(dir: &Path) -> io::Result<()> {
 fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

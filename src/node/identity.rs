@@ -12,6 +12,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use troupe_base::ids::NodeId;
+use troupe_base::whole_file::sync_dir;
 
 /// The file's name in `metadata_dir`.
 pub(super) const KEY_FILE: &str = "node_key";
@@ -121,7 +122,7 @@ fn create(metadata_dir: &Path, path: &Path, secret: &[u8]) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    File::open(metadata_dir)?.sync_all()
+    sync_dir(metadata_dir)
 }
 
 #[cfg(test)]

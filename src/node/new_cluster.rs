@@ -11,11 +11,12 @@ use super::NodeError;
 use super::identity::{self, KEY_FILE};
 use super::known_peers;
 use super::lanes::Lanes;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
+use troupe_base::whole_file::sync_dir;
 use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_gateway::watchdog::Beats;
@@ -77,7 +78,7 @@ impl NewClusterPlan {
         made?;
         let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+        sync_dir(&self.dir).map_err(failed)?;
         for file in [known_peers::FILE, "incarnation"] {
             remove(&self.dir, file)?;
         }

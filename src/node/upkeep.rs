@@ -1,9 +1,9 @@
 //! Maintenance of a running node's stores: snapshots and repairs.
 
 use super::backups::Backups;
-use super::damaged_rows;
+use super::integrity::damaged_rows;
+use super::integrity::repair::{RepairParts, Repairs};
 use super::lanes::Lanes;
-use super::repair::{RepairParts, Repairs};
 use tokio::runtime::Handle;
 use troupe_actors::Engine;
 use troupe_base::job::Stop;

@@ -4,7 +4,7 @@
 //! metadata_dir/variables      one line each: NAME VALUE
 //! ```
 
-use super::repair::Repairs;
+use super::integrity::repair::Repairs;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};

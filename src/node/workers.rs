@@ -1,7 +1,7 @@
 //! Describes a node's background workers for operators.
 
 use super::backups::SnapshotProgress;
-use super::repair::{RepairKind, RepairProgress, RepairState};
+use super::integrity::repair::{RepairKind, RepairProgress, RepairState};
 use super::view::StoreView;
 use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use troupe_base::ids::NodeId;

@@ -2,6 +2,8 @@
 //!
 //! | fault | detected by | when |
 //! |---|---|---|
+//! | a missing, empty or truncated data file | [`lost_files`] | before the store is opened |
+//! | a crash, or a restored copy | `witness`, judged by [`crate::epoch`] | when the store is opened |
 //! | a damaged item row | its checksum, then queued in [`damage`] | on every read |
 //! | a missing item row | [`row_check`] | before a shard is first used after a start |
 //! | wrong counters of a partition | [`audit`] | during a repair |
@@ -9,6 +11,8 @@
 
 pub mod audit;
 pub mod damage;
+pub mod lost_files;
 pub(super) mod metadata_sums;
 pub(super) mod rebuild;
 pub mod row_check;
+pub(super) mod witness;

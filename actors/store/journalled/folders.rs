@@ -3,7 +3,8 @@
 //! The number of lanes is fixed when the first one is created.
 
 use super::{Durability, JournalOptions, NodeStore};
-use crate::lmdb::{CopyError, LmdbOptions, OpenError, copy_rows, loss, witness};
+use crate::integrity::lost_files;
+use crate::lmdb::{CopyError, LmdbOptions, OpenError, copy_rows};
 use crate::set::StoreSet;
 use crate::{Epoch, LaneId};
 use std::fs::{self, File};
@@ -11,6 +12,7 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
+use troupe_base::whole_file::sync_dir;
 
 /// Options for opening all stores of a node.
 #[derive(Clone, Debug)]
@@ -53,7 +55,7 @@ impl StoreSet {
         let others_were_made = was_made || folder(0).is_dir();
         // All lanes are checked before any is opened, because opening one without a clean close ends its epoch.
         for lane in 0..lanes {
-            loss::check(home, &folder(lane), if lane == 0 { was_made } else { others_were_made })?;
+            lost_files::check(home, &folder(lane), if lane == 0 { was_made } else { others_were_made })?;
         }
         let journal = JournalOptions {
             bytes_max: options.journal_bytes_max / u64::from(lanes),
@@ -72,7 +74,7 @@ impl StoreSet {
         let first = open(0)?;
         if !was_made {
             // Syncing the parent makes the new folders survive a crash.
-            witness::sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;
+            sync_dir(dir).map_err(|source| OpenError::io(dir, source))?;
             write_durably(&made, MADE_TEXT).map_err(|source| OpenError::io(home, source))?;
         }
         Ok(StoreSet::new(first, others))
@@ -106,7 +108,7 @@ impl StoreSet {
             let folder = dir.join(format!("lane-{lane}-of-{lanes}"));
             copy_rows(&view, &folder, LaneId { lane, lanes }, on_progress)?;
         }
-        witness::sync_dir(&dir).map_err(failed)
+        sync_dir(&dir).map_err(failed)
     }
 
     /// Marks every store as closed cleanly. The lanes must have stopped.
@@ -138,5 +140,5 @@ fn write_durably(path: &Path, text: &str) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    path.parent().map_or(Ok(()), witness::sync_dir)
+    path.parent().map_or(Ok(()), sync_dir)
 }

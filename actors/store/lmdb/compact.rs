@@ -11,10 +11,10 @@
 //! Once all rows are copied, both files have the same content. The new file replaces the old one at a clean close, when
 //! there are no readers or writers. After any other stop it is discarded.
 
+use super::OpenError;
 use super::copy::CopyError;
 use super::destination::Destination;
 use super::reserve::DiskReserve;
-use super::{OpenError, witness};
 use crate::keys::environment::{self, CLEAN_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
 use std::fs;
@@ -22,6 +22,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use troupe_base::limits::{CHECKPOINT_STEP_BYTES_MAX, COPY_FREE_BYTES_MIN};
+use troupe_base::whole_file::sync_dir;
 
 const FOLDER: &str = "compact";
 
@@ -145,7 +146,7 @@ impl Compactor {
             return Ok(());
         }
         fs::rename(dir.join("data.mdb"), self.dir.join("data.mdb")).map_err(io)?;
-        witness::sync_dir(&self.dir).map_err(io)?;
+        sync_dir(&self.dir).map_err(io)?;
         if last == InstallStep::Renamed {
             return Ok(());
         }

@@ -3,9 +3,9 @@
 //! LMDB's own copy does not report which transaction it captured, so the journal's rows could not be added to it.
 //! Copying in key order also fills pages completely and omits free ones.
 
+use super::OpenError;
 use super::destination::Destination;
 use super::env::lock;
-use super::{OpenError, witness};
 use crate::StoreError;
 use crate::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, LaneId};
 use crate::rows::{Keyspace, RowChange, RowView};
@@ -13,6 +13,7 @@ use std::fs;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
+use troupe_base::whole_file::sync_dir;
 
 /// The format number of an unfinished copy. Every version refuses it.
 const UNFINISHED: u32 = 0;
@@ -73,7 +74,7 @@ pub(crate) fn copy_rows(
     // The lock files belong to this process. Opening the copy creates new ones.
     drop(in_use);
     ["lock.mdb", "in-use"].iter().try_for_each(|name| fs::remove_file(dir.join(name))).map_err(io)?;
-    witness::sync_dir(dir).map_err(io)?;
+    sync_dir(dir).map_err(io)?;
     Ok(())
 }
 

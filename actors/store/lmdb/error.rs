@@ -1,6 +1,6 @@
 //! Errors of opening a store.
 
-use super::loss::FileLoss;
+use crate::integrity::lost_files::FileLoss;
 use crate::journal::JournalError;
 use crate::keys::environment::LaneId;
 use crate::{CommitError, FailureCause, StoreError};

@@ -3,9 +3,9 @@
 use super::databases::{Databases, RowTable};
 use super::env::LmdbOptions;
 use super::error::{OpenAbort, OpenError};
-use super::witness;
 use crate::Epoch;
 use crate::epoch::{CloseEvidence, FileIdentity};
+use crate::integrity::witness;
 use crate::keys::environment::{self, LaneId};
 use heed::{Env, RwTxn, WithoutTls};
 use std::path::Path;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use troupe_base::limits::{STORE_HEADROOM_BYTES, STORE_RESERVE_BYTES_MAX};
 
-pub(super) const NAME: &str = "reserve";
+pub(crate) const NAME: &str = "reserve";
 
 /// The reserve is at most one part in this many of the disk or map.
 const PARTS: u64 = 8;

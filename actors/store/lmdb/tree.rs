@@ -9,8 +9,9 @@ use super::error::{OpenAbort, OpenError};
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use super::stats::{PageUse, StoreStats};
-use super::{loss, open, packing, witness};
+use super::{open, packing};
 use crate::integrity::damage::DamagedRows;
+use crate::integrity::{lost_files, witness};
 use crate::keys::environment;
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
@@ -21,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use troupe_base::limits::STORE_HEADROOM_BYTES;
+use troupe_base::whole_file::sync_dir;
 
 /// An open environment.
 #[derive(Debug)]
@@ -51,7 +53,7 @@ impl LmdbTree {
         let io = |source| OpenError::io(dir, source);
         fs::create_dir_all(dir).map_err(io)?;
         let in_use = lock(dir)?;
-        loss::check(dir, dir, false)?;
+        lost_files::check(dir, dir, false)?;
         let compactor = Compactor::new(dir).map_err(io)?;
         let data_file = witness::file_identity(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(io)?;
@@ -73,7 +75,7 @@ impl LmdbTree {
         let (env, tables, epoch) = opened.map_err(|abort| abort.at(dir))?;
         // The removal of the clean mark must be durable before anything else is written.
         env.force_sync().map_err(|error| OpenError::lmdb(dir, error))?;
-        witness::sync_dir(dir).map_err(io)?;
+        sync_dir(dir).map_err(io)?;
         if !reserve.take() {
             log::warn!("{}: the disk is almost full: writes that grow may be refused", dir.display());
         }

@@ -4,8 +4,9 @@ use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs;
 use std::sync::Arc;
 use troupe_base::ids::ShardIndex;
+use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::journalled::{Durability, LanesOptions};
-use troupe_store::lmdb::{FileLoss, LmdbOptions, LmdbTree, OpenError};
+use troupe_store::lmdb::{LmdbOptions, LmdbTree, OpenError};
 use troupe_store::set::StoreSet;
 use troupe_store::{Epoch, LaneId, Store};
 

@@ -3,8 +3,9 @@
 use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs::{self, File};
 use std::path::Path;
+use troupe_store::integrity::lost_files::FileLoss;
 use troupe_store::journalled::{Durability, LanesOptions};
-use troupe_store::lmdb::{FileLoss, LmdbTree, OpenError};
+use troupe_store::lmdb::{LmdbTree, OpenError};
 use troupe_store::set::StoreSet;
 use troupe_store::{Epoch, Store};
 

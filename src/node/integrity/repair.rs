@@ -9,7 +9,7 @@
 
 mod progress;
 
-pub(super) use progress::{RepairKind, RepairProgress, RepairState};
+pub(crate) use progress::{RepairKind, RepairProgress, RepairState};
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -43,20 +43,20 @@ const NAMED_MAX: usize = 10;
 
 /// Runs the repairs of this node's stores, one at a time.
 #[derive(Clone)]
-pub(super) struct Repairs(Arc<RepairsInner>);
+pub(crate) struct Repairs(Arc<RepairsInner>);
 
 /// The dependencies of a repair.
 #[derive(Clone)]
-pub(super) struct RepairParts {
-    pub(super) metadata_dir: PathBuf,
-    pub(super) stores: StoreSet,
+pub(crate) struct RepairParts {
+    pub(crate) metadata_dir: PathBuf,
+    pub(crate) stores: StoreSet,
     /// By lane.
-    pub(super) lanes: Vec<LaneHandle>,
-    pub(super) shards: Shards,
-    pub(super) replicas: Replicas,
-    pub(super) control: Control,
-    pub(super) runtime: Handle,
-    pub(super) stop: Stop,
+    pub(crate) lanes: Vec<LaneHandle>,
+    pub(crate) shards: Shards,
+    pub(crate) replicas: Replicas,
+    pub(crate) control: Control,
+    pub(crate) runtime: Handle,
+    pub(crate) stop: Stop,
 }
 
 struct RepairsInner {
@@ -69,7 +69,7 @@ struct RepairsInner {
 
 impl Repairs {
     /// Resumes a repair that the node's last run did not finish.
-    pub(super) fn start(parts: RepairParts) -> Repairs {
+    pub(crate) fn start(parts: RepairParts) -> Repairs {
         let repairs = Repairs(Arc::new(RepairsInner {
             parts,
             partition_lock: Arc::default(),
@@ -87,20 +87,20 @@ impl Repairs {
         repairs
     }
 
-    pub(super) fn progress(&self) -> RepairProgress {
+    pub(crate) fn progress(&self) -> RepairProgress {
         self.0.progress.get()
     }
 
-    pub(super) fn bytes_per_s(&self) -> u64 {
+    pub(crate) fn bytes_per_s(&self) -> u64 {
         self.0.bytes_per_s.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_bytes_per_s(&self, rate: u64) {
+    pub(crate) fn set_bytes_per_s(&self, rate: u64) {
         self.0.bytes_per_s.store(rate, Ordering::Relaxed);
     }
 
     /// Starts, pauses, resumes or cancels a repair. The error is human-readable.
-    pub(super) fn order(&self, repair: RepairType) -> Result<(), String> {
+    pub(crate) fn order(&self, repair: RepairType) -> Result<(), String> {
         let (kind, command) = match repair {
             RepairType::Scrub(command) => (RepairKind::Scrub, command),
             RepairType::Recount(command) => (RepairKind::Recount, command),
@@ -135,7 +135,7 @@ impl Repairs {
 
     /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in progress. Blocks
     /// until it is done.
-    pub(super) fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
+    pub(crate) fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
         let found = RepairsInner {
             parts: self.0.parts.clone(),
             partition_lock: Arc::clone(&self.0.partition_lock),

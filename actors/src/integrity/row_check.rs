@@ -15,12 +15,12 @@ const SHORT: Duration = Duration::from_millis(1);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A shard needs its check unless this node is known to be its only replica.
-pub(super) fn has_peers(node: NodeId, control: Control) -> HasPeers {
+pub(crate) fn has_peers(node: NodeId, control: Control) -> HasPeers {
     Arc::new(move |shard| !control.snapshot().layout.is_sole_holder(node, shard))
 }
 
 /// Checks one shard at a time, for at most half of the time, because requests trigger checks too. Runs forever.
-pub(super) async fn verify_all_shards(shards: Shards) {
+pub(crate) async fn verify_all_shards(shards: Shards) {
     job::repeat(async move || {
         for shard in ShardIndex::all() {
             let began = monotonic_now();

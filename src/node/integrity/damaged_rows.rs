@@ -17,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Starts the background task. Ends with the runtime.
-pub(super) fn keep_replacing(stores: StoreSet, repairs: Repairs) {
+pub(crate) fn keep_replacing(stores: StoreSet, repairs: Repairs) {
     let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
     actix_rt::spawn(job::every(INTERVAL, async move || {
         tried.retain(|_, at| at.elapsed() < RETRY);

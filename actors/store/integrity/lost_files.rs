@@ -9,7 +9,8 @@
 //!              ‖ page size u32 ‖ …[92] ‖ last page u64 ‖ transaction u64
 //! ```
 
-use super::{OpenError, reserve, witness};
+use super::witness;
+use crate::lmdb::{OpenError, reserve};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -9,11 +9,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use troupe_base::whole_file::sync_dir;
 
 pub(super) const NAME: &str = "closed-cleanly";
 
 /// Records that `dir/data.mdb`, in its current state, was closed with `nonce`.
-pub(super) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
+pub(crate) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
     let mut file = File::create(dir.join(NAME))?;
     file.write_all(&encode(CloseWitness { nonce, file: file_identity(dir)? }))?;
     file.sync_all()?;
@@ -21,12 +22,12 @@ pub(super) fn write(dir: &Path, nonce: u64) -> io::Result<()> {
 }
 
 /// Reads the witness; `None` if it is missing, unreadable or malformed.
-pub(super) fn read(dir: &Path) -> Option<CloseWitness> {
+pub(crate) fn read(dir: &Path) -> Option<CloseWitness> {
     decode(&fs::read(dir.join(NAME)).ok()?)
 }
 
 /// Removes the witness durably.
-pub(super) fn remove(dir: &Path) -> io::Result<()> {
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     match fs::remove_file(dir.join(NAME)) {
         Ok(()) => sync_dir(dir),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -34,13 +35,8 @@ pub(super) fn remove(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes new and removed names in a folder durable.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
 /// The current identity of `dir/data.mdb`.
-pub(super) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
+pub(crate) fn file_identity(dir: &Path) -> io::Result<FileIdentity> {
     let metadata = fs::metadata(dir.join("data.mdb"))?;
     let changed_ns = i128::from(metadata.ctime()) * 1_000_000_000 + i128::from(metadata.ctime_nsec());
     Ok(FileIdentity { inode: metadata.ino(), changed_ns })

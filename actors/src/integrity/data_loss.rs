@@ -26,14 +26,14 @@ const NOTIFICATIONS_MAX: usize = 64;
 /// Whether this node has lost data. Cheap to clone.
 #[derive(Clone)]
 pub struct DataLossStatus {
-    pub(super) node: NodeId,
-    pub(super) control: Control,
-    pub(super) shards: Shards,
-    pub(super) incarnation: IncarnationHandle,
+    pub(crate) node: NodeId,
+    pub(crate) control: Control,
+    pub(crate) shards: Shards,
+    pub(crate) incarnation: IncarnationHandle,
 }
 
 /// A shard votes only while the node's data is intact, unless it has no other replica that could reveal a loss.
-pub(super) fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
+pub(crate) fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     Arc::new(move |shard| incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard))
 }
 
@@ -66,7 +66,7 @@ impl DataLossStatus {
     }
 
     /// Starts verification. Returns the task that keeps it up to date.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         opened: OpenedIncarnation,
         peers: Peers,

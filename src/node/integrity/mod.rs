@@ -1,0 +1,6 @@
+//! Notices a restored store ([`restores`]), and repairs a damaged one: on an operator's order ([`repair`]), or when a
+//! reader finds the damage ([`damaged_rows`]).
+
+pub(crate) mod damaged_rows;
+pub(crate) mod repair;
+pub(crate) mod restores;
