@@ -44,12 +44,12 @@ situations! {
         DiskFailsInBackground,
         /// A restore takes back writes while a follower holds a seen marker from before it.
         MarkerFromBeforeRestore,
-        /// A write names a dot of this actor that the shard never minted, so the actor is retired.
+        /// A write names a dot of this writer id that the shard never minted, so the writer id is retired.
         OwnUnknownDotInToken,
         /// A shard mints a dot while the wall clock is behind its newest dot by more than a watermark step.
         DotMintedBehindWallClock,
-        /// A shard has used more actor ids than it remembers, and drops the oldest.
-        OldestActorDropped,
+        /// A shard has used more writer ids than it remembers, and drops the oldest.
+        OldestWriterDropped,
         /// A seen marker is older than the list of recent changes, so the range is scanned.
         MarkerOlderThanRecentChanges,
         /// The lane refuses a batch because it builds on a refused batch.
@@ -98,10 +98,10 @@ situations! {
         WithdrawalWithDeadNodes,
         /// A merge leaves nothing of an item, because another replica collected its tombstone first.
         MergeRemovesLastSibling,
-        /// An ended actor is closed after rounds with every other replica.
-        ActorClosedByRounds,
-        /// A round does not count towards closing an actor, because values of that actor were in flight.
-        ActorKeptOpenByWritesInFlight,
+        /// An ended writer id is closed after rounds with every other replica.
+        WriterClosedByRounds,
+        /// A round does not count towards closing a writer id, because values of that writer id were in flight.
+        WriterKeptOpenByWritesInFlight,
         /// A read repair fails or is slow, and another replica is repaired instead.
         ReadRepairUsesAnotherReplica,
         /// A read fails because its repair reached too few replicas.
@@ -110,8 +110,8 @@ situations! {
         ReadAnsweredBelowWriteQuorum,
         /// The pages of two replicas end at different keys, so the merged page is cut at the earlier key.
         ReplicaPagesEndAtDifferentKeys,
-        /// The other replica declines or changes its actor id in the middle of a round.
-        PeerChangesActorDuringRound,
+        /// The other replica declines or changes its writer id in the middle of a round.
+        PeerChangesWriterDuringRound,
         /// A difference between two replicas is gone when a round checks it again.
         DifferenceGoneAtRecheck,
         /// A node restarts before its peers have confirmed that it lost nothing.

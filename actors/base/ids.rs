@@ -39,12 +39,12 @@ impl fmt::Display for ShardIndex {
 /// Identifies the writer that mints the dots of one shard on one node in one epoch. Random, and never reused after a
 /// possible data loss.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct ActorId(pub u64);
+pub struct WriterId(pub u64);
 
-impl ActorId {
-    /// The actor of a replicated shard's conditional writes. It belongs to no node and never ends: Paxos orders its dots.
+impl WriterId {
+    /// The writer id of a replicated shard's conditional writes. It belongs to no node and never ends: Paxos orders its dots.
     /// All shards use this id, so its dots are unique within a shard only.
-    pub const REGISTER: ActorId = ActorId(u64::from_be_bytes(*b"register"));
+    pub const REGISTER: WriterId = WriterId(u64::from_be_bytes(*b"register"));
 }
 
 /// A bucket's identity: 32 random bytes. Names are aliases.

@@ -45,11 +45,11 @@ pub const ROW_BYTES_MAX: u64 = u32::MAX as u64;
 /// stored. Enough for the largest default body. Beyond it: 413 `EntityTooLarge`. A single item is always accepted.
 pub const BATCH_BYTES_MAX: usize = 128 << 20;
 
-/// Longest causality token in bytes, before base64: 255 actors. A longer one was not issued here: 400.
+/// Longest causality token in bytes, before base64: 255 writer ids. A longer one was not issued here: 400.
 pub const TOKEN_BYTES_MAX: usize = 4096;
 
-/// Actors that one causality token can name: 8 bytes of seal, 16 bytes for each.
-pub const TOKEN_ACTORS_MAX: usize = (TOKEN_BYTES_MAX - 8) / 16;
+/// Writer ids that one causality token can name: 8 bytes of seal, 16 bytes for each.
+pub const TOKEN_WRITERS_MAX: usize = (TOKEN_BYTES_MAX - 8) / 16;
 
 /// Longest seen marker in bytes, before base64. A longer one was not issued here: 400.
 pub const MARKER_BYTES_MAX: usize = 1024;
@@ -60,9 +60,9 @@ pub const MARKER_BYTES_MAX: usize = 1024;
 /// disk writes and costs nothing, as dots are 64 bits wide.
 pub const WATERMARK_STEP_MS: u64 = 60_000;
 
-/// Actor ids of past epochs that a shard keeps. A seen marker that names an older one is answered with the whole range,
+/// Writer ids of past epochs that a shard keeps. A seen marker that names an older one is answered with the whole range,
 /// once.
-pub const ACTOR_HISTORY_MAX: usize = 4096;
+pub const WRITER_HISTORY_MAX: usize = 4096;
 
 /// Changes that a shard keeps in memory so that a poll of a range need not read the range again. A poll that lags
 /// further behind reads the range from disk. About 100 bytes each with keys of usual length: 26 MB if every shard is
@@ -97,17 +97,17 @@ pub const PEER_TICK_MS: u64 = 1000;
 /// durable": 503 if the quorum needs it, and the write may or may not be kept.
 pub const PEER_TICKS_MAX: u32 = 30;
 
-/// Open actors that a replica tracks per shard: those of other replicas, and ended ones that wait for comparisons.
-/// Items keep their context entries for further actors until a slot is free.
-pub const OPEN_ACTORS_MAX: usize = 1024;
+/// Open writer ids that a replica tracks per shard: those of other replicas, and ended ones that wait for comparisons.
+/// Items keep their context entries for further writer ids until a slot is free.
+pub const OPEN_WRITERS_MAX: usize = 1024;
 
-/// Actors in the clock of one message between replicas: far more than any number of crashes creates. Beyond it the
+/// Writer ids in the clock of one message between replicas: far more than any number of crashes creates. Beyond it the
 /// message is refused.
-pub const CLOCK_ACTORS_MAX: usize = 1 << 20;
+pub const CLOCK_WRITERS_MAX: usize = 1 << 20;
 
-/// Consecutive merges of a shard that list the actors which only one of two replicas has closed. The next merge assumes
+/// Consecutive merges of a shard that list the writer ids which only one of two replicas has closed. The next merge assumes
 /// that both have closed them, and takes a second round trip if that is wrong.
-pub const UNSHARED_ACTORS_MERGES_MAX: u32 = 64;
+pub const UNSHARED_WRITERS_MERGES_MAX: u32 = 64;
 
 /// Size in bytes from which a merge uses the bulk link, so that it delays no request.
 pub const MERGE_BULK_BYTES_MIN: usize = 1 << 20;

@@ -19,13 +19,13 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// A shard that lost data keeps the actor id of its previous epoch.
-    ActorIdReusedAfterDataLoss,
+    /// A shard that lost data keeps the writer id of its previous epoch.
+    WriterIdReusedAfterDataLoss,
     /// A shard resumes above its stored dots instead of above the watermark.
     WatermarkIgnored,
     /// The stored watermark is the newest dot time instead of a time ahead of it.
     WatermarkNotAhead,
-    /// A shard accepts a token that contains dots of its own actor which it never minted.
+    /// A shard accepts a token that contains dots of its own writer id which it never minted.
     UnknownDotOfMineTaken,
     /// A cleanly closed environment keeps its epoch even if its file was replaced.
     WitnessAlwaysTrue,
@@ -148,8 +148,8 @@ mutations! {
     ClockRaisedToTheEndOfTheRound,
     /// A replica that is still receiving a shard coordinates its writes.
     ReceivingReplicaCoordinates,
-    /// A node keeps the actor under which it received a shard.
-    ReceivedUnderTheSameActor,
+    /// A node keeps the writer id under which it received a shard.
+    ReceivedUnderTheSameWriter,
     /// Rows that lost the clock recording what they overwrote count as equal to the same values elsewhere.
     ClocklessRowsTakenForEqual,
     /// A replica with a full disk counts as up to date once the other replica has its rows.
@@ -180,9 +180,9 @@ mutations! {
     AckOfAnEarlierIncarnationCounted,
     /// A replica that lost data votes.
     RecoveringReplicaVotes,
-    /// An incomplete replica closes the actors that others compare with it.
-    IncompleteReplicaClosesActors,
-    /// An actor is closed by comparisons that missed its in-flight writes.
+    /// An incomplete replica closes the writer ids that others compare with it.
+    IncompleteReplicaClosesWriters,
+    /// A writer id is closed by comparisons that missed its in-flight writes.
     ClosedOverWhatIsUnderWay,
     /// The shard clock covers minted dots instead of only committed ones.
     ClockOfWhatWasMinted,
@@ -363,7 +363,7 @@ impl Mutation {
         Mutation::QuorumCountedOverVersionsTogether,
         Mutation::AckOfAnEarlierIncarnationCounted,
         Mutation::RecoveringReplicaVotes,
-        Mutation::IncompleteReplicaClosesActors,
+        Mutation::IncompleteReplicaClosesWriters,
         Mutation::ClockOfWhatWasMinted,
         Mutation::StrippedByAClockNotStored,
         Mutation::StateSentStripped,

@@ -24,7 +24,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::JOURNAL_BYTES_MAX;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::{Durability, LanesOptions};
@@ -75,7 +75,7 @@ fn put(number: u64, spread: Spread, set: &StoreSet, lane: usize) -> Write {
     let mut item = Item::empty();
     let value = Value::Bytes(vec![number as u8; VALUE_BYTES].into());
     item.write(
-        Dot { actor: ActorId(0x1234_5678_9abc_def0), time: 1_700_000_000_000 + number },
+        Dot { writer: WriterId(0x1234_5678_9abc_def0), time: 1_700_000_000_000 + number },
         &Context::empty(),
         value,
     );
@@ -199,7 +199,7 @@ fn measure_opening(dir: &Path, partitions: u64) {
                 let key = PartitionKey::new(&format!("partition-{number}")).unwrap();
                 let mut item = Item::empty();
                 let value = Value::Bytes(b"value".as_slice().into());
-                item.write(Dot { actor: ActorId(1), time: number + 1 }, &Context::empty(), value);
+                item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
                 let (partition, sort_key) = (Partition::new(BUCKET, key), SortKey::new("k").unwrap());
                 Write::put_item(partition, sort_key, Position(number), &Item::empty(), &item)
             })

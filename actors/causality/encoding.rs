@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! item    = branches varint ‖ branch*
-//! branch  = actor u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
+//! branch  = writer u64 LE ‖ seen varint ‖ siblings varint ‖ sibling*
 //! sibling = time varint ‖ value
 //! value   = 0                                          a tombstone
 //!         | 1 ‖ length varint ‖ bytes
@@ -16,21 +16,21 @@
 
 use super::item::{Branch, Item, Sibling};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use troupe_base::ids::ActorId;
-use troupe_base::limits::TOKEN_ACTORS_MAX;
+use troupe_base::ids::WriterId;
+use troupe_base::limits::TOKEN_WRITERS_MAX;
 
 #[derive(Serialize)]
 struct BranchToWrite<'i, 'a> {
-    #[serde(with = "actor_as_fixed_bytes")]
-    actor: ActorId,
+    #[serde(with = "writer_as_fixed_bytes")]
+    writer: WriterId,
     seen: u64,
     siblings: &'i [Sibling<'a>],
 }
 
 #[derive(Deserialize)]
 struct BranchAsRead<'a> {
-    #[serde(with = "actor_as_fixed_bytes")]
-    actor: ActorId,
+    #[serde(with = "writer_as_fixed_bytes")]
+    writer: WriterId,
     seen: u64,
     #[serde(borrow)]
     siblings: Vec<Sibling<'a>>,
@@ -39,18 +39,18 @@ struct BranchAsRead<'a> {
 impl Serialize for Branch<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let seen = if self.newest_time() == Some(self.seen) { 0 } else { self.seen };
-        BranchToWrite { actor: self.actor, seen, siblings: &self.siblings }.serialize(serializer)
+        BranchToWrite { writer: self.writer, seen, siblings: &self.siblings }.serialize(serializer)
     }
 }
 
 impl<'de: 'a, 'a> Deserialize<'de> for Branch<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Branch<'a>, D::Error> {
-        let BranchAsRead { actor, seen, siblings } = BranchAsRead::deserialize(deserializer)?;
+        let BranchAsRead { writer, seen, siblings } = BranchAsRead::deserialize(deserializer)?;
         let newest = siblings.last().map_or(0, |last| last.time);
         if (1..=newest).contains(&seen) {
             return Err(serde::de::Error::custom("`seen` is neither 0 nor above the newest sibling's time"));
         }
-        Ok(Branch { actor, seen: seen.max(newest), siblings })
+        Ok(Branch { writer, seen: seen.max(newest), siblings })
     }
 }
 
@@ -74,15 +74,15 @@ impl<'a> Item<'a> {
             .expect("an item is made of what postcard knows")
     }
 
-    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many actors as a token
+    /// An upper bound on the encoding of `values` siblings with `bytes` bytes in total, and as many writer ids as a token
     /// can name.
     pub const fn encoded_bytes_max(values: u64, bytes: u64) -> u64 {
-        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 13. Actors take 8, and a value's kind
+        // Numbers of 64 bits take up to 10 bytes each, a length 5 and an expiry 13. Writer ids take 8, and a value's kind
         // takes 1.
-        const ACTOR: u64 = 8 + 10 + 10;
+        const WRITER: u64 = 8 + 10 + 10;
         const SIBLING: u64 = 10 + 1 + 5 + 13;
         let siblings = values.saturating_mul(SIBLING).saturating_add(bytes);
-        siblings.saturating_add(10 + TOKEN_ACTORS_MAX as u64 * ACTOR)
+        siblings.saturating_add(10 + TOKEN_WRITERS_MAX as u64 * WRITER)
     }
 
     /// Decodes an item, borrowing its values; `None` if the bytes are malformed.
@@ -93,21 +93,21 @@ impl<'a> Item<'a> {
     }
 
     fn is_well_formed(&self) -> bool {
-        self.branches.is_sorted_by(|a, b| a.actor < b.actor)
+        self.branches.is_sorted_by(|a, b| a.writer < b.writer)
             && self.branches.iter().all(|branch| branch.siblings.is_sorted_by(|a, b| a.time < b.time))
     }
 }
 
-mod actor_as_fixed_bytes {
-    //! Actor ids are random, so a varint would only be longer than eight bytes.
+mod writer_as_fixed_bytes {
+    //! Writer ids are random, so a varint would only be longer than eight bytes.
     use serde::{Deserializer, Serializer};
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
 
-    pub(super) fn serialize<S: Serializer>(actor: &ActorId, serializer: S) -> Result<S::Ok, S::Error> {
-        postcard::fixint::le::serialize(&actor.0, serializer)
+    pub(super) fn serialize<S: Serializer>(writer: &WriterId, serializer: S) -> Result<S::Ok, S::Error> {
+        postcard::fixint::le::serialize(&writer.0, serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ActorId, D::Error> {
-        postcard::fixint::le::deserialize(deserializer).map(ActorId)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<WriterId, D::Error> {
+        postcard::fixint::le::deserialize(deserializer).map(WriterId)
     }
 }

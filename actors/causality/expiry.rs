@@ -150,13 +150,13 @@ impl Item<'_> {
 mod tests {
     use super::*;
     use crate::{Context, Dot, TokenKey};
-    use troupe_base::ids::{ActorId, PartitionHash};
+    use troupe_base::ids::{PartitionHash, WriterId};
 
     fn item(values: &[(&'static str, Option<u64>)]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, (text, expiry)) in (1..).zip(values) {
             let value = Value::until(text.as_bytes().into(), expiry.and_then(Expiry::at));
-            item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
         }
         item
     }
@@ -190,7 +190,11 @@ mod tests {
     #[test]
     fn an_expired_value_that_the_coordinator_lacked_is_no_sibling_of_the_new_one() {
         let mut written = Item::empty();
-        written.write(Dot { actor: ActorId(2), time: 9 }, &Context::empty(), Value::Bytes(b"new"[..].into()));
+        written.write(
+            Dot { writer: WriterId(2), time: 9 },
+            &Context::empty(),
+            Value::Bytes(b"new"[..].into()),
+        );
         let mut merged = item(&[("old", Some(7))]);
         merged.merge(&written);
         assert_eq!(merged.values().len(), 2);

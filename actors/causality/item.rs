@@ -2,7 +2,7 @@ use super::{Context, Dot, Expiry};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 
 /// The value of one write. [`Value::bytes`] tells a value from a deletion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -74,19 +74,19 @@ impl<'a> Value<'a> {
 /// A live value and the time of its dot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Sibling<'a> {
-    /// The dot's time; its actor is the branch's.
+    /// The dot's time; its writer id is the branch's.
     pub time: u64,
     /// The value.
     #[serde(borrow)]
     pub value: Value<'a>,
 }
 
-/// One actor's part of an item. It covers every dot up to `seen`; the siblings are the live ones.
+/// One writer id's part of an item. It covers every dot up to `seen`; the siblings are the live ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Branch<'a> {
-    /// The actor that minted the dots.
-    pub actor: ActorId,
-    /// Every dot of the actor up to this time is a sibling here, was overwritten, or belongs to another item. Never below
+    /// The writer id that minted the dots.
+    pub writer: WriterId,
+    /// Every dot of the writer id up to this time is a sibling here, was overwritten, or belongs to another item. Never below
     /// the newest sibling's time.
     pub seen: u64,
     /// Ascending by time.
@@ -106,7 +106,7 @@ impl Branch<'_> {
 /// context: see [`Item::strip`] and [`Item::fill`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Item<'a> {
-    /// Ascending by actor, each actor once.
+    /// Ascending by writer id, each writer id once.
     pub(super) branches: Vec<Branch<'a>>,
 }
 
@@ -116,7 +116,7 @@ impl<'a> Item<'a> {
         Item::default()
     }
 
-    /// The branches, ascending by actor.
+    /// The branches, ascending by writer id.
     pub fn branches(&self) -> &[Branch<'a>] {
         &self.branches
     }
@@ -126,59 +126,59 @@ impl<'a> Item<'a> {
         self.branches.is_empty()
     }
 
-    /// The context of a causality token for this item: the newest live dot of each actor. It covers every value that a
-    /// read returns, and omits actors without a live value.
+    /// The context of a causality token for this item: the newest live dot of each writer id. It covers every value that a
+    /// read returns, and omits writer ids without a live value.
     pub fn token_context(&self) -> Context {
-        let newest = |branch: &Branch<'_>| Some((branch.actor, branch.newest_time()?));
+        let newest = |branch: &Branch<'_>| Some((branch.writer, branch.newest_time()?));
         let pairs = self.branches.iter().filter_map(newest).collect();
-        Context::from_ascending(pairs).expect("branches ascend by actor, each of them once")
+        Context::from_ascending(pairs).expect("branches ascend by writer, each of them once")
     }
 
-    /// How many actors have a live value: as many as the item's token names.
-    pub fn live_actor_count(&self) -> usize {
+    /// How many writer ids have a live value: as many as the item's token names.
+    pub fn live_writer_count(&self) -> usize {
         self.branches.iter().filter(|branch| !branch.siblings.is_empty()).count()
     }
 
-    /// The actors whose live values differ from those in `old`.
-    pub fn actors_of_other_values(&self, old: &Item<'_>) -> impl Iterator<Item = ActorId> {
+    /// The writer ids whose live values differ from those in `old`.
+    pub fn writers_of_other_values(&self, old: &Item<'_>) -> impl Iterator<Item = WriterId> {
         self.branches
             .iter()
-            .map(|branch| branch.actor)
-            .filter(move |actor| !self.times(*actor).eq(old.times(*actor)))
+            .map(|branch| branch.writer)
+            .filter(move |writer| !self.times(*writer).eq(old.times(*writer)))
     }
 
-    /// The times of an actor's live values.
-    fn times(&self, actor: ActorId) -> impl Iterator<Item = u64> {
-        let branch = self.branches.binary_search_by_key(&actor, |branch| branch.actor).ok();
+    /// The times of a writer id's live values.
+    fn times(&self, writer: WriterId) -> impl Iterator<Item = u64> {
+        let branch = self.branches.binary_search_by_key(&writer, |branch| branch.writer).ok();
         branch.into_iter().flat_map(move |at| &self.branches[at].siblings).map(|sibling| sibling.time)
     }
 
     /// Whether a reader who holds `context` has seen every live value.
     pub fn is_covered_by(&self, context: &Context) -> bool {
         self.branches.iter().all(|branch| match branch.newest_time() {
-            Some(time) => context.covers(Dot { actor: branch.actor, time }),
+            Some(time) => context.covers(Dot { writer: branch.writer, time }),
             None => true,
         })
     }
 
-    /// All live values, duplicates included, by actor and time.
+    /// All live values, duplicates included, by writer id and time.
     pub fn siblings(&self) -> impl Iterator<Item = (Dot, &Value<'a>)> {
         self.branches.iter().flat_map(|branch| {
             branch
                 .siblings
                 .iter()
-                .map(|sibling| (Dot { actor: branch.actor, time: sibling.time }, &sibling.value))
+                .map(|sibling| (Dot { writer: branch.writer, time: sibling.time }, &sibling.value))
         })
     }
 
     /// Like [`Item::siblings`], mutably, for splitting off and loading out-of-line values.
     pub fn siblings_mut(&mut self) -> impl Iterator<Item = (Dot, &mut Value<'a>)> {
         self.branches.iter_mut().flat_map(|branch| {
-            let actor = branch.actor;
+            let writer = branch.writer;
             branch
                 .siblings
                 .iter_mut()
-                .map(move |sibling| (Dot { actor, time: sibling.time }, &mut sibling.value))
+                .map(move |sibling| (Dot { writer, time: sibling.time }, &mut sibling.value))
         })
     }
 
@@ -225,23 +225,23 @@ impl<'a> Item<'a> {
 
     /// Applies one client write: what `context` covers is discarded, `value` is added as `dot`.
     ///
-    /// `dot.time` must exceed every time that its actor ever minted, here or elsewhere.
+    /// `dot.time` must exceed every time that its writer id ever minted, here or elsewhere.
     pub fn write(&mut self, dot: Dot, context: &Context, value: Value<'a>) {
-        for &(actor, time) in context.pairs() {
-            let branch = self.branch_mut(actor);
+        for &(writer, time) in context.pairs() {
+            let branch = self.branch_mut(writer);
             branch.siblings.retain(|sibling| sibling.time > time);
             branch.seen = branch.seen.max(time);
         }
-        let branch = self.branch_mut(dot.actor);
+        let branch = self.branch_mut(dot.writer);
         debug_assert!(branch.seen < dot.time, "{dot:?} is not above {}", branch.seen);
         branch.siblings.push(Sibling { time: dot.time, value });
         branch.seen = dot.time;
     }
 
-    /// The newest time of `actor` that the item's context covers; 0 if none.
-    pub fn newest_time_of(&self, actor: ActorId) -> u64 {
+    /// The newest time of `writer` that the item's context covers; 0 if none.
+    pub fn newest_time_of(&self, writer: WriterId) -> u64 {
         self.branches
-            .binary_search_by_key(&actor, |branch| branch.actor)
+            .binary_search_by_key(&writer, |branch| branch.writer)
             .map_or(0, |at| self.branches[at].seen)
     }
 
@@ -249,7 +249,7 @@ impl<'a> Item<'a> {
     #[must_use]
     pub fn map_values<'b>(self, mut map: impl FnMut(Value<'a>) -> Value<'b>) -> Item<'b> {
         let branches = self.branches.into_iter().map(|branch| Branch {
-            actor: branch.actor,
+            writer: branch.writer,
             seen: branch.seen,
             siblings: branch
                 .siblings
@@ -263,7 +263,7 @@ impl<'a> Item<'a> {
     /// The same item, borrowing its values.
     pub fn borrowed(&self) -> Item<'_> {
         let branches = self.branches.iter().map(|branch| Branch {
-            actor: branch.actor,
+            writer: branch.writer,
             seen: branch.seen,
             siblings: branch
                 .siblings
@@ -279,11 +279,11 @@ impl<'a> Item<'a> {
         self.map_values(Value::into_owned)
     }
 
-    pub(super) fn branch_mut(&mut self, actor: ActorId) -> &mut Branch<'a> {
-        let at = match self.branches.binary_search_by_key(&actor, |branch| branch.actor) {
+    pub(super) fn branch_mut(&mut self, writer: WriterId) -> &mut Branch<'a> {
+        let at = match self.branches.binary_search_by_key(&writer, |branch| branch.writer) {
             Ok(at) => at,
             Err(at) => {
-                self.branches.insert(at, Branch { actor, seen: 0, siblings: Vec::new() });
+                self.branches.insert(at, Branch { writer, seen: 0, siblings: Vec::new() });
                 at
             }
         };

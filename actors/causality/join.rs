@@ -9,7 +9,7 @@
 use super::item::{Branch, Item, Sibling, Value};
 use super::{Context, Dot};
 use std::cmp::Ordering;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 
 impl<'a> Item<'a> {
     /// Merges another replica's state of the same item. Both states must be filled.
@@ -20,10 +20,10 @@ impl<'a> Item<'a> {
         let mut merged = Vec::with_capacity(self.branches.len().max(other.branches.len()));
         let mut theirs = other.branches.iter().peekable();
         for ours in std::mem::take(&mut self.branches) {
-            while let Some(earlier) = theirs.next_if(|theirs| theirs.actor < ours.actor) {
+            while let Some(earlier) = theirs.next_if(|theirs| theirs.writer < ours.writer) {
                 merged.push(earlier.clone());
             }
-            merged.push(match theirs.next_if(|theirs| theirs.actor == ours.actor) {
+            merged.push(match theirs.next_if(|theirs| theirs.writer == ours.writer) {
                 Some(theirs) => join(ours, theirs),
                 None => ours,
             });
@@ -44,13 +44,13 @@ impl<'a> Item<'a> {
     ) {
         let mut other = other;
         for branch in &self.branches {
-            other.cover(branch.actor, theirs.time_of(branch.actor));
+            other.cover(branch.writer, theirs.time_of(branch.writer));
         }
-        let is_uncovered = |&&(actor, time): &&(ActorId, u64)| !stripped_by.covers(Dot { actor, time });
-        theirs.pairs().iter().filter(is_uncovered).for_each(|&(actor, time)| other.cover(actor, time));
+        let is_uncovered = |&&(writer, time): &&(WriterId, u64)| !stripped_by.covers(Dot { writer, time });
+        theirs.pairs().iter().filter(is_uncovered).for_each(|&(writer, time)| other.cover(writer, time));
         for branch in &other.branches {
             if let Some(newest) = branch.newest_time() {
-                self.cover(branch.actor, ours.time_of(branch.actor).min(newest));
+                self.cover(branch.writer, ours.time_of(branch.writer).min(newest));
             }
         }
         self.merge(&other);
@@ -59,8 +59,8 @@ impl<'a> Item<'a> {
 
     /// Adds `clock` to the context. States must be filled before they are compared between replicas.
     pub fn fill(&mut self, clock: &Context) {
-        for &(actor, time) in clock.pairs() {
-            self.cover(actor, time);
+        for &(writer, time) in clock.pairs() {
+            self.cover(writer, time);
         }
     }
 
@@ -68,16 +68,16 @@ impl<'a> Item<'a> {
     /// or earlier. Otherwise a crash loses the knowledge of what was overwritten, and a late message revives it.
     pub fn strip(&mut self, clock: &Context) {
         self.branches.retain_mut(|branch| {
-            if clock.covers(Dot { actor: branch.actor, time: branch.seen }) {
+            if clock.covers(Dot { writer: branch.writer, time: branch.seen }) {
                 branch.seen = branch.newest_time().unwrap_or(0);
             }
             branch.seen > 0
         });
     }
 
-    fn cover(&mut self, actor: ActorId, time: u64) {
+    fn cover(&mut self, writer: WriterId, time: u64) {
         if time > 0 {
-            let branch = self.branch_mut(actor);
+            let branch = self.branch_mut(writer);
             branch.seen = branch.seen.max(time);
         }
     }
@@ -85,7 +85,7 @@ impl<'a> Item<'a> {
     /// Whether `clock` covers the item's whole context. If so, the replica can collect the tombstone, because its clock
     /// still declares those dots dead.
     pub fn is_known_to(&self, clock: &Context) -> bool {
-        self.branches.iter().all(|branch| clock.covers(Dot { actor: branch.actor, time: branch.seen }))
+        self.branches.iter().all(|branch| clock.covers(Dot { writer: branch.writer, time: branch.seen }))
     }
 }
 
@@ -112,5 +112,5 @@ fn join<'a>(ours: Branch<'a>, theirs: &Branch<'a>) -> Branch<'a> {
             }
         }
     }
-    Branch { actor: ours.actor, seen: ours.seen.max(theirs.seen), siblings }
+    Branch { writer: ours.writer, seen: ours.seen.max(theirs.seen), siblings }
 }

@@ -32,13 +32,13 @@ pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;
 pub use token::{SeenItem, TokenError};
 
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 
 /// The unique identity of one write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Dot {
-    /// The actor that minted it.
-    pub actor: ActorId,
-    /// The actor's clock, larger than in each of its earlier dots.
+    /// The writer id that minted it.
+    pub writer: WriterId,
+    /// The writer id's clock, larger than in each of its earlier dots.
     pub time: u64,
 }

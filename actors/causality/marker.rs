@@ -2,23 +2,23 @@
 
 use super::seal::{Binding, SealError, SealPurpose, TokenKey};
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::MARKER_BYTES_MAX;
 
 /// The changes of a partition that a reader has seen.
 ///
-/// A pair `(actor, position)` means that the reader has seen every change up to `position` at the replica that owns
-/// `actor`, both its own writes and merged ones. A marker therefore has one pair for each contributing replica,
-/// regardless of the number of items and epochs. A replica that does not find the actor in its history treats nothing
+/// A pair `(writer, position)` means that the reader has seen every change up to `position` at the replica that owns
+/// `writer`, both its own writes and merged ones. A marker therefore has one pair for each contributing replica,
+/// regardless of the number of items and epochs. A replica that does not find the writer id in its history treats nothing
 /// as seen: the reader may get duplicates, but misses nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SeenMarker {
     /// The pairs, in any order. One of them may hold the time of issue instead of a position.
-    pub seen: Vec<(ActorId, u64)>,
+    pub seen: Vec<(WriterId, u64)>,
 }
 
-/// The pair of this actor holds the time of issue. Actor ids are random, so no shard has it.
-const ISSUED: ActorId = ActorId(u64::from_be_bytes(*b"issued!!"));
+/// The pair of this writer id holds the time of issue. Writer ids are random, so no shard has it.
+const ISSUED: WriterId = WriterId(u64::from_be_bytes(*b"issued!!"));
 
 impl SeenMarker {
     /// The same positions, with the time at which the read that found them began.
@@ -29,12 +29,12 @@ impl SeenMarker {
 
     /// The time of issue, if the marker has one. Positions cannot tell it, because those of a quiet shard stand still.
     pub fn issued(&self) -> Option<WallMs> {
-        self.seen.iter().find(|(actor, _)| *actor == ISSUED).map(|(_, time)| WallMs(*time))
+        self.seen.iter().find(|(writer, _)| *writer == ISSUED).map(|(_, time)| WallMs(*time))
     }
 
     /// The pairs of replicas.
-    pub fn positions(&self) -> impl Iterator<Item = (ActorId, u64)> {
-        self.seen.iter().copied().filter(|(actor, _)| *actor != ISSUED)
+    pub fn positions(&self) -> impl Iterator<Item = (WriterId, u64)> {
+        self.seen.iter().copied().filter(|(writer, _)| *writer != ISSUED)
     }
 }
 

@@ -6,13 +6,13 @@ use std::fmt;
 use std::hash::Hasher;
 use std::sync::Arc;
 use subtle::ConstantTimeEq;
-use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 
 /// The cluster's key for authenticating causality tokens and seen markers. Clients can only return what this cluster
-/// issued, so their input never advances a clock or adds invented actors to an item.
+/// issued, so their input never advances a clock or adds invented writer ids to an item.
 ///
-/// Sealed bytes are `mac u64, (actor u64, time u64)*`, big-endian with ascending actors, sent as base64url without
+/// Sealed bytes are `mac u64, (writer u64, time u64)*`, big-endian with ascending writers, sent as base64url without
 /// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012). A forger's
 /// only oracle is this server, and a forgery takes about 2^63 requests. A listing seals every item, and an HMAC was a
 /// third of its cost.
@@ -70,12 +70,12 @@ impl TokenKey {
         &self,
         purpose: SealPurpose,
         binding: Binding<'_>,
-        pairs: &[(ActorId, u64)],
+        pairs: &[(WriterId, u64)],
     ) -> String {
         let mut bytes = Vec::with_capacity(MAC_BYTES + pairs.len() * PAIR_BYTES);
         bytes.extend_from_slice(&[0; MAC_BYTES]);
-        for (actor, time) in pairs {
-            bytes.extend_from_slice(&actor.0.to_be_bytes());
+        for (writer, time) in pairs {
+            bytes.extend_from_slice(&writer.0.to_be_bytes());
             bytes.extend_from_slice(&time.to_be_bytes());
         }
         let mac = mac(&self.keyed, purpose, binding, &bytes[MAC_BYTES..]);
@@ -89,7 +89,7 @@ impl TokenKey {
         binding: Binding<'_>,
         bytes_max: usize,
         text: &str,
-    ) -> Result<Vec<(ActorId, u64)>, SealError> {
+    ) -> Result<Vec<(WriterId, u64)>, SealError> {
         if text.len() > bytes_max.div_ceil(3) * 4 {
             return Err(SealError::TooLong);
         }
@@ -139,9 +139,9 @@ impl fmt::Debug for TokenKey {
     }
 }
 
-fn read_pair(pair: &[u8; PAIR_BYTES]) -> (ActorId, u64) {
-    let (mut actor, mut time) = ([0; 8], [0; 8]);
-    actor.copy_from_slice(&pair[..8]);
+fn read_pair(pair: &[u8; PAIR_BYTES]) -> (WriterId, u64) {
+    let (mut writer, mut time) = ([0; 8], [0; 8]);
+    writer.copy_from_slice(&pair[..8]);
     time.copy_from_slice(&pair[8..]);
-    (ActorId(u64::from_be_bytes(actor)), u64::from_be_bytes(time))
+    (WriterId(u64::from_be_bytes(writer)), u64::from_be_bytes(time))
 }

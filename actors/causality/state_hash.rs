@@ -42,10 +42,10 @@ impl Item<'_> {
             return self
                 .branches()
                 .iter()
-                .fold(0, |hash, branch| mixed(mixed(hash, branch.actor.0), branch.seen));
+                .fold(0, |hash, branch| mixed(mixed(hash, branch.writer.0), branch.seen));
         }
         for (dot, value) in siblings {
-            hash = mixed(hash, dot.actor.0);
+            hash = mixed(hash, dot.writer.0);
             hash = mixed(hash, dot.time);
             hash = mixed(hash, kind(value));
         }

@@ -2,12 +2,12 @@
 
 use super::seal::{Binding, SealError, SealPurpose, TokenKey};
 use super::{Context, Item};
-use troupe_base::ids::{ActorId, PartitionHash};
-use troupe_base::limits::{TOKEN_ACTORS_MAX, TOKEN_BYTES_MAX};
+use troupe_base::ids::{PartitionHash, WriterId};
+use troupe_base::limits::{TOKEN_BYTES_MAX, TOKEN_WRITERS_MAX};
 
-/// In a token, the pair of this actor holds the number of expired values that the reader saw. Actor ids are random, so
+/// In a token, the pair of this writer id holds the number of expired values that the reader saw. Writer ids are random, so
 /// no shard has it.
-const EXPIRED: ActorId = ActorId(u64::from_be_bytes(*b"expired!"));
+const EXPIRED: WriterId = WriterId(u64::from_be_bytes(*b"expired!"));
 
 /// What the holder of a causality token has seen of an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +26,9 @@ impl SeenItem {
     }
 }
 
-/// A token with as many actors as it may have has no room for the count.
+/// A token with as many writer ids as it may have has no room for the count.
 fn expired_in_token(item: &Item<'_>) -> u64 {
-    if item.live_actor_count() < TOKEN_ACTORS_MAX { item.expired_count() as u64 } else { 0 }
+    if item.live_writer_count() < TOKEN_WRITERS_MAX { item.expired_count() as u64 } else { 0 }
 }
 
 /// A causality token that this cluster did not issue for this item.
@@ -58,7 +58,7 @@ impl From<SealError> for TokenError {
 }
 
 impl TokenKey {
-    /// The causality token of an item with this context: `mac u64, (actor u64, time u64)*` in base64url.
+    /// The causality token of an item with this context: `mac u64, (writer u64, time u64)*` in base64url.
     pub fn seal_token(&self, partition: PartitionHash, sort_key: &str, context: &Context) -> String {
         let binding = Binding { partition, sort_key: Some(sort_key) };
         self.seal(SealPurpose::Token, binding, context.pairs())
@@ -98,7 +98,7 @@ impl TokenKey {
         let binding = Binding { partition, sort_key: Some(sort_key) };
         let mut pairs = self.open(SealPurpose::Token, binding, TOKEN_BYTES_MAX, token)?;
         let expired =
-            pairs.iter().position(|(actor, _)| *actor == EXPIRED).map_or(0, |at| pairs.remove(at).1);
+            pairs.iter().position(|(writer, _)| *writer == EXPIRED).map_or(0, |at| pairs.remove(at).1);
         Ok(SeenItem { context: Context::from_ascending(pairs).ok_or(TokenError::Malformed)?, expired })
     }
 }

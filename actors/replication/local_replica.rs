@@ -12,7 +12,7 @@ use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use super::range_read::merge::HashPage;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex};
+use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, WriterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
@@ -170,7 +170,7 @@ pub(super) async fn changed_keys(
     shards: &Shards,
     partition: PartitionHash,
     selection: &Selection,
-    seen: Vec<(ActorId, u64)>,
+    seen: Vec<(WriterId, u64)>,
 ) -> Result<ChangedKeys, ReadError> {
     let limits = PageLimits::default();
     let mut unseen = None;

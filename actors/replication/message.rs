@@ -4,8 +4,8 @@
 //! body    = postcard(Message)               the subsystem's byte precedes it
 //! answer  = postcard(the answer's struct)   which one follows from the question
 //!
-//! actor   varint          partition  hash[16]         key    len ‖ UTF-8
-//! clock   [(actor, time varint)], ascending by actor, once for each message
+//! writer   varint          partition  hash[16]         key    len ‖ UTF-8
+//! clock   [(writer id, time varint)], ascending by writer id, once for each message
 //! item    len ‖ Item::encode, stripped by that clock: fill it before it is merged
 //! ```
 //!
@@ -29,7 +29,7 @@ pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
     REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
@@ -129,7 +129,7 @@ pub enum Message<'a> {
         #[serde(borrow)]
         range: WireRange<'a>,
         /// The marker's pairs.
-        marker: Vec<(ActorId, u64)>,
+        marker: Vec<(WriterId, u64)>,
     },
     /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
     ChangedKeys {
@@ -139,7 +139,7 @@ pub enum Message<'a> {
         #[serde(borrow)]
         selection: WireSelection<'a>,
         /// The marker's pairs. Without any, all keys count as changed.
-        marker: Vec<(ActorId, u64)>,
+        marker: Vec<(WriterId, u64)>,
     },
     /// A leader's request to the register of a shard. Answered by a [`RegisterAnswer`].
     Register {

@@ -428,7 +428,7 @@ impl ShardActor {
 
     fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {
         if outcome == Err(PersistError::Stopping) {
-            // The disk will not remember the dots of this batch, so the actor ids of this epoch must not be resumed.
+            // The disk will not remember the dots of this batch, so the writer ids of this epoch must not be resumed.
             self.services.store.end_epoch();
         }
         self.step(Event::Persisted { batch, outcome });

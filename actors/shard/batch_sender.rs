@@ -16,9 +16,9 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use troupe_base::ids::{ActorId, NodeId, ShardIndex};
+use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::{
-    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_ACTORS_MERGES_MAX,
+    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
     WRITE_TIMEOUT_S,
 };
 use troupe_causality::Context;
@@ -180,12 +180,12 @@ impl Drop for BatchSender {
 /// Sends merges, and repeats those whose shortened clock the peer cannot restore.
 struct MergeSender {
     peers: Peers,
-    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedActors>>,
+    unshared: Mutex<BTreeMap<(NodeId, ShardIndex), UnsharedWriters>>,
 }
 
-/// The actors of a shard that only one of this node and a peer had closed when the peer last listed its own.
-struct UnsharedActors {
-    actors: BTreeSet<ActorId>,
+/// The writer ids of a shard that only one of this node and a peer had closed when the peer last listed its own.
+struct UnsharedWriters {
+    writers: BTreeSet<WriterId>,
     merges_left: u32,
 }
 
@@ -195,7 +195,7 @@ impl MergeSender {
         let Some(unshared) = all.get_mut(&(peer, shard)) else {
             return short_clock::shorten(clock, &BTreeSet::new());
         };
-        let short = short_clock::shorten(clock, &unshared.actors);
+        let short = short_clock::shorten(clock, &unshared.writers);
         unshared.merges_left -= 1;
         if unshared.merges_left == 0 {
             all.remove(&(peer, shard));
@@ -211,7 +211,7 @@ impl MergeSender {
             let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
             for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
                 merge.is_durable = answer == MergeAnswer::Stored;
-                if let MergeAnswer::OtherClosedActors(theirs) = answer {
+                if let MergeAnswer::OtherClosedWriters(theirs) = answer {
                     let sender = Arc::clone(&sender);
                     runtime.spawn(async move { sender.repeat(merge, theirs) });
                 }
@@ -222,10 +222,10 @@ impl MergeSender {
     }
 
     /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
-    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<ActorId>) {
+    fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<WriterId>) {
         let Some((shard, states)) = merge.whole.take() else { return };
-        let actors = short_clock::unshared(&states.clock, theirs);
-        let unshared = UnsharedActors { actors, merges_left: UNSHARED_ACTORS_MERGES_MAX };
+        let writers = short_clock::unshared(&states.clock, theirs);
+        let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
         self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
         self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);
     }

@@ -220,7 +220,7 @@ fn lock(log: &Mutex<ChangeLog>) -> MutexGuard<'_, ChangeLog> {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use troupe_base::ids::{ActorId, Partition};
+    use troupe_base::ids::{Partition, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
     use troupe_store::Position;
 
@@ -228,7 +228,7 @@ mod tests {
 
     fn put(bucket: BucketId, partition_key: &str) -> Write {
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Tombstone);
+        item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Tombstone);
         let partition = Partition::new(bucket, PartitionKey::new(partition_key).unwrap());
         Write::put_item(partition, SortKey::new("s").unwrap(), Position(1), &Item::empty(), &item)
     }
@@ -266,7 +266,7 @@ mod tests {
     fn a_removed_value_is_a_change_and_a_removed_tombstone_is_none() {
         let remove = |partition_key, value| {
             let mut old = Item::empty();
-            old.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), value);
+            old.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), value);
             let partition = Partition::new(WATCHED, PartitionKey::new(partition_key).unwrap());
             Write::put_item(partition, SortKey::new("s").unwrap(), Position(2), &old, &Item::empty())
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::{ActorId, ItemKey, PartitionHash, SortKey};
+use troupe_base::ids::{ItemKey, PartitionHash, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Dot, SeenMarker};
 use troupe_store::Position;
@@ -54,7 +54,7 @@ impl Unseen {
 
 /// The latest commits of a shard. They spare a reader that keeps up a scan of its range.
 ///
-/// Positions ascend as long as the shard is open, whichever of its actors mints.
+/// Positions ascend as long as the shard is open, whichever of its writer ids mints.
 #[derive(Clone, Debug)]
 pub(super) struct RecentChanges {
     /// Every commit above this position is in `changes`.
@@ -63,18 +63,18 @@ pub(super) struct RecentChanges {
     changes: VecDeque<(u64, ItemKey)>,
     /// The newest committed position.
     committed: Option<Dot>,
-    /// The actor that was minting when the shard was opened, and the position that it had reached.
+    /// The writer id that was minting when the shard was opened, and the position that it had reached.
     opened: Option<Dot>,
     /// The first position that was committed since.
     first_commit: Option<u64>,
-    /// The last actor of the previous epoch, and the highest of its positions that the rows may have.
+    /// The last writer id of the previous epoch, and the highest of its positions that the rows may have.
     previous: Option<Dot>,
     changes_max: usize,
 }
 
 impl RecentChanges {
     /// Starts with a history that reaches up to `committed`, and remembers at most `changes_max` commits. If another
-    /// epoch came before, `previous` is its last actor, with the watermark that it left.
+    /// epoch came before, `previous` is its last writer id, with the watermark that it left.
     pub(super) fn new(committed: Option<Dot>, previous: Option<Dot>, changes_max: usize) -> RecentChanges {
         RecentChanges {
             floor: committed.map_or(0, |dot| dot.time),
@@ -102,22 +102,22 @@ impl RecentChanges {
         self.changes.push_back((dot.time, key));
     }
 
-    /// What changed in a range since `marker`. `actors` are the shard's, oldest first.
+    /// What changed in a range since `marker`. `writers` are the shard's, oldest first.
     pub(super) fn since(
         &self,
-        actors: &[ActorId],
+        writers: &[WriterId],
         partition: PartitionHash,
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Changes {
-        // A marker that names an actor no longer in the history would not be recognised. Positions continue under the
-        // newest actor.
-        let named = |dot: &Dot| match actors.last() {
-            Some(newest) if !actors.contains(&dot.actor) => (*newest, dot.time),
-            Some(_) | None => (dot.actor, dot.time),
+        // A marker that names a writer id no longer in the history would not be recognised. Positions continue under the
+        // newest writer id.
+        let named = |dot: &Dot| match writers.last() {
+            Some(newest) if !writers.contains(&dot.writer) => (*newest, dot.time),
+            Some(_) | None => (dot.writer, dot.time),
         };
         let reach = SeenMarker { seen: self.committed.iter().map(named).collect() };
-        let Some(after) = self.seen_up_to(actors, marker) else {
+        let Some(after) = self.seen_up_to(writers, marker) else {
             return Changes { marker: reach, since: Since::Everything, unseen: None };
         };
         let since = if self.floor <= after {
@@ -132,10 +132,10 @@ impl RecentChanges {
     /// Whether the holder of `marker` may have received changes that a restore has undone. No row tells of those.
     ///
     /// The watermark proves a restore only to a marker beyond it, and only in the next epoch. So a marker from before
-    /// `restored_at` counts too, unless it names the present actor: then the clock that dated it was behind.
+    /// `restored_at` counts too, unless it names the present writer id: then the clock that dated it was behind.
     pub(super) fn is_undone(&self, marker: &SeenMarker, restored_at: WallMs) -> bool {
         let Some(issued) = marker.issued() else { return false };
-        let time_of = |dot: Dot| marker.positions().find(|pair| pair.0 == dot.actor).map(|pair| pair.1);
+        let time_of = |dot: Dot| marker.positions().find(|pair| pair.0 == dot.writer).map(|pair| pair.1);
         let is_ahead = self.previous.is_some_and(|end| time_of(end).is_some_and(|time| time > end.time));
         let is_lost = self.opened.and_then(time_of).is_some_and(|time| !self.has_reached(time));
         let is_older = issued < restored_at && self.committed.and_then(time_of).is_none();
@@ -153,17 +153,17 @@ impl RecentChanges {
 
     /// The position up to which the reader has seen everything; `None` if that is not known.
     ///
-    /// The rows of the previous epoch are a prefix of its last actor's history. A restored image cuts that prefix off
-    /// at its watermark. Where the histories of earlier actors were cut off is not known.
-    fn seen_up_to(&self, actors: &[ActorId], marker: &SeenMarker) -> Option<u64> {
-        // If the first actor has left the history, all remaining actors are newer.
-        let first = self.opened.map(|opened| opened.actor);
-        let since_opened = actors.iter().position(|actor| first == Some(*actor)).unwrap_or(0);
-        let position = |&(actor, time): &(ActorId, u64)| {
-            if actors[since_opened..].contains(&actor) || is_on(Mutation::MarkerOfAnotherReplica) {
+    /// The rows of the previous epoch are a prefix of its last writer id's history. A restored image cuts that prefix off
+    /// at its watermark. Where the histories of earlier writer ids were cut off is not known.
+    fn seen_up_to(&self, writers: &[WriterId], marker: &SeenMarker) -> Option<u64> {
+        // If the first writer id has left the history, all remaining writer ids are newer.
+        let first = self.opened.map(|opened| opened.writer);
+        let since_opened = writers.iter().position(|writer| first == Some(*writer)).unwrap_or(0);
+        let position = |&(writer, time): &(WriterId, u64)| {
+            if writers[since_opened..].contains(&writer) || is_on(Mutation::MarkerOfAnotherReplica) {
                 return Some(time);
             }
-            self.previous.filter(|previous| previous.actor == actor).map(|previous| time.min(previous.time))
+            self.previous.filter(|previous| previous.writer == writer).map(|previous| time.min(previous.time))
         };
         marker.seen.iter().filter_map(position).max()
     }
@@ -186,9 +186,9 @@ mod tests {
 
     #[test]
     fn a_marker_beyond_the_watermark_or_from_before_a_restore_is_undone() {
-        let dot = |actor| Some(Dot { actor: ActorId(actor), time: 50 });
-        let is_undone = |actor, time, restored_at| {
-            let marker = SeenMarker { seen: vec![(ActorId(actor), time)] }.issued_at(WallMs(100));
+        let dot = |writer| Some(Dot { writer: WriterId(writer), time: 50 });
+        let is_undone = |writer, time, restored_at| {
+            let marker = SeenMarker { seen: vec![(WriterId(writer), time)] }.issued_at(WallMs(100));
             RecentChanges::new(dot(2), dot(1), 8).is_undone(&marker, WallMs(restored_at))
         };
         assert!(!is_undone(1, 50, 0), "a crash");
@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn a_marker_from_after_the_clean_stop_that_a_disk_was_rolled_back_to_is_undone() {
-        let dot = |time| Dot { actor: ActorId(1), time };
+        let dot = |time| Dot { writer: WriterId(1), time };
         let undone = |recent: &RecentChanges| {
-            let marker = |time| SeenMarker { seen: vec![(ActorId(1), time)] }.issued_at(WallMs(100));
+            let marker = |time| SeenMarker { seen: vec![(WriterId(1), time)] }.issued_at(WallMs(100));
             [49, 50, 51, 89, 90, 95, 96].map(|time| recent.is_undone(&marker(time), WallMs(0)))
         };
         let mut recent = RecentChanges::new(Some(dot(50)), None, 8);
@@ -213,10 +213,10 @@ mod tests {
     }
 
     #[test]
-    fn a_position_continues_under_the_newest_actor_once_its_own_has_left_the_history() {
-        let recent = RecentChanges::new(Some(Dot { actor: ActorId(1), time: 5 }), None, 8);
+    fn a_position_continues_under_the_newest_writer_once_its_own_has_left_the_history() {
+        let recent = RecentChanges::new(Some(Dot { writer: WriterId(1), time: 5 }), None, 8);
         let since = |marker: &SeenMarker| {
-            recent.since(&[ActorId(2)], PartitionHash([0; 16]), &KeyRange::all(), marker)
+            recent.since(&[WriterId(2)], PartitionHash([0; 16]), &KeyRange::all(), marker)
         };
         let marker = since(&SeenMarker::default()).marker;
         assert_eq!(since(&marker).unseen, Some(Unseen { after: Position(5) }));

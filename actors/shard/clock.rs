@@ -1,4 +1,4 @@
-//! The shard clock: for each actor, the time up to which this replica has taken in all its dots.
+//! The shard clock: for each writer id, the time up to which this replica has taken in all its dots.
 //!
 //! ```text
 //!                      own commits ──▶ committed ─┐
@@ -8,15 +8,15 @@
 //!
 //! * The own entry is what is *committed*, not what is minted. Otherwise a read would declare a peer's copy of an
 //!   uncommitted write dead.
-//! * A *round* of anti-entropy with another actor's node raises that actor's entry to what was committed there when the
+//! * A *round* of anti-entropy with another writer id's node raises that writer id's entry to what was committed there when the
 //!   round began. This happens once everything that the round brought is stored here.
-//! * An actor that has *ended* mints no more. It is *closed* once this replica has been compared with every other one,
+//! * A writer id that has *ended* mints no more. It is *closed* once this replica has been compared with every other one,
 //!   in rounds that began after the end, each with a complete replica.
 //! * A round does not compare values that were *under way* when it began, so it does not count towards closing their
-//!   actors (`in_flight.rs`). An ended actor has no new values, so those run out however busy the shard is. From then
+//!   writer ids (`in_flight.rs`). An ended writer id has no new values, so those run out however busy the shard is. From then
 //!   on each of its values is in some store, and another replica can only get it from one that this replica is compared
 //!   with.
-//! * The dots of conditional writes belong to [`ActorId::REGISTER`], which has no node. Its entry rises to a time once
+//! * The dots of conditional writes belong to [`WriterId::REGISTER`], which has no node. Its entry rises to a time once
 //!   this replica has been compared with every other one, each complete and aware that the proposals up to that time
 //!   are finished. A finished proposal is stored at a majority, so one of those rounds has brought it.
 //! * Rows are stripped only by a clock that is stored before them or in the same batch. Otherwise a crash could roll
@@ -26,8 +26,8 @@ use super::RoundEnd;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::{ActorId, NodeId};
-use troupe_base::limits::OPEN_ACTORS_MAX;
+use troupe_base::ids::{NodeId, WriterId};
+use troupe_base::limits::OPEN_WRITERS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{CLOSED, Context};
 
@@ -40,9 +40,9 @@ pub struct Moment(pub u64);
 pub struct PeerSide {
     /// The replica.
     pub peer: NodeId,
-    /// Its current actor.
-    pub actor: ActorId,
-    /// Every dot of `actor` up to this time was committed there.
+    /// Its current writer id.
+    pub writer: WriterId,
+    /// Every dot of `writer` up to this time was committed there.
     pub committed: u64,
     /// Whether it had everything that it ever acknowledged.
     pub is_complete: bool,
@@ -50,20 +50,20 @@ pub struct PeerSide {
     pub finished: u64,
 }
 
-/// The progress towards closing one actor.
+/// The progress towards closing one writer id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-struct OpenActor {
-    /// When this replica first saw the actor.
+struct OpenWriter {
+    /// When this replica first saw the writer id.
     first_seen: Moment,
-    /// When this replica learned that the actor mints no more.
+    /// When this replica learned that the writer id mints no more.
     ended: Option<Moment>,
-    /// Before `ended`: replicas known not to own this actor. After it: complete replicas that this one was compared
+    /// Before `ended`: replicas known not to own this writer id. After it: complete replicas that this one was compared
     /// with. Ascending.
     replicas: Vec<NodeId>,
 }
 
-impl OpenActor {
-    /// Allocates no spare capacity, because every shard has an open actor for each recent crash.
+impl OpenWriter {
+    /// Allocates no spare capacity, because every shard has an open writer id for each recent crash.
     fn add(&mut self, replica: NodeId) {
         if let Err(at) = self.replicas.binary_search(&replica) {
             self.replicas.reserve_exact(1);
@@ -85,14 +85,14 @@ impl OpenActor {
 /// The clock of one replica of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardClock {
-    actor: ActorId,
+    writer: WriterId,
     committed: u64,
-    /// The own actor's entry is what was committed when the shard's row was last built.
+    /// The own writer id's entry is what was committed when the shard's row was last built.
     taken_in: Context,
     /// Whether the shard's newest row, stored or in flight, has an older clock.
     is_dirty: bool,
-    /// The actors that are not closed, except the own one.
-    open: BTreeMap<ActorId, OpenActor>,
+    /// The writer ids that are not closed, except the own one.
+    open: BTreeMap<WriterId, OpenWriter>,
     /// The conditional writes up to this time are stored at a majority, though perhaps not here.
     finished: u64,
     /// For each replica, the newest [`PeerSide::finished`] of a round in which it was complete.
@@ -103,13 +103,13 @@ pub struct ShardClock {
 }
 
 impl ShardClock {
-    /// The clock of a shard whose row holds `stored`. `actor` mints now, and has committed everything up to
-    /// `committed`. The `earlier` actors minted on this node before.
-    pub fn open(stored: Context, actor: ActorId, committed: u64, earlier: &[ActorId]) -> ShardClock {
+    /// The clock of a shard whose row holds `stored`. `writer` mints now, and has committed everything up to
+    /// `committed`. The `earlier` writer ids minted on this node before.
+    pub fn open(stored: Context, writer: WriterId, committed: u64, earlier: &[WriterId]) -> ShardClock {
         let mut clock = ShardClock {
-            actor,
+            writer,
             committed,
-            finished: stored.time_of(ActorId::REGISTER),
+            finished: stored.time_of(WriterId::REGISTER),
             finished_at: BTreeMap::new(),
             taken_in: stored,
             is_dirty: false,
@@ -117,18 +117,18 @@ impl ShardClock {
             now: Moment(1),
             since: Moment(0),
         };
-        for &earlier in earlier.iter().filter(|&&earlier| earlier != actor) {
+        for &earlier in earlier.iter().filter(|&&earlier| earlier != writer) {
             clock.has_ended(earlier);
         }
-        let known: Vec<ActorId> = clock.taken_in.pairs().iter().map(|pair| pair.0).collect();
-        known.into_iter().for_each(|actor| clock.observe(actor));
+        let known: Vec<WriterId> = clock.taken_in.pairs().iter().map(|pair| pair.0).collect();
+        known.into_iter().for_each(|writer| clock.observe(writer));
         clock
     }
 
-    /// Starts over with an empty clock, in which `actor` mints.
-    pub(super) fn reset(&mut self, actor: ActorId) {
+    /// Starts over with an empty clock, in which `writer` mints.
+    pub(super) fn reset(&mut self, writer: WriterId) {
         let since = self.tick();
-        *self = ShardClock { now: since, since, ..ShardClock::open(Context::empty(), actor, 0, &[]) };
+        *self = ShardClock { now: since, since, ..ShardClock::open(Context::empty(), writer, 0, &[]) };
     }
 
     /// Whether a round that began at `began` was with this copy. A round with a removed copy would raise the clock over
@@ -137,27 +137,27 @@ impl ShardClock {
         began >= self.since
     }
 
-    /// The actor that mints now.
-    pub fn actor(&self) -> ActorId {
-        self.actor
+    /// The writer id that mints now.
+    pub fn writer(&self) -> WriterId {
+        self.writer
     }
 
-    /// The time up to which all dots of the current actor are committed.
+    /// The time up to which all dots of the current writer id are committed.
     pub fn committed(&self) -> u64 {
         self.committed
     }
 
-    /// The clock that other nodes receive, and fill this replica's states with. It holds what the own actor has
-    /// committed, and what was taken in of other actors.
+    /// The clock that other nodes receive, and fill this replica's states with. It holds what the own writer id has
+    /// committed, and what was taken in of other writer ids.
     pub fn advertised(&self) -> Context {
         self.known(self.committed)
     }
 
     /// The clock that fills this replica's state before another replica's state is merged into it. `minted` is the
-    /// newest time of the current actor: everything that it minted is in a row or in flight.
+    /// newest time of the current writer id: everything that it minted is in a row or in flight.
     pub fn known(&self, minted: u64) -> Context {
         let mut known = self.taken_in.clone();
-        known.raise(self.actor, minted);
+        known.raise(self.writer, minted);
         known
     }
 
@@ -172,7 +172,7 @@ impl ShardClock {
         self.now
     }
 
-    /// Records that the current actor has committed everything up to `time`.
+    /// Records that the current writer id has committed everything up to `time`.
     pub fn committed_up_to(&mut self, time: u64) {
         self.committed = self.committed.max(time);
     }
@@ -187,22 +187,22 @@ impl ShardClock {
         self.finished = self.finished.max(time);
     }
 
-    /// Retires the current actor. `actor` mints from now on.
-    pub fn actor_begins(&mut self, actor: ActorId) {
-        self.is_dirty |= self.taken_in.raise(self.actor, self.committed);
-        self.has_ended(self.actor);
-        (self.actor, self.committed) = (actor, 0);
+    /// Retires the current writer id. `writer` mints from now on.
+    pub fn writer_begins(&mut self, writer: WriterId) {
+        self.is_dirty |= self.taken_in.raise(self.writer, self.committed);
+        self.has_ended(self.writer);
+        (self.writer, self.committed) = (writer, 0);
     }
 
-    /// Records an actor that a state or another node's clock named. Only rounds can establish that it has ended. At
-    /// most [`OPEN_ACTORS_MAX`] actors are tracked; the items keep their own entries for the others until a slot is
+    /// Records a writer id that a state or another node's clock named. Only rounds can establish that it has ended. At
+    /// most [`OPEN_WRITERS_MAX`] writer ids are tracked; the items keep their own entries for the others until a slot is
     /// free.
-    pub fn observe(&mut self, actor: ActorId) {
+    pub fn observe(&mut self, writer: WriterId) {
         let is_open =
-            actor != self.actor && actor != ActorId::REGISTER && self.taken_in.time_of(actor) != CLOSED;
-        if is_open && !self.open.contains_key(&actor) && self.open.len() < OPEN_ACTORS_MAX {
+            writer != self.writer && writer != WriterId::REGISTER && self.taken_in.time_of(writer) != CLOSED;
+        if is_open && !self.open.contains_key(&writer) && self.open.len() < OPEN_WRITERS_MAX {
             let first_seen = self.tick();
-            self.open.insert(actor, OpenActor { first_seen, ..OpenActor::default() });
+            self.open.insert(writer, OpenWriter { first_seen, ..OpenWriter::default() });
         }
     }
 
@@ -225,30 +225,30 @@ impl ShardClock {
         let at_all = others.iter().map(|replica| self.finished_at.get(replica).copied().unwrap_or(0)).min();
         let time =
             if is_on(Mutation::RegisterCoveredByOneRound) { side.finished } else { at_all.unwrap_or(0) };
-        self.is_dirty |= self.taken_in.raise(ActorId::REGISTER, time);
+        self.is_dirty |= self.taken_in.raise(WriterId::REGISTER, time);
     }
 
     fn compared(&mut self, end: &RoundEnd) {
         let &RoundEnd { began, side, ref others, ref under_way, is_answer, .. } = end;
-        // This node's own actor is known by its own commits. An actor that has committed nothing is not tracked until a
-        // state names it. Otherwise each crash would leave a closed actor in every idle shard.
-        if side.actor != self.actor && side.committed > 0 {
-            self.is_dirty |= self.taken_in.raise(side.actor, side.committed);
-            self.observe(side.actor);
+        // This node's own writer id is known by its own commits. A writer id that has committed nothing is not tracked until a
+        // state names it. Otherwise each crash would leave a closed writer id in every idle shard.
+        if side.writer != self.writer && side.committed > 0 {
+            self.is_dirty |= self.taken_in.raise(side.writer, side.committed);
+            self.observe(side.writer);
         }
         let now = self.tick();
         let closes_early = is_on(Mutation::ClosedOverWhatIsUnderWay);
         if !is_answer && !closes_early {
             return;
         }
-        coverage::reach_if(Situation::ActorKeptOpenByWritesInFlight, || {
-            self.open.keys().any(|actor| *actor != side.actor && under_way.contains(actor))
+        coverage::reach_if(Situation::WriterKeptOpenByWritesInFlight, || {
+            self.open.keys().any(|writer| *writer != side.writer && under_way.contains(writer))
         });
         let mut closed = Vec::new();
         let is_at_rest =
-            |actor: &ActorId| *actor != side.actor && (!under_way.contains(actor) || closes_early);
-        for (&actor, open) in self.open.iter_mut().filter(|(actor, _)| is_at_rest(actor)) {
-            let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesActors);
+            |writer: &WriterId| *writer != side.writer && (!under_way.contains(writer) || closes_early);
+        for (&writer, open) in self.open.iter_mut().filter(|(writer, _)| is_at_rest(writer)) {
+            let counts = side.is_complete || is_on(Mutation::IncompleteReplicaClosesWriters);
             if open.ended.map_or(open.first_seen <= began, |ended| counts && ended <= began) {
                 open.add(side.peer);
             }
@@ -256,39 +256,39 @@ impl ShardClock {
                 open.end(now);
             }
             if open.ended.is_some() && open.has_all(others) {
-                coverage::reach(Situation::ActorClosedByRounds);
-                closed.push(actor);
+                coverage::reach(Situation::WriterClosedByRounds);
+                closed.push(writer);
             }
         }
-        closed.into_iter().for_each(|actor| self.close(actor));
+        closed.into_iter().for_each(|writer| self.close(writer));
     }
 
-    /// Adopts another replica's clock, after a round has brought everything that it covers. The own actor's entry is
+    /// Adopts another replica's clock, after a round has brought everything that it covers. The own writer id's entry is
     /// left alone.
     fn adopt(&mut self, theirs: &Context) {
-        for &(actor, time) in theirs.pairs() {
-            if actor == self.actor {
+        for &(writer, time) in theirs.pairs() {
+            if writer == self.writer {
                 continue;
             }
             if time == CLOSED {
-                self.close(actor);
+                self.close(writer);
             } else {
-                self.is_dirty |= self.taken_in.raise(actor, time);
-                self.observe(actor);
+                self.is_dirty |= self.taken_in.raise(writer, time);
+                self.observe(writer);
             }
         }
     }
 
-    /// Closes every actor that has ended. Valid only if no other node holds the shard, as far as this node knows. The
-    /// other open actors may belong to replicas in a layout version that this node has not received yet.
-    pub fn close_ended_actors(&mut self) {
+    /// Closes every writer id that has ended. Valid only if no other node holds the shard, as far as this node knows. The
+    /// other open writer ids may belong to replicas in a layout version that this node has not received yet.
+    pub fn close_ended_writers(&mut self) {
         // A sole replica is the majority that has the finished conditional writes.
-        if self.taken_in.raise(ActorId::REGISTER, self.finished) {
+        if self.taken_in.raise(WriterId::REGISTER, self.finished) {
             self.is_dirty = true;
             self.tick();
         }
-        let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(actor, _)| *actor);
-        ended.collect::<Vec<_>>().into_iter().for_each(|actor| self.close(actor));
+        let ended = self.open.iter().filter(|(_, open)| open.ended.is_some()).map(|(writer, _)| *writer);
+        ended.collect::<Vec<_>>().into_iter().for_each(|writer| self.close(writer));
     }
 
     /// Whether the next batch has to store the shard's row.
@@ -298,7 +298,7 @@ impl ShardClock {
 
     /// The clock for the shard's row that the next batch stores.
     pub fn for_row(&mut self) -> Context {
-        self.taken_in.raise(self.actor, self.committed);
+        self.taken_in.raise(self.writer, self.committed);
         self.is_dirty = false;
         self.taken_in.clone()
     }
@@ -313,16 +313,16 @@ impl ShardClock {
         self.is_dirty = true;
     }
 
-    fn has_ended(&mut self, actor: ActorId) {
-        if self.taken_in.time_of(actor) != CLOSED {
+    fn has_ended(&mut self, writer: WriterId) {
+        if self.taken_in.time_of(writer) != CLOSED {
             let now = self.tick();
-            self.open.entry(actor).or_default().end(now);
+            self.open.entry(writer).or_default().end(now);
         }
     }
 
-    fn close(&mut self, actor: ActorId) {
-        self.open.remove(&actor);
-        self.is_dirty |= self.taken_in.raise(actor, CLOSED);
+    fn close(&mut self, writer: WriterId) {
+        self.open.remove(&writer);
+        self.is_dirty |= self.taken_in.raise(writer, CLOSED);
     }
 
     fn tick(&mut self) -> Moment {

@@ -30,11 +30,11 @@ use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::{ActorId, ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
-    ACTOR_HISTORY_MAX, BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT,
-    PROPOSAL_BYTES_MAX, RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX,
-    SHARD_WRITES_IN_FLIGHT_MAX, TOMBSTONE_DELAY_MS_DEFAULT,
+    BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX,
+    RECENT_CHANGES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX, SHARD_WRITES_IN_FLIGHT_MAX,
+    TOMBSTONE_DELAY_MS_DEFAULT, WRITER_HISTORY_MAX,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Dot, Item, SeenMarker};
@@ -55,8 +55,8 @@ pub struct ShardLimits {
     pub item_bytes_max: usize,
     /// Commits that a shard remembers for range polls.
     pub recent_changes_max: usize,
-    /// Actor ids that a shard remembers, the current one included.
-    pub actor_history_max: usize,
+    /// Writer ids that a shard remembers, the current one included.
+    pub writer_history_max: usize,
     /// How long a tombstone is kept for range polls.
     pub tombstone_delay_ms: u64,
     /// When the store was last replaced by a copy; 0 if never. Older seen markers are refused.
@@ -71,7 +71,7 @@ impl Default for ShardLimits {
             concurrent_values_max: CONCURRENT_VALUES_MAX_DEFAULT,
             item_bytes_max: ITEM_BYTES_MAX_DEFAULT,
             recent_changes_max: RECENT_CHANGES_MAX,
-            actor_history_max: ACTOR_HISTORY_MAX,
+            writer_history_max: WRITER_HISTORY_MAX,
             tombstone_delay_ms: TOMBSTONE_DELAY_MS_DEFAULT,
             restored_at_ms: 0,
             proposal_bytes_max: PROPOSAL_BYTES_MAX,
@@ -164,7 +164,7 @@ impl ShardCore {
     /// Opens the replica of a shard on `node`.
     ///
     /// `meta` is the shard's stored row, `epoch` the store's current epoch, and `fence` the fence of the first batch.
-    /// `seed` generates further actor ids within the epoch: it is unpredictable in production and fixed in a
+    /// `seed` generates further writer ids within the epoch: it is unpredictable in production and fixed in a
     /// simulation.
     pub fn open(
         shard: ShardIndex,
@@ -180,7 +180,7 @@ impl ShardCore {
             .map_or((Context::empty(), ShardState::Live, Position(0)), |meta| {
                 (meta.clock, meta.state, meta.collected_upto)
             });
-        let clock = ShardClock::open(stored, dots.actor(), dots.committed_before(), dots.actors());
+        let clock = ShardClock::open(stored, dots.writer(), dots.committed_before(), dots.writers());
         let recent = RecentChanges::new(dots.newest(), dots.previous(), limits.recent_changes_max);
         ShardCore {
             shard,
@@ -249,7 +249,7 @@ impl ShardCore {
             Event::AllowCollection { upto, is_sole_replica } => {
                 self.horizon.raise(upto);
                 if is_sole_replica {
-                    self.clock.close_ended_actors();
+                    self.clock.close_ended_writers();
                 }
             }
             Event::Removed => {
@@ -287,7 +287,7 @@ impl ShardCore {
         range: &KeyRange,
         marker: &SeenMarker,
     ) -> Result<Changes, PollError> {
-        let mut changes = self.recent.since(self.dots.actors(), partition, range, marker);
+        let mut changes = self.recent.since(self.dots.writers(), partition, range, marker);
         if self.recent.is_undone(marker, WallMs(self.limits.restored_at_ms))
             || self.horizon.expires(now, marker, &changes)
         {
@@ -295,7 +295,7 @@ impl ShardCore {
             return Err(PollError::MarkerExpired);
         }
         if is_on(Mutation::MarkerOfWhatWasMinted) {
-            changes.marker.seen = self.dots.newest().map(|dot| (dot.actor, dot.time)).into_iter().collect();
+            changes.marker.seen = self.dots.newest().map(|dot| (dot.writer, dot.time)).into_iter().collect();
         }
         Ok(changes)
     }
@@ -326,10 +326,10 @@ impl ShardCore {
         &self.clock
     }
 
-    /// The actors with values in flight, ascending. No comparison sees these values yet, but some replica will store
+    /// The writer ids with values in flight, ascending. No comparison sees these values yet, but some replica will store
     /// them.
-    pub fn under_way(&self) -> impl Iterator<Item = ActorId> {
-        self.in_flight.actors()
+    pub fn under_way(&self) -> impl Iterator<Item = WriterId> {
+        self.in_flight.writers()
     }
 
     /// Whether a request or a comparison is waiting for the answers of other replicas. If not, their answers have no
@@ -343,15 +343,15 @@ impl ShardCore {
         self.completeness.status()
     }
 
-    /// A replica that has finished receiving the shard mints under a new actor. A node that still used an older layout
-    /// version did not count this node as a replica, so it may have taken the old actor for an ended one and closed it.
+    /// A replica that has finished receiving the shard mints under a new writer id. A node that still used an older layout
+    /// version did not count this node as a replica, so it may have taken the old writer id for an ended one and closed it.
     /// By now every node knows the version that gave this node the shard.
     fn transition(&mut self, transition: Transition) {
         let before = self.status().state;
         self.completeness.apply(transition);
         let is_received = (before, self.status().state) == (ShardState::Receiving, ShardState::Live);
-        if is_received && !is_on(Mutation::ReceivedUnderTheSameActor) {
-            self.retire_actor();
+        if is_received && !is_on(Mutation::ReceivedUnderTheSameWriter) {
+            self.retire_writer();
         }
     }
 
@@ -360,7 +360,7 @@ impl ShardCore {
     /// not dead.
     fn reset(&mut self, cause: fn(&mut Completeness)) {
         self.dots.retire();
-        self.clock.reset(self.dots.actor());
+        self.clock.reset(self.dots.writer());
         self.clock.mark_dirty();
         cause(&mut self.completeness);
         // Range polls will see the rows that anti-entropy brings back, but not the tombstones that were collected by
@@ -368,15 +368,15 @@ impl ShardCore {
         self.horizon.raise(Position(self.dots.newest_time()));
     }
 
-    fn retire_actor(&mut self) {
+    fn retire_writer(&mut self) {
         self.dots.retire();
-        self.clock.actor_begins(self.dots.actor());
+        self.clock.writer_begins(self.dots.writer());
     }
 
-    /// Passes it on to the clock if staging has retired the actor.
-    fn sync_actor(&mut self) {
-        if self.dots.actor() != self.clock.actor() {
-            self.clock.actor_begins(self.dots.actor());
+    /// Passes it on to the clock if staging has retired the writer id.
+    fn sync_writer(&mut self) {
+        if self.dots.writer() != self.clock.writer() {
+            self.clock.writer_begins(self.dots.writer());
         }
     }
 }
@@ -409,9 +409,9 @@ impl ShardCore {
             staged.receipts = vec![Receipt::default(); writes.len()].into();
         }
         let applied = self.apply_writes(now, expiry_time, writes, quota, read, Some(&mut staged));
-        self.sync_actor();
+        self.sync_writer();
         applied?;
-        staged.batch.actors.extend(staged.batch.dots.iter().map(|(dot, _)| dot.actor));
+        staged.batch.writers.extend(staged.batch.dots.iter().map(|(dot, _)| dot.writer));
         Ok(staged)
     }
 
@@ -428,7 +428,7 @@ impl ShardCore {
     ) -> Result<Growth, WriteError> {
         self.admit_write(&plan.layout)?;
         let applied = self.apply_writes(now, plan.expiry_time, writes, plan.quota, read, None);
-        self.sync_actor();
+        self.sync_writer();
         applied
     }
 
@@ -644,7 +644,7 @@ impl ShardCore {
             return Err(WriteError::NotHere);
         }
         if layout.is_sole_holder(self.node, self.shard) {
-            self.clock.close_ended_actors();
+            self.clock.close_ended_writers();
         }
         Ok(())
     }
@@ -785,7 +785,7 @@ impl ShardCore {
         // The sort is stable: several states of one item are merged in the order in which they came.
         theirs
             .sort_by(|(a, _), (b, _)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
-        self.observe_actors(&states.clock, theirs.iter().map(|(_, item)| item));
+        self.observe_writers(&states.clock, theirs.iter().map(|(_, item)| item));
         let ours = self.clock.known(self.dots.newest_time());
         let ours = if is_on(Mutation::OwnClockLeftOutOfMerges) { Context::empty() } else { ours };
         let mut theirs = theirs.into_iter().peekable();
@@ -848,7 +848,7 @@ impl ShardCore {
         staged.batch.bytes += row_bytes(&state.partition, &state.sort_key, new);
         self.admit_bytes(staged.batch.bytes)?;
         let changed = self.dots.mint_position(now);
-        staged.batch.actors.extend(new.actors_of_other_values(&old.item));
+        staged.batch.writers.extend(new.writers_of_other_values(&old.item));
         if new.sibling_count() == 0 && old.item.sibling_count() > 0 {
             coverage::reach(Situation::MergeRemovesLastSibling);
             // A range poll that has seen a tombstone's row has seen the deletion.
@@ -863,16 +863,16 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Records the actors that another replica names. If that replica knows dots of the current actor that were never
-    /// minted here, this shard has lost data without the store noticing. The actor is then retired before anything is
+    /// Records the writer ids that another replica names. If that replica knows dots of the current writer id that were never
+    /// minted here, this shard has lost data without the store noticing. The writer id is then retired before anything is
     /// merged. Otherwise those dots would count as known here, and their values would be discarded.
-    fn observe_actors<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
-        let actor = self.dots.actor();
-        let newest = items.clone().map(|item| item.newest_time_of(actor)).max().unwrap_or(0);
-        self.dots.retire_if_behind(newest.max(theirs.time_of(actor)));
-        self.sync_actor();
+    fn observe_writers<'i>(&mut self, theirs: &Context, items: impl Iterator<Item = &'i Item<'i>> + Clone) {
+        let writer = self.dots.writer();
+        let newest = items.clone().map(|item| item.newest_time_of(writer)).max().unwrap_or(0);
+        self.dots.retire_if_behind(newest.max(theirs.time_of(writer)));
+        self.sync_writer();
         theirs.pairs().iter().for_each(|pair| self.clock.observe(pair.0));
-        items.flat_map(Item::branches).for_each(|branch| self.clock.observe(branch.actor));
+        items.flat_map(Item::branches).for_each(|branch| self.clock.observe(branch.writer));
     }
 
     /// The encoded state of an item that has a change in flight. It takes precedence over the stored row.
@@ -984,7 +984,7 @@ impl ShardCore {
         }
         let Some(batch) = self.in_flight.stored(id) else { return };
         let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
-        if let Some((last, _)) = dots.last().filter(|(last, _)| last.actor == self.clock.actor()) {
+        if let Some((last, _)) = dots.last().filter(|(last, _)| last.writer == self.clock.writer()) {
             self.clock.committed_up_to(last.time);
         }
         self.settle(id, effects);
@@ -1009,12 +1009,12 @@ impl ShardCore {
 
     fn refused(&mut self, id: BatchId, cause: &PersistError, effects: &mut Vec<Effect>) {
         let Some(batch) = self.in_flight.refused(id) else { return };
-        let actor = self.dots.actor();
-        let mut has_sent_dots = batch.has_sent_dots_of(actor);
+        let writer = self.dots.writer();
+        let mut has_sent_dots = batch.has_sent_dots_of(writer);
         // Every uncommitted item was staged under this fence, on top of the refused batch. The lane will refuse those
         // too.
         if batch.fence == self.fence {
-            has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(actor));
+            has_sent_dots |= self.in_flight.unstored().any(|later| later.has_sent_dots_of(writer));
             self.fence = self.fence.raised();
             if !is_on(Mutation::OverlayKeptAfterRefusal) {
                 self.overlay.clear();
@@ -1028,7 +1028,7 @@ impl ShardCore {
         }
         if has_sent_dots {
             // Other replicas may hold dots that this replica lacks, so its clock must never cover them.
-            self.retire_actor();
+            self.retire_writer();
         }
         let error = match batch.quorum.has_peers() {
             true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
@@ -1090,7 +1090,7 @@ fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usiz
 }
 
 /// Other replicas receive the item's whole state, which shares its bytes with the row. If they received only the new
-/// value, a replica could hold a newer dot of an actor without an older one. A token read there would then cover a
+/// value, a replica could hold a newer dot of a writer id without an older one. A token read there would then cover a
 /// value that was never read.
 fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
     let Write::PutItem { partition, sort_key, row, .. } = put else { return None };

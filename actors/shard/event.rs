@@ -1,6 +1,6 @@
 use super::{BatchId, Moment, PeerSide, PollId, Register, RequestId, Staged, Transition, Watched};
 use std::collections::BTreeSet;
-use troupe_base::ids::{ActorId, NodeId};
+use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::Context;
 use troupe_store::lane::PersistError;
 use troupe_store::{Position, Write};
@@ -88,10 +88,10 @@ pub struct RoundEnd {
     pub side: PeerSide,
     /// All other replicas of the shard, in every live layout version.
     pub others: BTreeSet<NodeId>,
-    /// The actors of which the comparison missed values, because those were on their way to or from either replica.
-    pub under_way: BTreeSet<ActorId>,
+    /// The writer ids of which the comparison missed values, because those were on their way to or from either replica.
+    pub under_way: BTreeSet<WriterId>,
     /// Whether `side` comes from an answer to this replica's request. A request of the other replica may predate the
-    /// end of an actor that this replica knows of by now.
+    /// end of a writer id that this replica knows of by now.
     pub is_answer: bool,
     /// The other replica's clock when the round began, if this replica asked for it. This replica now has everything
     /// that it covers.

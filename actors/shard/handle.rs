@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{ActorId, NodeId, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
 };
@@ -103,7 +103,7 @@ fn thread_of(shard: ShardIndex, threads: usize) -> usize {
 }
 
 impl Shards {
-    /// Starts every shard of the ring. `rng` seeds the shards' actor ids.
+    /// Starts every shard of the ring. `rng` seeds the shards' writer ids.
     ///
     /// # Errors
     /// [`StoreError`] if a shard's row cannot be read.
@@ -548,8 +548,8 @@ impl Shards {
         self.published(shard).moment()
     }
 
-    /// The actors of which a snapshot taken around or after this call may lack values that some replica will store.
-    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+    /// The writer ids of which a snapshot taken around or after this call may lack values that some replica will store.
+    pub fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
         self.published(shard).under_way()
     }
 
@@ -701,7 +701,7 @@ impl Shards {
     }
 
     /// Allows the collection of the tombstones that this replica stored up to `upto`, and so expires older seen
-    /// markers. A sole replica also closes the actors that have ended.
+    /// markers. A sole replica also closes the writer ids that have ended.
     ///
     /// # Errors
     /// [`PollError::Stopping`].

@@ -2,12 +2,12 @@
 //!
 //! A value is *under way* if no comparison of replicas can see it yet, although some replica will store it. Either it
 //! is on its way to this replica's disk, or it was sent to other replicas in a batch that the local lane then refused.
-//! [`super::ShardClock`] does not close an actor that has values under way.
+//! [`super::ShardClock`] does not close a writer id that has values under way.
 
 use super::quorum::Quorum;
 use super::{BatchId, Fence, RequestId, WriteError};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use troupe_base::ids::{ActorId, ItemKey, NodeId};
+use troupe_base::ids::{ItemKey, NodeId, WriterId};
 use troupe_base::limits::PEER_TICKS_MAX;
 use troupe_causality::Dot;
 
@@ -30,8 +30,8 @@ pub(super) struct InFlightBatch {
     pub(super) fence: Fence,
     /// The changes, in the order of minting. The local commit takes them.
     pub(super) dots: Vec<(Dot, ItemKey)>,
-    /// The actors whose values it adds; empty after the local commit.
-    pub(super) actors: BTreeSet<ActorId>,
+    /// The writer ids whose values it adds; empty after the local commit.
+    pub(super) writers: BTreeSet<WriterId>,
     /// The items of which it leaves nothing that a range poll could return.
     pub(super) emptied: BTreeSet<ItemKey>,
     /// The memory that its new states take; zero after the local commit.
@@ -49,7 +49,7 @@ impl InFlightBatch {
             waiting: Vec::new(),
             fence,
             dots: Vec::new(),
-            actors: BTreeSet::new(),
+            writers: BTreeSet::new(),
             emptied: BTreeSet::new(),
             bytes: 0,
             quorum,
@@ -57,9 +57,9 @@ impl InFlightBatch {
         }
     }
 
-    /// Whether other replicas may have received dots of `actor` with this batch.
-    pub(super) fn has_sent_dots_of(&self, actor: ActorId) -> bool {
-        self.quorum.has_peers() && self.dots.iter().any(|(dot, _)| dot.actor == actor)
+    /// Whether other replicas may have received dots of `writer` with this batch.
+    pub(super) fn has_sent_dots_of(&self, writer: WriterId) -> bool {
+        self.quorum.has_peers() && self.dots.iter().any(|(dot, _)| dot.writer == writer)
     }
 }
 
@@ -72,10 +72,10 @@ pub(super) struct InFlightBatches {
     bytes: usize,
     /// How many of them are committed locally and wait for other replicas.
     stored: usize,
-    /// Batches that the local lane refused, with their actors and the peers that may still store them.
-    orphans: BTreeMap<BatchId, (BTreeSet<ActorId>, BTreeSet<NodeId>)>,
-    /// The actors of `batches` and `orphans`.
-    under_way: ActorCounts,
+    /// Batches that the local lane refused, with their writer ids and the peers that may still store them.
+    orphans: BTreeMap<BatchId, (BTreeSet<WriterId>, BTreeSet<NodeId>)>,
+    /// The writer ids of `batches` and `orphans`.
+    under_way: WriterCounts,
 }
 
 impl InFlightBatches {
@@ -88,8 +88,8 @@ impl InFlightBatches {
         self.bytes
     }
 
-    /// The actors with values under way, ascending.
-    pub(super) fn actors(&self) -> impl Iterator<Item = ActorId> {
+    /// The writer ids with values under way, ascending.
+    pub(super) fn writers(&self) -> impl Iterator<Item = WriterId> {
         self.under_way.0.keys().copied()
     }
 
@@ -119,7 +119,7 @@ impl InFlightBatches {
 
     pub(super) fn begin(&mut self, id: BatchId, batch: InFlightBatch) {
         self.bytes += batch.bytes;
-        self.under_way.add(&batch.actors);
+        self.under_way.add(&batch.writers);
         debug_assert!(self.batches.back().is_none_or(|(last, _)| *last < id), "batches ascend");
         self.batches.push_back((id, batch));
     }
@@ -131,7 +131,7 @@ impl InFlightBatches {
         batch.quorum.set_own_durable();
         self.stored += 1;
         self.bytes -= std::mem::take(&mut batch.bytes);
-        self.under_way.remove(&std::mem::take(&mut batch.actors));
+        self.under_way.remove(&std::mem::take(&mut batch.writers));
         Some(batch)
     }
 
@@ -142,13 +142,13 @@ impl InFlightBatches {
             |later: &&mut InFlightBatch| later.fence == batch.fence && later.quorum.has_peers();
         let first = self.batches.partition_point(|(other, _)| *other < id);
         for later in self.batches.range_mut(first..).map(|(_, later)| later).filter(builds_on_it) {
-            self.under_way.remove(&later.actors);
-            later.actors.extend(&batch.actors);
-            self.under_way.add(&later.actors);
+            self.under_way.remove(&later.writers);
+            later.writers.extend(&batch.writers);
+            self.under_way.add(&later.writers);
         }
         if batch.quorum.awaits_peers() {
-            self.under_way.add(&batch.actors);
-            self.orphans.insert(id, (batch.actors.clone(), batch.quorum.awaited().collect()));
+            self.under_way.add(&batch.writers);
+            self.orphans.insert(id, (batch.writers.clone(), batch.quorum.awaited().collect()));
         }
         Some(batch)
     }
@@ -156,10 +156,10 @@ impl InFlightBatches {
     pub(super) fn peer_answered(&mut self, id: BatchId, peer: NodeId, durable: bool) {
         if let Some(batch) = self.get_mut(id) {
             batch.quorum.peer_answered(peer, durable);
-        } else if let Some((actors, peers)) = self.orphans.get_mut(&id) {
+        } else if let Some((writers, peers)) = self.orphans.get_mut(&id) {
             peers.remove(&peer);
             if peers.is_empty() {
-                self.under_way.remove(actors);
+                self.under_way.remove(writers);
                 self.orphans.remove(&id);
             }
         }
@@ -192,7 +192,7 @@ impl InFlightBatches {
         }
         self.stored -= usize::from(batch.quorum.is_own_durable());
         self.bytes -= batch.bytes;
-        self.under_way.remove(&batch.actors);
+        self.under_way.remove(&batch.writers);
         Some(batch)
     }
 
@@ -201,21 +201,21 @@ impl InFlightBatches {
     }
 }
 
-/// For each actor, the number of batches that carry values of it.
+/// For each writer id, the number of batches that carry values of it.
 #[derive(Clone, Debug, Default)]
-struct ActorCounts(BTreeMap<ActorId, usize>);
+struct WriterCounts(BTreeMap<WriterId, usize>);
 
-impl ActorCounts {
-    fn add(&mut self, actors: &BTreeSet<ActorId>) {
-        actors.iter().for_each(|actor| *self.0.entry(*actor).or_default() += 1);
+impl WriterCounts {
+    fn add(&mut self, writers: &BTreeSet<WriterId>) {
+        writers.iter().for_each(|writer| *self.0.entry(*writer).or_default() += 1);
     }
 
-    fn remove(&mut self, actors: &BTreeSet<ActorId>) {
-        for actor in actors {
-            if let Some(batches) = self.0.get_mut(actor) {
+    fn remove(&mut self, writers: &BTreeSet<WriterId>) {
+        for writer in writers {
+            if let Some(batches) = self.0.get_mut(writer) {
                 *batches -= 1;
                 if *batches == 0 {
-                    self.0.remove(actor);
+                    self.0.remove(writer);
                 }
             }
         }

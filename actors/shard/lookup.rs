@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
-    use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey};
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
     use troupe_store::{Epoch, Position, Store, Write};
     use troupe_test_kit::store::memory_store;
@@ -90,7 +90,7 @@ mod tests {
 
     fn put((of, name): (u8, u8)) -> Write {
         let mut item = Item::empty();
-        let dot = Dot { actor: ActorId(1), time: 1 + u64::from(name) };
+        let dot = Dot { writer: WriterId(1), time: 1 + u64::from(name) };
         item.write(dot, &Context::empty(), Value::Bytes(vec![name].into()));
         let sort_key = SortKey::new(&name.to_string()).unwrap();
         Write::put_item(partition(of), sort_key, Position(dot.time), &Item::empty(), &item)

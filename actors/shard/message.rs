@@ -4,9 +4,9 @@
 //! body    = postcard(Message)+                          the subsystem's byte precedes it
 //! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state*
 //! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state*    see `short_clock.rs`
-//! clock   = pairs varint ‖ (actor varint ‖ time varint)*   ascending by actor, once for all states
+//! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
-//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ actor varint*)+    one for each message, in their order
+//! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ writer varint*)+    one for each message, in their order
 //! ```
 //!
 //! The order of the variants is the wire format, so new ones are appended. Every length is checked against the
@@ -16,8 +16,8 @@ use super::short_clock::Omitted;
 use super::{ItemState, States, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::{CLOCK_ACTORS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
+use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
 use troupe_causality::Context;
 
 #[derive(Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub struct MergeRequest {
     pub shard: ShardIndex,
     /// The states and the sender's clock.
     pub states: States,
-    /// The digest of the actors that the clock omits. The receiver has to restore them before it merges.
+    /// The digest of the writer ids that the clock omits. The receiver has to restore them before it merges.
     pub omitted: Option<Omitted>,
 }
 
@@ -64,9 +64,9 @@ pub enum MergeAnswer {
     Stored,
     /// They are not known to be durable.
     Refused(WriteError),
-    /// Nothing was merged, because the omitted actors are not those that the replica has closed, which are listed here.
+    /// Nothing was merged, because the omitted writer ids are not those that the replica has closed, which are listed here.
     /// The replica needs the whole clock.
-    OtherClosedActors(Vec<ActorId>),
+    OtherClosedWriters(Vec<WriterId>),
 }
 
 /// The bytes are not a message, or the message exceeds its bounds.
@@ -127,7 +127,7 @@ impl MergeRequest {
             Message::Merge { shard, clock, states } => (shard, clock, None, states),
             Message::Short { shard, clock, omitted, states } => (shard, clock, Some(omitted), states),
         };
-        if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_ACTORS_MAX {
+        if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
         }
         let open = |state: WireItemState<'_>| {

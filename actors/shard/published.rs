@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::Context;
 
 /// The clock and status of one shard, as its actor last published them. The actor publishes a clock after a commit and
@@ -18,7 +18,7 @@ pub(super) struct PublishedShard {
     clock: ArcSwap<PublishedClock>,
     moment: AtomicU64,
     status: ArcSwap<ReplicaStatus>,
-    under_way: Mutex<SmallVec<[ActorId; 2]>>,
+    under_way: Mutex<SmallVec<[WriterId; 2]>>,
     register: Mutex<PublishedRegister>,
     finished: AtomicU64,
     /// How often another replica has reported a loss of data.
@@ -38,7 +38,7 @@ impl PublishedRegister {
 
 struct PublishedClock {
     taken_in: Context,
-    actor: ActorId,
+    writer: WriterId,
     committed: AtomicU64,
 }
 
@@ -48,9 +48,9 @@ pub struct View<T> {
     pub snapshot: T,
     /// The clock.
     pub clock: Context,
-    /// The actor that was minting when the snapshot was taken.
-    pub actor: ActorId,
-    /// Every dot of `actor` up to this time is in the snapshot, or dead.
+    /// The writer id that was minting when the snapshot was taken.
+    pub writer: WriterId,
+    /// Every dot of `writer` up to this time is in the snapshot, or dead.
     pub committed: u64,
 }
 
@@ -58,7 +58,7 @@ impl PublishedClock {
     fn of(clock: &ShardClock) -> PublishedClock {
         PublishedClock {
             taken_in: clock.strips_by().clone(),
-            actor: clock.actor(),
+            writer: clock.writer(),
             committed: AtomicU64::new(clock.committed()),
         }
     }
@@ -106,7 +106,7 @@ impl Publisher {
     /// Call this after every event of the core, before running its effects.
     pub(super) fn publish(&mut self, core: &ShardCore) {
         let clock = core.clock();
-        // Publish this before the clock: a reader that sees the next actor must also see the values under way of this one.
+        // Publish this before the clock: a reader that sees the next writer id must also see the values under way of this one.
         *self.shared.under_way.lock().unwrap_or_else(PoisonError::into_inner) = core.under_way().collect();
         // Before the status: a replica that is complete has the registers of the others.
         if self.register_revision != core.acceptor().revision() {
@@ -118,7 +118,7 @@ impl Publisher {
             self.shared.status.store(Arc::new(self.status));
             self.status_changed.send_replace(());
         }
-        if self.moment == clock.moment() && self.clock.actor == clock.actor() {
+        if self.moment == clock.moment() && self.clock.writer == clock.writer() {
             self.clock.committed.store(clock.committed(), Ordering::Release);
         } else {
             (self.clock, self.moment) = (Arc::new(PublishedClock::of(clock)), clock.moment());
@@ -169,14 +169,14 @@ impl PublishedShard {
         **self.status.load()
     }
 
-    pub(super) fn under_way(&self) -> BTreeSet<ActorId> {
+    pub(super) fn under_way(&self) -> BTreeSet<WriterId> {
         self.under_way.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
     pub(super) fn clock(&self) -> Context {
         let current = self.clock.load();
         let mut clock = current.taken_in.clone();
-        clock.raise(current.actor, current.committed.load(Ordering::Acquire));
+        clock.raise(current.writer, current.committed.load(Ordering::Acquire));
         clock
     }
 
@@ -189,10 +189,10 @@ impl PublishedShard {
             let committed = before.committed.load(Ordering::Acquire);
             let snapshot = snapshot()?;
             if Arc::ptr_eq(&before, &self.clock.load()) {
-                let actor = before.actor;
+                let writer = before.writer;
                 let mut clock = before.taken_in.clone();
-                clock.raise(actor, committed);
-                return Ok(View { snapshot, clock, actor, committed });
+                clock.raise(writer, committed);
+                return Ok(View { snapshot, clock, writer, committed });
             }
         }
     }

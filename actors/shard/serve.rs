@@ -65,6 +65,6 @@ fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, Merg
     let own = shards.clock(shard);
     match short_clock::restore(&states.clock, omitted, &own) {
         Some(clock) => Ok(States { clock, items: states.items }),
-        None => Err(MergeAnswer::OtherClosedActors(short_clock::closed(&own).collect())),
+        None => Err(MergeAnswer::OtherClosedWriters(short_clock::closed(&own).collect())),
     }
 }

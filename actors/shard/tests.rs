@@ -205,36 +205,36 @@ fn one_concurrent_value_too_many_is_refused_and_a_covering_write_is_not() {
 }
 
 #[test]
-fn a_shard_of_an_earlier_epoch_mints_under_a_new_actor_and_remembers_the_old_one() {
-    let meta = ShardMeta::new(Epoch(1), vec![troupe_base::ids::ActorId(5)], 9_000);
+fn a_shard_of_an_earlier_epoch_mints_under_a_new_writer_and_remembers_the_old_one() {
+    let meta = ShardMeta::new(Epoch(1), vec![troupe_base::ids::WriterId(5)], 9_000);
     let mut shard =
         ShardCore::open(index(), NODE, Some(meta.clone()), Epoch(2), ShardLimits::default(), FENCE, [7; 32]);
     let effects = shard.feed(NOW, write(1, "k", &Context::empty(), b"a", None));
     let Effect::Persist { writes, .. } = &effects[0] else { panic!() };
     let Write::PutShardMeta { meta: stored, .. } = &writes[1] else {
-        panic!("the new actor id is stored with its dot")
+        panic!("the new writer id is stored with its dot")
     };
-    assert_eq!(stored.actors.len(), 2);
-    assert_eq!(stored.actors[0], meta.actors[0]);
+    assert_eq!(stored.writers.len(), 2);
+    assert_eq!(stored.writers[0], meta.writers[0]);
 
     let mut resumed =
         ShardCore::open(index(), NODE, Some(meta), Epoch(1), ShardLimits::default(), FENCE, [7; 32]);
     let item = stored_item(&resumed.feed(NOW, write(1, "k", &Context::empty(), b"a", None)));
     assert_eq!(
         item.token_context().pairs(),
-        [(troupe_base::ids::ActorId(5), 9_001)],
+        [(troupe_base::ids::WriterId(5), 9_001)],
         "above the watermark, whatever the clock says"
     );
 }
 
 #[test]
-fn a_token_with_an_unknown_dot_of_the_own_actor_retires_it() {
-    let meta = ShardMeta::new(Epoch(1), vec![troupe_base::ids::ActorId(5)], 9_000);
+fn a_token_with_an_unknown_dot_of_the_own_writer_retires_it() {
+    let meta = ShardMeta::new(Epoch(1), vec![troupe_base::ids::WriterId(5)], 9_000);
     let mut shard =
         ShardCore::open(index(), NODE, Some(meta), Epoch(1), ShardLimits::default(), FENCE, [7; 32]);
-    let lost = Context::from_ascending(vec![(troupe_base::ids::ActorId(5), 70_000)]).unwrap();
+    let lost = Context::from_ascending(vec![(troupe_base::ids::WriterId(5), 70_000)]).unwrap();
     let item = stored_item(&shard.feed(NOW, write(1, "k", &lost, b"a", None)));
-    assert_eq!(values(&item), [b"a"], "under the old actor id the value would have been born discarded");
+    assert_eq!(values(&item), [b"a"], "under the old writer id the value would have been born discarded");
 }
 
 #[test]

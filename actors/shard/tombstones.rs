@@ -98,16 +98,17 @@ impl CollectionHorizon {
 mod tests {
     use super::super::changes::{Since, Unseen};
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Dot, Value};
 
     fn clock(pairs: &[(u64, u64)]) -> Context {
-        Context::from_ascending(pairs.iter().map(|(actor, time)| (ActorId(*actor), *time)).collect()).unwrap()
+        Context::from_ascending(pairs.iter().map(|(writer, time)| (WriterId(*writer), *time)).collect())
+            .unwrap()
     }
 
     fn item(value: Value<'static>) -> Item<'static> {
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(1), time: 5 }, &clock(&[(2, 7)]), value);
+        item.write(Dot { writer: WriterId(1), time: 5 }, &clock(&[(2, 7)]), value);
         item
     }
 
@@ -129,13 +130,13 @@ mod tests {
     }
 
     fn changes(after: Option<u64>, reach: u64) -> Changes {
-        let marker = SeenMarker { seen: vec![(ActorId(1), reach)] };
+        let marker = SeenMarker { seen: vec![(WriterId(1), reach)] };
         Changes { marker, since: Since::Unseen, unseen: after.map(|after| Unseen::after(Position(after))) }
     }
 
     #[test]
     fn a_marker_that_covers_the_collected_tombstones_stays_valid() {
-        let marker = SeenMarker { seen: vec![(ActorId(1), 30)] };
+        let marker = SeenMarker { seen: vec![(WriterId(1), 30)] };
         let expires = |after, reach| {
             CollectionHorizon::new(Position(40), 100).expires(
                 WallMs(0),
@@ -151,11 +152,11 @@ mod tests {
     #[test]
     fn a_marker_is_as_old_as_its_issue_and_not_as_the_last_commit() {
         let horizon = CollectionHorizon::new(Position(40), 100);
-        let expires = |now, seen: &[(ActorId, u64)], after| {
+        let expires = |now, seen: &[(WriterId, u64)], after| {
             let marker = SeenMarker { seen: seen.to_vec() }.issued_at(WallMs(1000));
             horizon.expires(WallMs(now), &marker, &changes(after, 90))
         };
-        let (mine, theirs) = ((ActorId(1), 30), (ActorId(9), 20));
+        let (mine, theirs) = ((WriterId(1), 30), (WriterId(9), 20));
         assert!(!expires(1050, &[theirs], None));
         assert!(expires(1051, &[theirs], None));
         assert!(!expires(1050, &[mine, theirs], Some(30)), "this replica was away");
@@ -167,14 +168,14 @@ mod tests {
     fn a_marker_of_other_replicas_is_trusted_for_half_the_delay() {
         let horizon = CollectionHorizon::new(Position(0), 100);
         let expires = |now, marker: &SeenMarker| horizon.expires(WallMs(now), marker, &changes(None, 90));
-        let marker = SeenMarker { seen: vec![(ActorId(8), 20), (ActorId(9), 50)] };
+        let marker = SeenMarker { seen: vec![(WriterId(8), 20), (WriterId(9), 50)] };
         assert!(!expires(100, &marker));
         assert!(expires(101, &marker));
         assert!(!expires(0, &marker));
-        let later = SeenMarker { seen: vec![(ActorId(9), 51)] };
+        let later = SeenMarker { seen: vec![(WriterId(9), 51)] };
         assert!(expires(0, &later), "a clock was set back by more than that");
         assert!(!expires(101, &SeenMarker::default()), "it has seen nothing");
-        let of_nothing = SeenMarker { seen: vec![(ActorId(9), 0)] };
+        let of_nothing = SeenMarker { seen: vec![(WriterId(9), 0)] };
         assert!(!expires(101, &of_nothing), "nothing was stored when it was issued");
         let has_collected = CollectionHorizon::new(Position(1), 100);
         assert!(

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
-use troupe_base::limits::TOKEN_ACTORS_MAX;
+use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_store::partition::PartitionDelta;
@@ -143,21 +143,21 @@ impl ItemWrite {
         };
         let dot = mint(&context, item);
         item.write(dot, &context, self.value.borrowed());
-        // With more actors, the item's causality token would be too long to be accepted again.
-        if item.live_actor_count() > TOKEN_ACTORS_MAX {
-            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_ACTORS_MAX });
+        // With more writer ids, the item's causality token would be too long to be accepted again.
+        if item.live_writer_count() > TOKEN_WRITERS_MAX {
+            return Err(WriteError::TooManyConcurrentValues { max: TOKEN_WRITERS_MAX });
         }
         Ok(dot)
     }
 
     /// The receipt for this write, given its dot and the state that [`ItemWrite::apply`] left.
     ///
-    /// A context that covers a dot also covers all earlier dots of its actor. If one of those is a value that survived
+    /// A context that covers a dot also covers all earlier dots of its writer id. If one of those is a value that survived
     /// the write, the writer has not seen it. The receipt then repeats the writer's own context, so its next write
     /// leaves both values as siblings. A surviving tombstone may be covered, because it holds nothing that could be lost.
     pub fn receipt(&self, dot: Dot, item: &Item<'_>) -> Receipt {
         let covers_unseen_value = item.siblings().any(|(other, value)| {
-            other.actor == dot.actor && other.time < dot.time && value.bytes().is_some()
+            other.writer == dot.writer && other.time < dot.time && value.bytes().is_some()
         });
         let context = if covers_unseen_value { self.context.clone() } else { Context::of(dot) };
         if item.sibling_count() == 1 {

@@ -103,14 +103,14 @@ impl CountersDelta {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot, Value};
 
     fn item(values: &[Option<&'static [u8]>]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
             let value = value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
-            item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
         }
         item
     }

@@ -36,14 +36,14 @@ pub fn item_digest(partition: PartitionHash, sort_key: &str, item: &Item<'_>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot, Value};
 
     #[test]
     fn the_digest_of_an_item_never_changes() {
         let mut item = Item::empty();
         assert_eq!(item_digest(PartitionHash([7; 16]), "s", &item), 0);
-        item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".into()));
+        item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".into()));
         let digest = item_digest(PartitionHash([7; 16]), "s", &item);
         assert_eq!(digest, 0x12d4_b2c7_c975_93b0);
         assert_ne!(digest, item_digest(PartitionHash([7; 16]), "t", &item));

@@ -12,7 +12,7 @@ use troupe_base::mutation::{Mutation, is_on};
 
 /// A period during which a store provably lost nothing.
 ///
-/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. An actor id from
+/// A random new epoch begins when an environment is new, was restored, or was not closed cleanly. A writer id from
 /// another epoch never mints dots again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Epoch(pub u64);

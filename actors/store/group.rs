@@ -139,14 +139,14 @@ mod tests {
     use super::*;
     use crate::counters::CountersDelta;
     use crate::{Epoch, ItemRow, Position};
-    use troupe_base::ids::{ActorId, BucketId, PartitionKey};
+    use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};
 
     fn put(partition_key: &str, sort_key: &str, value: &'static [u8], bytes: i64) -> Write {
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition_key).unwrap());
         let sort_key = SortKey::new(sort_key).unwrap();
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Bytes(value.into()));
+        item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(value.into()));
         let row = ItemRow::new(partition.hash, &sort_key, Position(1), &item);
         let counters = CountersDelta { bytes, ..CountersDelta::default() };
         let delta = PartitionDelta { counters, ..PartitionDelta::default() };

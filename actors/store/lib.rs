@@ -52,7 +52,7 @@ use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Expiry, Item};
 
@@ -89,13 +89,13 @@ pub enum ShardState {
 /// A shard's metadata row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardMeta {
-    /// The epoch in which the newest actor id was drawn.
+    /// The epoch in which the newest writer id was drawn.
     pub epoch: Epoch,
-    /// Every actor id that the shard minted from on this node, oldest first.
-    pub actors: Vec<ActorId>,
-    /// No dot of the newest actor has a larger time.
+    /// Every writer id that the shard minted from on this node, oldest first.
+    pub writers: Vec<WriterId>,
+    /// No dot of the newest writer id has a larger time.
     pub watermark: u64,
-    /// The shard clock: for each actor, the time up to which all of its dots in this shard were stored here when this
+    /// The shard clock: for each writer id, the time up to which all of its dots in this shard were stored here when this
     /// row was written.
     pub clock: Context,
     /// The replica's state.
@@ -106,9 +106,9 @@ pub struct ShardMeta {
 
 impl ShardMeta {
     /// The metadata of a live shard with an empty clock.
-    pub fn new(epoch: Epoch, actors: Vec<ActorId>, watermark: u64) -> ShardMeta {
+    pub fn new(epoch: Epoch, writers: Vec<WriterId>, watermark: u64) -> ShardMeta {
         let (clock, state) = (Context::empty(), ShardState::Live);
-        ShardMeta { epoch, actors, watermark, clock, state, collected_upto: Position(0) }
+        ShardMeta { epoch, writers, watermark, clock, state, collected_upto: Position(0) }
     }
 }
 
@@ -230,7 +230,7 @@ impl Write {
             Write::RemoveItem { partition, sort_key, .. } => {
                 partition.key.as_str().len() + sort_key.as_str().len()
             }
-            Write::PutShardMeta { meta, .. } => 8 * meta.actors.len() + 16 * meta.clock.pairs().len(),
+            Write::PutShardMeta { meta, .. } => 8 * meta.writers.len() + 16 * meta.clock.pairs().len(),
             Write::PutRegister { register, .. } => register.len(),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
             Write::PutControl { key, value, .. } => key.len() + value.len(),

@@ -147,7 +147,7 @@ fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::{ActorId, BucketId, PartitionKey};
+    use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Dot, Value};
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         {
             let old = item.clone();
             let context = old.token_context();
-            item.write(Dot { actor: ActorId(1), time }, &context, value);
+            item.write(Dot { writer: WriterId(1), time }, &context, value);
             let delta = PartitionDelta::between(partition.hash, &sort_key, &old, &item);
             state = state.checked_add(delta).unwrap();
             assert_eq!(state, PartitionState::of(partition.hash, "s", &item));

@@ -139,7 +139,7 @@ impl ScheduleKey {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot};
 
     fn item() -> impl Strategy<Value = Item<'static>> {
@@ -150,7 +150,7 @@ mod tests {
                 let value = value.map_or(Value::Tombstone, |(text, at)| {
                     Value::until(text.into_bytes().into(), at.and_then(Expiry::at))
                 });
-                item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+                item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
             }
             item
         })

@@ -132,7 +132,7 @@ fn run_until_killed(dir: &Path) {
 
 /// Runs the test below in a child process, kills it, and returns the item that it sent but did not commit.
 fn kill_between_send_and_commit(dir: &Path) -> Item<'static> {
-    let test = "a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards";
+    let test = "a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards";
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]).env(DIR, dir);
     let mut process = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -148,7 +148,7 @@ fn kill_between_send_and_commit(dir: &Path) -> Item<'static> {
 }
 
 #[test]
-fn a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards() {
+fn a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards() {
     if let Some(dir) = std::env::var_os(DIR) {
         return run_until_killed(Path::new(&dir));
     }
@@ -170,7 +170,7 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards()
     assert_eq!(values(&sent), [b"acknowledged".to_vec(), b"sent".to_vec()]);
 
     let meta = snapshot.shard_meta(partition().shard()).unwrap();
-    let old_actor = *meta.as_ref().unwrap().actors.last().unwrap();
+    let old_writer = *meta.as_ref().unwrap().writers.last().unwrap();
     let (shard, limits) = (partition().shard(), ShardLimits::default());
     let mut shard = ShardCore::open(shard, NODE, meta, store.epoch(), limits, Fence::first(0), [9; 32]);
     let (request, plan) = (RequestId(1), WritePlan::sole_replica(NODE));
@@ -181,7 +181,7 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_actor_afterwards()
     let [Write::PutItem { row, .. }, ..] = writes.as_slice() else { panic!("{writes:?}") };
     let mut afterwards = Item::decode(&row.item()).unwrap().into_owned();
     let newest = afterwards.siblings().find(|(_, value)| value.bytes() == Some(b"afterwards")).unwrap().0;
-    assert_ne!(newest.actor, old_actor);
+    assert_ne!(newest.writer, old_writer);
 
     // A replica that received the lost write keeps it as a sibling of the new one.
     afterwards.merge(&sent);

@@ -7,7 +7,7 @@
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Dot, Item, Value};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
@@ -35,9 +35,9 @@ fn options() -> LmdbOptions {
 /// Replaces an item with one of the same size, and writes it to the tree.
 fn replace(store: &NodeStore, before: &mut Item<'static>) -> Result<(), CommitError> {
     let mut after = before.clone();
-    let time = before.newest_time_of(ActorId(1)) + 1;
+    let time = before.newest_time_of(WriterId(1)) + 1;
     after.write(
-        Dot { actor: ActorId(1), time },
+        Dot { writer: WriterId(1), time },
         &before.token_context(),
         Value::Bytes(VALUE.to_vec().into()),
     );

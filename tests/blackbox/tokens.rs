@@ -26,7 +26,7 @@ fn impostors(token: &str) -> Vec<(&'static str, String)> {
     };
     vec![
         ("another MAC", flipped(0)),
-        ("another actor", flipped(8)),
+        ("another writer", flipped(8)),
         ("another time", flipped(bytes.len() - 1)),
         ("an XOR for a MAC", xor_check),
         ("truncated by a byte", encode(&bytes[..bytes.len() - 1])),
@@ -95,18 +95,18 @@ fn a_seen_marker_is_no_token_and_a_token_is_no_marker() {
 
 #[test]
 fn every_write_adds_exactly_one_dot_and_time_only_grows() {
-    // Each node of a cluster has its own actor id.
+    // Each node of a cluster has its own writer id.
     let node = Node::dev();
     let client = node.client();
     let pk = unique("dots");
     let mut before = context_of(&client.write(&pk, "sk", None, "0").token);
-    assert_eq!(before.len(), 1, "one node has one actor for the shard");
+    assert_eq!(before.len(), 1, "one node has one writer for the shard");
     for round in 1..20 {
         let after = context_of(&client.write(&pk, "sk", None, round.to_string()).token);
         assert_eq!(after.len(), 1);
-        let ((actor_before, time_before), (actor_after, time_after)) =
+        let ((writer_before, time_before), (writer_after, time_after)) =
             (before.first_key_value().unwrap(), after.first_key_value().unwrap());
-        assert_eq!(actor_before, actor_after);
+        assert_eq!(writer_before, writer_after);
         assert!(time_after > time_before);
         before = after;
     }

@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 use std::time::Duration;
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::incarnation::{self, CommitReport, IncarnationId};
 use troupe_control::membership;
@@ -105,7 +105,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     let (shard, hash) = (partition.shard(), partition.hash.0);
     let mut item = Item::empty();
     item.write(
-        Dot { actor: ActorId(66), time: 1 },
+        Dot { writer: WriterId(66), time: 1 },
         &Context::empty(),
         Value::Bytes(FORGED.as_bytes().into()),
     );

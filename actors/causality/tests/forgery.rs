@@ -3,7 +3,7 @@
 use super::{bytes, context, dot, key};
 use crate::{Context, Item, MarkerError, SeenMarker, TokenError, TokenKey, Value};
 use proptest::prelude::*;
-use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{MARKER_BYTES_MAX, TOKEN_BYTES_MAX};
 
 const HERE: PartitionHash = PartitionHash([1; 16]);
@@ -23,11 +23,11 @@ fn token() -> String {
 }
 
 fn marker() -> SeenMarker {
-    SeenMarker { seen: vec![(ActorId(3), 5)] }
+    SeenMarker { seen: vec![(WriterId(3), 5)] }
 }
 
-fn wide_context(actor_count: u64) -> Context {
-    Context::from_ascending((0..actor_count).map(|actor| (ActorId(actor), u64::MAX)).collect()).unwrap()
+fn wide_context(writer_count: u64) -> Context {
+    Context::from_ascending((0..writer_count).map(|writer| (WriterId(writer), u64::MAX)).collect()).unwrap()
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_token_serves_its_item_alone() {
 /// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted as the other.
 #[test]
 fn the_end_of_a_sort_key_is_no_pair() {
-    let pair = "actorid.timetime";
+    let pair = "writerid.timetime";
     let long = key().seal_token(HERE, &format!("sk{pair}"), &Context::empty());
     let mac = base64::Engine::decode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, long).unwrap();
     let moved = [&mac[..], pair.as_bytes()].concat();
@@ -89,10 +89,10 @@ fn a_token_in_the_form_of_other_servers_is_forged() {
 
 #[test]
 fn the_widest_token_is_read_back_and_a_wider_one_is_refused_unread() {
-    let actor_count_max = (TOKEN_BYTES_MAX as u64 - 8) / 16;
-    let widest = wide_context(actor_count_max);
+    let writer_count_max = (TOKEN_BYTES_MAX as u64 - 8) / 16;
+    let widest = wide_context(writer_count_max);
     assert_eq!(open(&seal(&widest)), Ok(widest));
-    let wider = seal(&wide_context(actor_count_max + 1));
+    let wider = seal(&wide_context(writer_count_max + 1));
     assert_eq!(open(&wider), Err(TokenError::TooLong));
 }
 
@@ -120,7 +120,7 @@ fn a_token_is_no_marker_and_a_marker_is_no_token() {
 
 #[test]
 fn an_overlong_marker_is_refused_unread() {
-    let seen = (0..MARKER_BYTES_MAX as u64 / 16 + 1).map(|actor| (ActorId(actor), 1)).collect();
+    let seen = (0..MARKER_BYTES_MAX as u64 / 16 + 1).map(|writer| (WriterId(writer), 1)).collect();
     let text = key().seal_marker(HERE, &SeenMarker { seen });
     assert_eq!(key().open_marker(HERE, &text), Err(MarkerError::TooLong));
 }
@@ -149,15 +149,15 @@ fn an_item_that_is_cut_or_stretched_is_not_an_item() {
 
 #[test]
 fn an_item_whose_order_is_broken_is_not_an_item() {
-    let branch = |actor: u8, seen: u8, times: &[u8]| {
-        let mut row = vec![actor, 0, 0, 0, 0, 0, 0, 0, seen, times.len() as u8];
+    let branch = |writer: u8, seen: u8, times: &[u8]| {
+        let mut row = vec![writer, 0, 0, 0, 0, 0, 0, 0, seen, times.len() as u8];
         row.extend(times.iter().flat_map(|&time| [time, 0]));
         row
     };
     let item = |branches: &[Vec<u8>]| [vec![branches.len() as u8], branches.concat()].concat();
     assert!(Item::decode(&item(&[branch(1, 0, &[1, 2]), branch(2, 7, &[6])])).is_some());
-    assert_eq!(Item::decode(&item(&[branch(2, 0, &[1]), branch(1, 0, &[1])])), None, "actors descend");
-    assert_eq!(Item::decode(&item(&[branch(1, 0, &[1]), branch(1, 0, &[2])])), None, "an actor twice");
+    assert_eq!(Item::decode(&item(&[branch(2, 0, &[1]), branch(1, 0, &[1])])), None, "writers descend");
+    assert_eq!(Item::decode(&item(&[branch(1, 0, &[1]), branch(1, 0, &[2])])), None, "a writer twice");
     assert_eq!(Item::decode(&item(&[branch(1, 0, &[2, 1])])), None, "times descend");
     assert_eq!(Item::decode(&item(&[branch(1, 0, &[1, 1])])), None, "a dot twice");
     let endless = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
@@ -200,7 +200,7 @@ proptest! {
     fn sealed_text_opens_with_the_same_key(
         pairs in prop::collection::btree_map(any::<u64>(), any::<u64>(), 0..40)
     ) {
-        let pairs: Vec<_> = pairs.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
+        let pairs: Vec<_> = pairs.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
         let context = Context::from_ascending(pairs.clone()).unwrap();
         prop_assert_eq!(open(&seal(&context)), Ok(context));
         let marker = SeenMarker { seen: pairs };

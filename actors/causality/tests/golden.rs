@@ -2,7 +2,7 @@
 
 use super::{bytes, context, dot, key};
 use crate::{Context, Item, SeenMarker, Value};
-use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::ids::{PartitionHash, WriterId};
 
 const A: u64 = 0x0102_0304_0506_0708;
 
@@ -16,17 +16,17 @@ fn the_bytes_of_an_item_never_change() {
     let expected = concat!(
         "03", // three branches
         "0300000000000000",
-        "01", // actor, seen up to 1
+        "01", // writer id, seen up to 1
         "00", // no sibling
         "0807060504030201",
-        "00", // actor, seen up to its newest sibling
+        "00", // writer id, seen up to its newest sibling
         "01",
         "ad02",
         "01",
         "02",
         "6869", // one sibling: 301, bytes, two of them, `hi`
         "ffffffffffffffff",
-        "af02", // actor, seen up to 303
+        "af02", // writer id, seen up to 303
         "01",
         "ae02",
         "00", // one sibling: 302, tombstone
@@ -37,7 +37,7 @@ fn the_bytes_of_an_item_never_change() {
 
 #[test]
 fn an_explicit_seen_time_must_be_above_the_newest_sibling() {
-    // One actor with the value `hi` at 301.
+    // One writer id with the value `hi` at 301.
     let is_item = |seen: &str| {
         Item::decode(&hex::decode(format!("010807060504030201{seen}01ad0201026869")).unwrap()).is_some()
     };
@@ -65,7 +65,7 @@ fn the_text_of_a_token_never_changes() {
 
 #[test]
 fn the_text_of_a_marker_never_changes() {
-    let marker = SeenMarker { seen: vec![(ActorId(9), 4), (ActorId(1), 2)] };
+    let marker = SeenMarker { seen: vec![(WriterId(9), 4), (WriterId(1), 2)] };
     let text = "l5XX9pIfSlQAAAAAAAAACQAAAAAAAAAEAAAAAAAAAAEAAAAAAAAAAg";
     assert_eq!(key().seal_marker(PartitionHash([5; 16]), &marker), text);
     assert_eq!(key().open_marker(PartitionHash([5; 16]), text), Ok(marker));

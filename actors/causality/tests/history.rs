@@ -22,12 +22,13 @@ impl Knowledge {
         self.known.difference(&self.dead).copied().collect()
     }
 
-    /// The events that a read's token covers: for each actor with a live value, all known events up to the newest live
+    /// The events that a read's token covers: for each writer id with a live value, all known events up to the newest live
     /// one.
     pub(super) fn covered_by_token(&self) -> Events {
         let live = self.live();
-        let is_covered =
-            |event: &Dot| live.iter().any(|newest| newest.actor == event.actor && newest.time >= event.time);
+        let is_covered = |event: &Dot| {
+            live.iter().any(|newest| newest.writer == event.writer && newest.time >= event.time)
+        };
         self.known.iter().copied().filter(is_covered).collect()
     }
 

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TtlStart;
-use troupe_base::ids::ActorId;
-use troupe_base::limits::{EXPIRY_UNIX_S_MAX, TOKEN_ACTORS_MAX};
+use troupe_base::ids::WriterId;
+use troupe_base::limits::{EXPIRY_UNIX_S_MAX, TOKEN_WRITERS_MAX};
 
 fn live(item: &Item<'_>) -> Events {
     item.siblings().map(|(dot, _)| dot).collect()
@@ -17,10 +17,10 @@ fn live(item: &Item<'_>) -> Events {
 fn arbitrary_item() -> impl Strategy<Value = Item<'static>> {
     let branch = (1..9u64, prop::collection::btree_set(1..9u64, 0..4));
     prop::collection::btree_map(0..5u64, branch, 0..4).prop_map(|branches| {
-        let branches = branches.into_iter().map(|(actor, (seen, times))| Branch {
-            actor: ActorId(actor),
+        let branches = branches.into_iter().map(|(writer, (seen, times))| Branch {
+            writer: WriterId(writer),
             seen: times.last().map_or(seen, |newest| seen.max(*newest)),
-            siblings: times.into_iter().map(|time| Sibling { time, value: value_of(actor, time) }).collect(),
+            siblings: times.into_iter().map(|time| Sibling { time, value: value_of(writer, time) }).collect(),
         });
         Item { branches: branches.collect() }
     })
@@ -28,7 +28,7 @@ fn arbitrary_item() -> impl Strategy<Value = Item<'static>> {
 
 fn arbitrary_clock() -> impl Strategy<Value = Context> {
     prop::collection::btree_map(0..5u64, 1..12u64, 0..5).prop_map(|pairs| {
-        let pairs = pairs.into_iter().map(|(actor, time)| (ActorId(actor), time));
+        let pairs = pairs.into_iter().map(|(writer, time)| (WriterId(writer), time));
         Context::from_ascending(pairs.collect()).expect("a map ascends")
     })
 }
@@ -45,26 +45,26 @@ fn stripped(item: &Item<'static>, clock: &Context) -> Item<'static> {
     item
 }
 
-fn value_of(actor: u64, time: u64) -> Value<'static> {
-    if (actor + time).is_multiple_of(3) {
+fn value_of(writer: u64, time: u64) -> Value<'static> {
+    if (writer + time).is_multiple_of(3) {
         Value::Tombstone
     } else {
-        Value::Bytes(vec![actor as u8; time as usize].into())
+        Value::Bytes(vec![writer as u8; time as usize].into())
     }
 }
 
 #[test]
 fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let mut item = Item::empty();
-    let actors = (0..TOKEN_ACTORS_MAX as u64).map(|n| ActorId(u64::MAX - n));
-    let seen: Vec<_> = actors.rev().map(|actor| (actor, u64::MAX - 4)).collect();
+    let writers = (0..TOKEN_WRITERS_MAX as u64).map(|n| WriterId(u64::MAX - n));
+    let seen: Vec<_> = writers.rev().map(|writer| (writer, u64::MAX - 4)).collect();
     let context = Context::from_ascending(seen.clone()).unwrap();
     let at = WallMs((EXPIRY_UNIX_S_MAX - 1) * 1000);
     let expiry = Expiry::after(TtlStart { at, distrusted_ms: at.0 }, 1).unwrap();
-    for &(actor, time) in &seen {
+    for &(writer, time) in &seen {
         for later in 1..=4 {
             item.write(
-                Dot { actor, time: time + later },
+                Dot { writer, time: time + later },
                 &context,
                 Value::Expiring(vec![7; 3].into(), expiry),
             );
@@ -110,7 +110,7 @@ proptest! {
         for replica in &world.replicas {
             let item = replica.filled();
             for &event in &replica.knowledge().known {
-                prop_assert!(event.time <= item.newest_time_of(event.actor), "{:?} in {:?}", event, item);
+                prop_assert!(event.time <= item.newest_time_of(event.writer), "{:?} in {:?}", event, item);
             }
         }
     }
@@ -137,8 +137,8 @@ proptest! {
             for event in world.all() {
                 prop_assert_eq!(token.covers(event), covered.contains(&event), "{:?} in {:?}", event, token);
             }
-            let actors: BTreeSet<ActorId> = seen.live().iter().map(|dot| dot.actor).collect();
-            prop_assert_eq!(token.pairs().len(), actors.len());
+            let writers: BTreeSet<WriterId> = seen.live().iter().map(|dot| dot.writer).collect();
+            prop_assert_eq!(token.pairs().len(), writers.len());
         }
     }
 
@@ -263,9 +263,9 @@ fn a_value_that_a_replica_has_dropped_dies_where_its_filled_state_arrives() {
 }
 
 /// Riak's bug kv679, the reason for epochs. A node accepts two writes and loses the second with its disk. It continues
-/// under the same actor id with a clock that was set back, so its contexts cover a write that no reader saw.
+/// under the same writer id with a clock that was set back, so its contexts cover a write that no reader saw.
 #[test]
-fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes() {
+fn a_writer_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes() {
     let replicated = {
         let mut item = Item::empty();
         item.write(dot(1, 10), &Context::empty(), bytes("first"));
@@ -273,17 +273,17 @@ fn an_actor_that_forgets_its_dots_and_keeps_its_name_loses_acknowledged_writes()
         item
     };
     // The disk went back to before `second`; the clock was set back as well.
-    let overwritten_after_data_loss = |actor: u64| {
+    let overwritten_after_data_loss = |writer: u64| {
         let mut item = Item::empty();
         item.write(dot(1, 10), &Context::empty(), bytes("first"));
-        item.write(dot(actor, 15), &Context::empty(), bytes("acknowledged"));
+        item.write(dot(writer, 15), &Context::empty(), bytes("acknowledged"));
         item.merge(&replicated);
         item.write(dot(3, 1), &replicated.token_context(), bytes("third"));
         item
     };
     assert!(
         !live(&overwritten_after_data_loss(1)).contains(&dot(1, 15)),
-        "a reused actor id covers an unseen write"
+        "a reused writer id covers an unseen write"
     );
     assert!(live(&overwritten_after_data_loss(2)).contains(&dot(2, 15)), "a new name does not");
 }

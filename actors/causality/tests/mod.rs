@@ -7,14 +7,14 @@ mod laws;
 mod world;
 
 use super::{Context, Dot, Item, TokenKey, Value};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 
-fn dot(actor: u64, time: u64) -> Dot {
-    Dot { actor: ActorId(actor), time }
+fn dot(writer: u64, time: u64) -> Dot {
+    Dot { writer: WriterId(writer), time }
 }
 
 fn context(pairs: &[(u64, u64)]) -> Context {
-    let pairs = pairs.iter().map(|&(actor, time)| (ActorId(actor), time)).collect();
+    let pairs = pairs.iter().map(|&(writer, time)| (WriterId(writer), time)).collect();
     Context::from_ascending(pairs).expect("a test writes its pairs in order")
 }
 

@@ -3,7 +3,7 @@
 use super::history::{Events, Knowledge};
 use crate::{Context, Dot, Item, Value};
 use proptest::prelude::*;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 
 pub(super) const REPLICA_COUNT: usize = 3;
 
@@ -35,7 +35,7 @@ pub(super) enum Step {
     Drop { replica: usize },
     /// A replica keeps a copy of its disk.
     Image { replica: usize },
-    /// A replica restores its copy and continues with a fresh actor id.
+    /// A replica restores its copy and continues with a fresh writer id.
     Restore { replica: usize },
 }
 
@@ -67,14 +67,14 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<Step>> {
 struct Disk {
     /// Stripped by the clock.
     row: Item<'static>,
-    /// Includes the replica's own actor, because every write commits at once here.
+    /// Includes the replica's own writer id, because every write commits at once here.
     clock: Context,
     knowledge: Knowledge,
 }
 
 pub(super) struct Replica {
     disk: Disk,
-    actor: ActorId,
+    writer: WriterId,
     image: Disk,
 }
 
@@ -115,15 +115,15 @@ pub(super) struct World {
     pub(super) tokens: Vec<(Context, Knowledge, Events)>,
     messages: Vec<(Item<'static>, Knowledge)>,
     time: u64,
-    actors_drawn: u64,
+    writers_drawn: u64,
 }
 
 impl World {
     pub(super) fn after(steps: &[Step]) -> World {
         let mut world = World::default();
         for _ in 0..REPLICA_COUNT {
-            let actor = world.draw_actor();
-            world.replicas.push(Replica { disk: Disk::default(), actor, image: Disk::default() });
+            let writer = world.draw_writer();
+            world.replicas.push(Replica { disk: Disk::default(), writer, image: Disk::default() });
         }
         for step in steps {
             world.take(step);
@@ -136,10 +136,10 @@ impl World {
         self.replicas.iter().flat_map(|replica| &replica.disk.knowledge.known).copied().collect()
     }
 
-    fn draw_actor(&mut self) -> ActorId {
-        self.actors_drawn += 1;
-        // Scrambled, so that actors do not sort in order of creation.
-        ActorId(self.actors_drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    fn draw_writer(&mut self) -> WriterId {
+        self.writers_drawn += 1;
+        // Scrambled, so that writer ids do not sort in order of creation.
+        WriterId(self.writers_drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
     fn take(&mut self, step: &Step) {
@@ -162,11 +162,11 @@ impl World {
             Step::Arrive { .. } => {}
             Step::Round { a, b } => {
                 let (of_a, of_b) = (self.message_of(*a), self.message_of(*b));
-                let own = |replica: &Replica| (replica.actor, replica.disk.clock.time_of(replica.actor));
+                let own = |replica: &Replica| (replica.writer, replica.disk.clock.time_of(replica.writer));
                 let (own_a, own_b) = (own(&self.replicas[*a]), own(&self.replicas[*b]));
-                for (at, state, (actor, committed)) in [(*a, of_b, own_b), (*b, of_a, own_a)] {
+                for (at, state, (writer, committed)) in [(*a, of_b, own_b), (*b, of_a, own_a)] {
                     self.replicas[at].take_in(&state);
-                    self.replicas[at].disk.clock.raise(actor, committed);
+                    self.replicas[at].disk.clock.raise(writer, committed);
                 }
             }
             Step::Drop { replica } => {
@@ -181,10 +181,10 @@ impl World {
                 replica.image = replica.disk.clone();
             }
             Step::Restore { replica } => {
-                let actor = self.draw_actor();
+                let writer = self.draw_writer();
                 let replica = &mut self.replicas[*replica];
                 replica.disk = replica.image.clone();
-                replica.actor = actor;
+                replica.writer = writer;
             }
         }
     }
@@ -202,11 +202,11 @@ impl World {
                 (context.clone(), covered.clone())
             }
         };
-        let Replica { disk, actor, .. } = &mut self.replicas[replica];
-        let dot = Dot { actor: *actor, time: self.time };
+        let Replica { disk, writer, .. } = &mut self.replicas[replica];
+        let dot = Dot { writer: *writer, time: self.time };
         let value = if is_delete { Value::Tombstone } else { Value::Bytes(vec![self.time as u8].into()) };
         disk.row.write(dot, &context, value);
-        disk.clock.raise(dot.actor, dot.time);
+        disk.clock.raise(dot.writer, dot.time);
         disk.row.strip(&disk.clock);
         disk.knowledge.write(dot, &covered);
     }

@@ -4,7 +4,7 @@
 //! body     = postcard(EntropyRequest), after the subsystem's byte
 //! response = postcard(EntropyResponse)
 //!
-//! shard  varint     key    (hash[16], len ‖ UTF-8)     clock  [(actor varint, time varint)], ascending by actor
+//! shard  varint     key    (hash[16], len ‖ UTF-8)     clock  [(writer varint, time varint)], ascending by writer
 //! state  (bucket[32], len ‖ partition key, len ‖ sort key, len ‖ Item::encode), stripped by the message's clock
 //! ```
 //!
@@ -13,7 +13,7 @@
 use super::span::Span;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use troupe_base::ids::{ActorId, ItemKey, ShardIndex};
+use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{
     ENTROPY_KEYS_MAX, ENTROPY_LIST_ROWS, ENTROPY_SCAN_ROWS_MAX, ENTROPY_SPANS_MAX, SHARD_COUNT,
     SHARD_SEGMENTS,
@@ -24,9 +24,9 @@ use troupe_shard::{ItemState, Moment, Register, States};
 /// One replica's summary of a shard at the start of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ComparisonSide {
-    /// Its current actor id. If the id changes, the replica may have lost data.
-    pub actor: ActorId,
-    /// The newest time of `actor` that was committed when the round began.
+    /// Its current writer id. If the id changes, the replica may have lost data.
+    pub writer: WriterId,
+    /// The newest time of `writer` that was committed when the round began.
     pub committed: u64,
     /// Whether the replica is complete: it is neither being received nor recovering.
     pub is_complete: bool,
@@ -34,9 +34,9 @@ pub struct ComparisonSide {
     pub digest: u64,
     /// The logical time of the replica's shard clock. Returned in [`EntropyRequest::Finish`].
     pub learned: Moment,
-    /// Actors with values in flight, here or elsewhere, that `digest` does not include.
-    pub under_way: BTreeSet<ActorId>,
-    /// Whether it wants the peer's clock, which covers collected tombstones and the actors of unreachable replicas.
+    /// Writer ids with values in flight, here or elsewhere, that `digest` does not include.
+    pub under_way: BTreeSet<WriterId>,
+    /// Whether it wants the peer's clock, which covers collected tombstones and the writer ids of unreachable replicas.
     pub wants_clock: bool,
     /// Its clock, read before `digest`, if the peer requested it.
     pub clock: Option<Context>,
@@ -91,28 +91,28 @@ pub enum EntropyResponse {
     /// To [`EntropyRequest::Compare`]: the same shards; `None` for one that this node does not hold.
     Compared(RoundStart, Vec<Option<ComparisonSide>>),
     /// To [`EntropyRequest::Segments`].
-    Segments(ActorId, Vec<u64>),
+    Segments(WriterId, Vec<u64>),
     /// To [`EntropyRequest::List`]: as many spans as fit, in order, and at least a part of the first.
-    Listed(ActorId, Vec<SpanListing>),
+    Listed(WriterId, Vec<SpanListing>),
     /// To [`EntropyRequest::Digests`]; `None` for an item that holds neither a value nor a tombstone.
-    Digests(ActorId, Vec<Option<u64>>),
+    Digests(WriterId, Vec<Option<u64>>),
     /// To [`EntropyRequest::Fetch`]: as many states as fit, in order, and at least one.
     Fetched {
-        /// The responder's actor id.
-        actor: ActorId,
+        /// The responder's writer id.
+        writer: WriterId,
         /// The responder's clock, not newer than the states.
         clock: Context,
         /// The states, stripped by `clock`; `None` for an item without a row.
         states: Vec<Option<ItemState>>,
     },
     /// To [`EntropyRequest::Push`].
-    Pushed(ActorId),
+    Pushed(WriterId),
     /// To [`EntropyRequest::Finish`].
     Finished,
     /// The shard is not held here or could not be read, or a merge failed. The round ends.
     Declined,
     /// To [`EntropyRequest::Push`]: nothing was stored, because the disk is full.
-    DiskFull(ActorId),
+    DiskFull(WriterId),
 }
 
 /// The contents of a span, or of a prefix of it.
@@ -224,15 +224,15 @@ impl EntropyResponse {
         if rest.is_empty() && answer.is_within_bounds() { Ok(answer) } else { Err(MalformedEntropyMessage) }
     }
 
-    /// The responder's actor id in the shard, if the response includes it.
-    pub fn actor(&self) -> Option<ActorId> {
+    /// The responder's writer id in the shard, if the response includes it.
+    pub fn writer(&self) -> Option<WriterId> {
         match self {
-            EntropyResponse::Segments(actor, _)
-            | EntropyResponse::Listed(actor, _)
-            | EntropyResponse::Digests(actor, _)
-            | EntropyResponse::Fetched { actor, .. }
-            | EntropyResponse::Pushed(actor)
-            | EntropyResponse::DiskFull(actor) => Some(*actor),
+            EntropyResponse::Segments(writer, _)
+            | EntropyResponse::Listed(writer, _)
+            | EntropyResponse::Digests(writer, _)
+            | EntropyResponse::Fetched { writer, .. }
+            | EntropyResponse::Pushed(writer)
+            | EntropyResponse::DiskFull(writer) => Some(*writer),
             EntropyResponse::Compared(..) | EntropyResponse::Finished | EntropyResponse::Declined => None,
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the start of a round, each
 //! side reports up to which time it has committed its own dots. Once the round's merges are durable, each side has every dot of
-//! the other's actor up to that time, and raises its clock to it.
+//! the other's writer id up to that time, and raises its clock to it.
 //!
 //! | folder | operation |
 //! |---|---|

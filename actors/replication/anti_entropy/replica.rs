@@ -3,7 +3,7 @@
 use super::span::Span;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, ItemKey, ShardIndex};
+use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus};
 use troupe_store::StoreError;
@@ -11,9 +11,9 @@ use troupe_store::StoreError;
 /// A shard's commit position and digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardSummary {
-    /// Its current actor id.
-    pub actor: ActorId,
-    /// Every dot of `actor` up to this time is in the snapshot or was overwritten: what was committed before the
+    /// Its current writer id.
+    pub writer: WriterId,
+    /// Every dot of `writer` up to this time is in the snapshot or was overwritten: what was committed before the
     /// snapshot was taken, not what was minted.
     pub committed: u64,
     /// The logical time of the shard clock. A round that begins now proves nothing about later events.
@@ -22,8 +22,8 @@ pub struct ShardSummary {
     pub may_vote: bool,
     /// XOR of the digests of all items that hold a value or a tombstone.
     pub digest: u64,
-    /// Actors with values in flight, here or elsewhere, that the digest does not include.
-    pub under_way: BTreeSet<ActorId>,
+    /// Writer ids with values in flight, here or elsewhere, that the digest does not include.
+    pub under_way: BTreeSet<WriterId>,
     /// The conditional writes up to this time were finished before the digest was read.
     pub finished: u64,
 }

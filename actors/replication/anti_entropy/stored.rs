@@ -4,7 +4,7 @@ use super::replica::{FetchedStates, LocalReplica, ShardSummary};
 use super::span::Span;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
@@ -32,8 +32,8 @@ pub trait StoredShards {
     /// The status that the shard has published.
     fn status(&self, shard: ShardIndex) -> ReplicaStatus;
 
-    /// The actors with values in flight to or from this replica.
-    fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId>;
+    /// The writer ids with values in flight to or from this replica.
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
 
     /// The shard's register, with everything that it has promised or accepted.
     fn register(&self, shard: ShardIndex) -> Register;
@@ -63,7 +63,7 @@ impl StoredShards for Shards {
         Shards::status(self, shard)
     }
 
-    fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
         Shards::under_way(self, shard)
     }
 
@@ -113,15 +113,15 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
         let (learned, finished) = (self.shards.moment(shard), self.shards.finished(shard));
         // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
-        // the values of an actor that ended meanwhile.
+        // the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
         let view = self.shards.view(shard)?;
-        let (actor, committed) = (view.actor, view.committed);
+        let (writer, committed) = (view.writer, view.committed);
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
-        Ok(ShardSummary { actor, committed, learned, may_vote, digest, under_way, finished })
+        Ok(ShardSummary { writer, committed, learned, may_vote, digest, under_way, finished })
     }
 
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
-use troupe_base::ids::{ActorId, ItemKey};
+use troupe_base::ids::{ItemKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Dot, Item};
@@ -242,9 +242,9 @@ impl Group {
             let old = request.quota.map(|_| new.clone());
             let dot = write.apply(new, limits, now.cluster, |context, item| {
                 // After a restore of all replicas, a token or a surviving row may be ahead of the register.
-                let used = context.time_of(ActorId::REGISTER).max(item.newest_time_of(ActorId::REGISTER));
+                let used = context.time_of(WriterId::REGISTER).max(item.newest_time_of(WriterId::REGISTER));
                 *time = used.max(*time).saturating_add(1).max(now.wall.0);
-                Dot { actor: ActorId::REGISTER, time: *time }
+                Dot { writer: WriterId::REGISTER, time: *time }
             })?;
             receipts.push(write.receipt(dot, new));
             growth = old.map_or(growth, |old| growth.and(quota_charge(&[(0, write)], &old, new)));

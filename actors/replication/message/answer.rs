@@ -7,7 +7,7 @@
 //! pages          clock ‖ 0 | 1 omitted u64 LE ‖ 0 [(upto 0 | 1 key, [(key, item)])] | 1 [(upto, [(key, hash u64 LE)])] | 2 bytes
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
-//! changes        marker's pair 0 | 1 (actor, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired
+//! changes        marker's pair 0 | 1 (writer, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired
 //! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
@@ -15,7 +15,7 @@
 use super::{MessageError, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::{Context, Item};
 use troupe_store::counters::PartitionCounters;
 
@@ -158,7 +158,7 @@ pub struct ChangesAnswer<'a> {
     /// Whether the answer counts towards a quorum.
     pub may_vote: bool,
     /// The replica's pair of the next marker. Snapshots taken from now on contain everything up to it.
-    pub reach: Option<(ActorId, u64)>,
+    pub reach: Option<(WriterId, u64)>,
     /// Where the changes are.
     #[serde(borrow)]
     pub since: WireSince<'a>,
@@ -183,7 +183,7 @@ pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
 /// A shard clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct WireClock(Vec<(ActorId, u64)>);
+pub struct WireClock(Vec<(WriterId, u64)>);
 
 impl WireClock {
     /// The clock, copied.
@@ -194,7 +194,7 @@ impl WireClock {
     /// The clock that was sent.
     ///
     /// # Errors
-    /// [`MessageError::Malformed`] if its actors do not ascend.
+    /// [`MessageError::Malformed`] if its writer ids do not ascend.
     pub fn open(self) -> Result<Context, MessageError> {
         Context::from_ascending(self.0).ok_or(MessageError::Malformed)
     }

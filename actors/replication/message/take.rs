@@ -91,7 +91,7 @@ impl TakeAnswer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot, Item, Value};
     use troupe_store::range::KeyRange;
 
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn the_bytes_of_its_answers_never_change() {
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v"[..].into()));
+        item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v"[..].into()));
         for (outcome, bytes) in [
             (
                 Ok(Taken::Items(vec![(SortKey::new("k").unwrap(), item)])),

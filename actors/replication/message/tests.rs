@@ -7,7 +7,7 @@ use troupe_shard::{Condition, ItemWrite, Receipt};
 use troupe_store::counters::PartitionCounters;
 use troupe_store::range::KeyRange;
 
-fn write(context: Vec<(ActorId, u64)>, value: Value<'static>) -> ItemWrite {
+fn write(context: Vec<(WriterId, u64)>, value: Value<'static>) -> ItemWrite {
     ItemWrite {
         partition: Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap()),
         sort_key: SortKey::new("sk").unwrap(),
@@ -28,7 +28,7 @@ fn check(message: &Message<'_>, hex_bytes: &str) {
 fn the_bytes_of_entropy_requests_never_change() {
     let partition = [1; 16];
     let place = "01".repeat(16);
-    let one = write(vec![(ActorId(300), 5)], Value::Bytes(b"v"[..].into()));
+    let one = write(vec![(WriterId(300), 5)], Value::Bytes(b"v"[..].into()));
     let other = ItemWrite { condition: Some(Condition::Matches(ETag(5))), ..write(vec![], Value::Tombstone) };
     let matches = "01020500000000000000";
     let bucket = "07".repeat(32);
@@ -91,24 +91,25 @@ fn the_bytes_of_entropy_requests_never_change() {
     check(&Message::Unsubscribe { poll: 4 }, "0704");
     check(&Message::Signal { poll: 4 }, "0804");
     check(
-        &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(ActorId(1), 2)] },
+        &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(WriterId(1), 2)] },
         &format!("09{place}020200010102"),
     );
-    let (selection, marker) = (WireSelection::of(&keys), vec![(ActorId(1), 2)]);
+    let (selection, marker) = (WireSelection::of(&keys), vec![(WriterId(1), 2)]);
     check(&Message::ChangedKeys { partition, selection, marker }, &format!("0a{place}010201610162010102"));
 }
 
 #[test]
 fn the_bytes_of_answers_never_change() {
-    let clock = || WireClock::of(&Context::from_ascending(vec![(ActorId(1), 2)]).unwrap());
+    let clock = || WireClock::of(&Context::from_ascending(vec![(WriterId(1), 2)]).unwrap());
     let mut item = Item::empty();
-    item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), Value::Tombstone);
+    item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Tombstone);
     let bytes = hex::encode(item.encode());
     let item = || WireItem::of(&item);
     let length = format!("{:02x}", bytes.len() / 2);
     let hash = WireHash(5);
     let growth = troupe_store::totals::Growth { items: 1, bytes: -2 };
-    let receipts = vec![Receipt { context: Context::of(Dot { actor: ActorId(1), time: 2 }), etag: ETag(5) }];
+    let receipts =
+        vec![Receipt { context: Context::of(Dot { writer: WriterId(1), time: 2 }), etag: ETag(5) }];
     let written = WriteAnswer(Ok(Written { growth, receipts }));
     assert_eq!(hex::encode(written.encode()), "000203010101020500000000000000");
     let refusal = troupe_shard::WriteError::TooManyConcurrentValues { max: 9 };
@@ -133,7 +134,7 @@ fn the_bytes_of_answers_never_change() {
     assert_eq!(hex::encode(partitions.encode()), "01ac020001016b010203040500000000000000");
     assert_eq!(hex::encode(SubscribeAnswer::Subscribed { may_vote: true }.encode()), "0001");
     assert_eq!(hex::encode(SubscribeAnswer::Stopping.encode()), "02");
-    let changes = |since| ChangesAnswer { may_vote: true, reach: Some((ActorId(1), 2)), since };
+    let changes = |since| ChangesAnswer { may_vote: true, reach: Some((WriterId(1), 2)), since };
     assert_eq!(hex::encode(changes(WireSince::Everything).encode()), "0101010200");
     assert_eq!(hex::encode(changes(WireSince::Recent(vec!["k".into()])).encode()), "010101020101016b");
     assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "0101010202");
@@ -204,8 +205,8 @@ proptest! {
     }
 
     #[test]
-    fn a_write_arrives_as_it_was_sent(actors in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
-        let context = actors.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
+    fn a_write_arrives_as_it_was_sent(writers in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
+        let context = writers.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
         let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false, waits_for_disk: false, call: None }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };

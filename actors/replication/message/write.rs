@@ -1,7 +1,7 @@
 //! A client's write on its way to the replica that coordinates it.
 //!
 //! ```text
-//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(actor, time)] ‖ 0 | 1 len bytes ‖ condition
+//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes ‖ condition
 //! condition  0 | 1 ‖ (0 absent | 1 exists | 2 ‖ etag[8])
 //! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
 //! ```
@@ -9,8 +9,8 @@
 use super::{MessageError, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::TOKEN_ACTORS_MAX;
+use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
+use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Value};
 use troupe_shard::{Condition, ItemWrite, Receipt, RegisterReply, WriteError};
 use troupe_store::totals::Growth;
@@ -21,7 +21,7 @@ pub struct WireWrite<'a> {
     bucket: BucketId,
     partition_key: Cow<'a, str>,
     sort_key: Cow<'a, str>,
-    context: Vec<(ActorId, u64)>,
+    context: Vec<(WriterId, u64)>,
     #[serde(borrow)]
     value: Value<'a>,
     condition: Option<Condition>,
@@ -45,8 +45,8 @@ impl<'a> WireWrite<'a> {
     }
 
     fn open(self) -> Result<ItemWrite, MessageError> {
-        if self.context.len() > TOKEN_ACTORS_MAX {
-            return Err(MessageError::Bound("actors of a token"));
+        if self.context.len() > TOKEN_WRITERS_MAX {
+            return Err(MessageError::Bound("writers of a token"));
         }
         let key = PartitionKey::new(&self.partition_key).map_err(|_| MessageError::Malformed)?;
         Ok(ItemWrite {

@@ -23,7 +23,7 @@ use crate::range_poll::marker::{
 use crate::range_read::core::ItemEntry;
 use crate::range_read::cursor::Selection;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::{ActorId, NodeId, ShardIndex, SortKey};
+use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_control::layout::{Layout, ReplicaSet};
@@ -37,7 +37,7 @@ pub type ReplicaRepair = (NodeId, Vec<(SortKey, Item<'static>)>);
 pub enum Effect {
     /// Ask each replica which keys of the selection changed since the given pairs; without pairs, for all keys. Then
     /// report [`Event::Listed`].
-    List(Selection, Vec<(NodeId, Vec<(ActorId, u64)>)>),
+    List(Selection, Vec<(NodeId, Vec<(WriterId, u64)>)>),
     /// Read these items at all of these replicas. The first one sends states. Then report [`Event::Read`].
     Read(Vec<NodeId>, Vec<SortKey>),
     /// Send these repairs. If they are slow, send all their states to the [`ChangesRead::stand_ins`] too. Report

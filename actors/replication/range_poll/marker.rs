@@ -6,7 +6,7 @@
 //! state in a row that did not change since that replica's position.
 
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::{ActorId, NodeId, SortKey};
+use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
@@ -29,7 +29,7 @@ pub struct ReplicaChanges {
     /// The replica.
     pub node: NodeId,
     /// Its pair of the next marker.
-    pub reach: Option<(ActorId, u64)>,
+    pub reach: Option<(WriterId, u64)>,
     /// What changed there.
     pub since: RowsSince,
 }
@@ -94,10 +94,10 @@ pub fn is_unseen(key: &str, merged_hash: u64, witnesses: &[ReplicaEvidence<'_>])
 /// The next marker: the positions of the replicas that answered, plus as many of the client's other pairs as there are
 /// silent replicas.
 pub fn next_marker(seen: &SeenMarker, replicas: &[ReplicaChanges], replica_count: usize) -> SeenMarker {
-    let mut pairs: BTreeMap<ActorId, u64> = replicas.iter().filter_map(|replica| replica.reach).collect();
+    let mut pairs: BTreeMap<WriterId, u64> = replicas.iter().filter_map(|replica| replica.reach).collect();
     let silent = replica_count.saturating_sub(replicas.len());
     let others: Vec<_> =
-        seen.positions().filter(|(actor, _)| !pairs.contains_key(actor)).take(silent).collect();
+        seen.positions().filter(|(writer, _)| !pairs.contains_key(writer)).take(silent).collect();
     pairs.extend(others);
     SeenMarker { seen: pairs.into_iter().collect() }
 }
@@ -147,7 +147,7 @@ mod tests {
             reach,
             since: RowsSince::Everything,
         };
-        let pair = |actor, time| (ActorId(actor), time);
+        let pair = |writer, time| (WriterId(writer), time);
         let seen = SeenMarker { seen: vec![pair(1, 1), pair(2, 2), pair(3, 3)] };
         let two = [replica(1, Some(pair(1, 10))), replica(2, Some(pair(9, 20)))];
         assert_eq!(next_marker(&seen, &two, 3).seen, [pair(1, 10), pair(2, 2), pair(9, 20)]);

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::task::JoinHandle;
-use troupe_base::ids::{ActorId, NodeId, Partition, SortKey};
+use troupe_base::ids::{NodeId, Partition, SortKey, WriterId};
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_shard::{Changes, PollError, Since};
@@ -255,7 +255,7 @@ async fn changed_keys(
     node: NodeId,
     partition: &Partition,
     selection: &Selection,
-    seen: Vec<(ActorId, u64)>,
+    seen: Vec<(WriterId, u64)>,
 ) -> Option<ChangedKeys> {
     if node == router.node() {
         return local_replica::changed_keys(router.shards(), partition.hash, selection, seen).await.ok();

@@ -155,7 +155,7 @@ fn an_index_from_one_replica_is_found() {
     let (older, newer) = (Replica::default(), Replica::default());
     let mut replicas = [older, newer];
     let mut item = troupe_causality::Item::empty();
-    let dot = |time| troupe_causality::Dot { actor: troupe_base::ids::ActorId(1), time };
+    let dot = |time| troupe_causality::Dot { writer: troupe_base::ids::WriterId(1), time };
     item.write(dot(1), &Default::default(), troupe_causality::Value::Bytes(b"v"[..].into()));
     replicas[0].items.insert("a".into(), item.clone());
     item.write(dot(2), &Default::default(), troupe_causality::Value::Bytes(b"w"[..].into()));

@@ -2,7 +2,7 @@ use super::model::{Replica, joined, live, replicas};
 use crate::item_read::core::{Effect, Event, ItemRead};
 use crate::item_read::state::ReplicaItem;
 use proptest::prelude::*;
-use troupe_base::ids::{ActorId, NodeId};
+use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
@@ -16,7 +16,7 @@ fn written(time: u64) -> Item<'static> {
     let mut item = Item::empty();
     for time in 1..=time {
         let context = item.token_context();
-        item.write(Dot { actor: ActorId(1), time }, &context, Value::Bytes(vec![time as u8].into()));
+        item.write(Dot { writer: WriterId(1), time }, &context, Value::Bytes(vec![time as u8].into()));
     }
     item
 }
@@ -327,7 +327,7 @@ proptest! {
 fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
     let stale = Replica { items: [("a".to_owned(), written(1))].into(), ..Replica::default() };
     let mut newer = Replica::default();
-    newer.clock.raise(ActorId(1), 1);
+    newer.clock.raise(WriterId(1), 1);
     let replicas = [stale, newer];
     let shown = || live(&run(&replicas, "a", 2, &[0], 0).0.unwrap());
     assert_eq!(shown(), []);

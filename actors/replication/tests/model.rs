@@ -6,7 +6,7 @@ use crate::range_read::merge::{HashPage, ReplicaPage, order};
 use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::{Context, Dot, Item, Value};
 
 /// What one replica holds: items stripped by its clock.
@@ -133,9 +133,9 @@ pub(super) fn replicas() -> impl Strategy<Value = Vec<Replica>> {
                     } else {
                         Value::Bytes(vec![time as u8 % 4; 3].into())
                     };
-                    let actor = ActorId(at as u64 + 1);
-                    item.write(Dot { actor, time }, &context, value);
-                    replicas[at].clock.raise(actor, time);
+                    let writer = WriterId(at as u64 + 1);
+                    item.write(Dot { writer, time }, &context, value);
+                    replicas[at].clock.raise(writer, time);
                     replicas[at].store(&key, item);
                     let writer = replicas[at].clone();
                     replicas[heard_by].hear(&writer, &key);

@@ -132,16 +132,16 @@ proptest! {
 
 /// A replica that wrote `key` and deleted it, one that still holds the value, and one that dropped the tombstone.
 fn deleted() -> Vec<Replica> {
-    let (actor, key) = (troupe_base::ids::ActorId(1), "a".to_owned());
+    let (writer, key) = (troupe_base::ids::WriterId(1), "a".to_owned());
     let mut item = Item::empty();
-    item.write(Dot { actor, time: 1 }, &Default::default(), Value::Bytes(b"v"[..].into()));
+    item.write(Dot { writer, time: 1 }, &Default::default(), Value::Bytes(b"v"[..].into()));
     let stale = Replica { items: [(key.clone(), item.clone())].into(), ..Replica::default() };
     let context = item.token_context();
-    item.write(Dot { actor, time: 2 }, &context, Value::Tombstone);
-    let mut writer = Replica { items: [(key, item)].into(), ..Replica::default() };
-    writer.clock.raise(actor, 2);
-    let dropped = Replica { clock: writer.clock.clone(), ..Replica::default() };
-    vec![stale, writer, dropped]
+    item.write(Dot { writer, time: 2 }, &context, Value::Tombstone);
+    let mut deleter = Replica { items: [(key, item)].into(), ..Replica::default() };
+    deleter.clock.raise(writer, 2);
+    let dropped = Replica { clock: deleter.clock.clone(), ..Replica::default() };
+    vec![stale, deleter, dropped]
 }
 
 #[test]

@@ -1,7 +1,7 @@
 use crate::range_poll::core::{ChangedPage, ChangesRead, Effect, Event, ItemsRead, PollQuorums};
 use crate::range_poll::marker::{ChangedKeys, ReplicaChanges, RowsSince};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::{ActorId, NodeId, SortKey};
+use troupe_base::ids::{NodeId, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, SeenMarker, Value};
 use troupe_control::layout::{Consistency, ReplicaSet};
@@ -11,7 +11,7 @@ const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 
 fn written() -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { actor: ActorId(1), time: 5 }, &Context::empty(), Value::Bytes(b"v".to_vec().into()));
+    item.write(Dot { writer: WriterId(1), time: 5 }, &Context::empty(), Value::Bytes(b"v".to_vec().into()));
     item
 }
 
@@ -21,12 +21,12 @@ fn read() -> ChangesRead {
         let keys = if at == 0 { BTreeSet::from(["k".to_owned()]) } else { BTreeSet::new() };
         ReplicaChanges {
             node: *node,
-            reach: Some((ActorId(at as u64 + 1), 10)),
+            reach: Some((WriterId(at as u64 + 1), 10)),
             since: RowsSince::Recent(keys),
         }
     };
     let replicas = NODES.iter().enumerate().map(replica).collect();
-    let seen = SeenMarker { seen: (1..=3).map(|actor| (ActorId(actor), 4)).collect() };
+    let seen = SeenMarker { seen: (1..=3).map(|writer| (WriterId(writer), 4)).collect() };
     ChangesRead::new(
         KeyRange::all(),
         seen,
@@ -69,7 +69,7 @@ fn items_are_read_at_every_replica_that_the_marker_covers() {
     let mut read = read();
     assert_eq!(read.next_page(), [Effect::Read(NODES.to_vec(), vec![key()])]);
     assert_eq!(step_with_doubt(&mut read, returned(&NODES)), [page()]);
-    assert_eq!(read.marker().seen, [(ActorId(1), 10), (ActorId(2), 10), (ActorId(3), 10)]);
+    assert_eq!(read.marker().seen, [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 10)]);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_replica_that_is_lost_before_the_first_page_is_not_covered_by_the_marker() {
     read.next_page();
     let others = NODES[..2].to_vec();
     assert_eq!(read.step(Event::Read(Err(NODES[2]))), [Effect::Read(others, vec![key()])]);
-    assert_eq!(read.marker().seen, [(ActorId(1), 10), (ActorId(2), 10), (ActorId(3), 4)]);
+    assert_eq!(read.marker().seen, [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 4)]);
     assert_eq!(read.step(Event::Read(Err(NODES[1]))), [Effect::Unavailable]);
 }
 
@@ -140,5 +140,5 @@ fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
     read.step(Event::Listed(vec![Some(ChangedKeys::default()), None]));
     let effects = read.step(Event::Listed(vec![Some(ChangedKeys::default())]));
     assert_eq!(effects, [Effect::Read(new[..2].to_vec(), vec![key()])]);
-    assert_eq!(read.marker().seen, [(ActorId(1), 10)]);
+    assert_eq!(read.marker().seen, [(WriterId(1), 10)]);
 }

@@ -4,7 +4,7 @@ use crate::range_read::merge::{ReplicaPage, merge_pages};
 use proptest::prelude::*;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use troupe_base::ids::{ActorId, SortKey};
+use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::range::KeyRange;
 
@@ -87,7 +87,7 @@ fn expected(
     (rows, rest.into_iter().next().map(|(key, _)| key))
 }
 
-/// Writes at random replicas. Each mints under its own actor id, and may then receive the others' writes.
+/// Writes at random replicas. Each mints under its own writer id, and may then receive the others' writes.
 fn sources() -> impl Strategy<Value = Vec<Source>> {
     let write = (0..3_usize, "[a-c]{1,2}", any::<bool>(), any::<bool>(), 0..3_usize);
     (1..=3_usize, proptest::collection::vec(write, 0..40)).prop_map(|(count, writes)| {
@@ -97,7 +97,7 @@ fn sources() -> impl Strategy<Value = Vec<Source>> {
             let item = sources[at].entry(key.clone()).or_default();
             let context = if has_token { item.token_context() } else { Context::empty() };
             let value = if is_delete { Value::Tombstone } else { Value::Bytes(vec![time as u8; 3].into()) };
-            item.write(Dot { actor: ActorId(at as u64), time }, &context, value);
+            item.write(Dot { writer: WriterId(at as u64), time }, &context, value);
             let sent = item.clone();
             sources[heard_by % count].entry(key).or_default().merge(&sent);
         }
@@ -136,7 +136,7 @@ fn source(keys: &[(&str, Option<&'static str>)]) -> Source {
     let item = |time, value: Option<&'static str>| {
         let mut item = Item::empty();
         let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-        item.write(Dot { actor: ActorId(1), time }, &Context::empty(), value);
+        item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
         item
     };
     (1..).zip(keys).map(|(time, (key, value))| ((*key).to_owned(), item(time, *value))).collect()

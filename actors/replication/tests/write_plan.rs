@@ -23,7 +23,7 @@ fn no_node_coordinates_a_write_before_there_is_a_layout() {
     assert_eq!(refused, Some(WriteError::NoLayout));
 }
 
-/// A replica without the new layout version knows only nodes 1 to 3, and would take the actors of nodes 4 and 5 for
+/// A replica without the new layout version knows only nodes 1 to 3, and would take the writer ids of nodes 4 and 5 for
 /// ended ones.
 #[test]
 fn a_replica_that_is_still_receiving_a_shard_coordinates_no_write() {

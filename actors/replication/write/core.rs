@@ -107,7 +107,7 @@ pub fn candidates(
 /// The plan of a write that `node` coordinates.
 ///
 /// Only members of the read set mint dots, because every node has acknowledged the layout version that names them. A
-/// replica that did not know the minting node would find no owner for its actor, close the actor, and take its new
+/// replica that did not know the minting node would find no owner for its writer id, close the writer id, and take its new
 /// values for dead.
 ///
 /// # Errors

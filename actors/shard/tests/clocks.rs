@@ -1,26 +1,26 @@
-//! What raises a shard clock, and what ends an actor.
+//! What raises a shard clock, and what ends a writer id.
 
 use super::*;
 use crate::{Moment, PeerSide, RoundEnd, ShardClock};
 use std::collections::BTreeSet;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::CLOSED;
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
-const OWN: ActorId = ActorId(1);
-const OF_B: ActorId = ActorId(2);
-const OF_C: ActorId = ActorId(3);
-/// An actor that no replica mints under any more.
-const ENDED: ActorId = ActorId(9);
+const OWN: WriterId = WriterId(1);
+const OF_B: WriterId = WriterId(2);
+const OF_C: WriterId = WriterId(3);
+/// A writer id that no replica mints under any more.
+const ENDED: WriterId = WriterId(9);
 
 fn clock() -> ShardClock {
     ShardClock::open(Context::empty(), OWN, 0, &[])
 }
 
-fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
-    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
+fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
+    PeerSide { peer, writer, committed, is_complete: true, finished: 0 }
 }
 
 fn end(began: Moment, side: PeerSide) -> RoundEnd {
@@ -61,10 +61,10 @@ fn the_own_entry_is_what_is_committed() {
     assert_eq!(clock.strips_by().time_of(OWN), 4);
 }
 
-/// It takes two rounds with each other replica: the first shows that it does not own the actor, the second brings its
+/// It takes two rounds with each other replica: the first shows that it does not own the writer id, the second brings its
 /// values.
 #[test]
-fn an_ended_actor_is_closed_after_a_second_round_with_every_replica() {
+fn an_ended_writer_is_closed_after_a_second_round_with_every_replica() {
     let mut clock = clock();
     clock.observe(ENDED);
     let rounds = [side(B, OF_B, 1), side(C, OF_C, 1), side(B, OF_B, 1), side(C, OF_C, 1)];
@@ -77,7 +77,7 @@ fn an_ended_actor_is_closed_after_a_second_round_with_every_replica() {
 }
 
 #[test]
-fn an_actor_that_a_replica_still_uses_is_never_closed() {
+fn a_writer_that_a_replica_still_uses_is_never_closed() {
     let mut clock = clock();
     clock.observe(OF_B);
     for _ in 0..9 {
@@ -88,10 +88,10 @@ fn an_actor_that_a_replica_still_uses_is_never_closed() {
 }
 
 #[test]
-fn a_round_that_began_before_the_end_of_an_actor_does_not_count() {
+fn a_round_that_began_before_the_end_of_a_writer_does_not_count() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 5, &[]);
     let early = clock.moment();
-    clock.actor_begins(ActorId(4));
+    clock.writer_begins(WriterId(4));
     assert_eq!(clock.advertised().time_of(OWN), 5);
     round(&mut clock, early, side(B, OF_B, 1));
     round_now(&mut clock, side(C, OF_C, 1));
@@ -101,7 +101,7 @@ fn a_round_that_began_before_the_end_of_an_actor_does_not_count() {
 }
 
 #[test]
-fn a_round_with_an_incomplete_replica_closes_no_actor() {
+fn a_round_with_an_incomplete_replica_closes_no_writer() {
     let closed = || {
         let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
         round_now(&mut clock, PeerSide { is_complete: false, ..side(B, OF_B, 1) });
@@ -109,14 +109,14 @@ fn a_round_with_an_incomplete_replica_closes_no_actor() {
         clock.advertised().time_of(ENDED) == CLOSED
     };
     assert!(!closed());
-    turn_on(Some(Mutation::IncompleteReplicaClosesActors));
+    turn_on(Some(Mutation::IncompleteReplicaClosesWriters));
     let is_found = closed();
     turn_on(None);
     assert!(is_found);
 }
 
 #[test]
-fn an_actor_is_closed_by_no_round_that_missed_values_of_it() {
+fn a_writer_is_closed_by_no_round_that_missed_values_of_it() {
     let closed = || {
         let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
         let early = RoundEnd { under_way: [ENDED].into(), ..end(clock.moment(), side(B, OF_B, 1)) };
@@ -150,7 +150,7 @@ fn a_request_of_a_peer_raises_the_clock_and_closes_nothing() {
 fn a_sole_replica_closes_what_has_ended() {
     let mut clock = ShardClock::open(Context::empty(), OWN, 0, &[ENDED]);
     clock.observe(OF_B);
-    clock.close_ended_actors();
+    clock.close_ended_writers();
     assert_eq!(clock.strips_by().time_of(ENDED), CLOSED);
     assert_eq!(clock.strips_by().time_of(OF_B), 0, "B may be a replica again, in a version that comes later");
 }
@@ -162,7 +162,7 @@ fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
     let mut clock = clock();
     round_now(&mut clock, side(B, OF_B, 7));
     let began = clock.moment();
-    clock.reset(ActorId(4));
+    clock.reset(WriterId(4));
     assert!(!clock.is_of_this_copy(began), "it was with the copy before");
     assert_eq!(clock.advertised(), Context::empty());
     assert!(clock.is_of_this_copy(clock.moment()));
@@ -174,7 +174,7 @@ fn a_round_with_a_removed_copy_does_not_count_for_the_next_copy() {
 fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
     let mut clock = clock();
     for crash in 0..10 {
-        round_now(&mut clock, side(B, ActorId(100 + crash), 0));
+        round_now(&mut clock, side(B, WriterId(100 + crash), 0));
         round_now(&mut clock, side(C, OF_C, 0));
     }
     assert_eq!(clock.advertised(), Context::empty());

@@ -3,7 +3,7 @@
 use super::writes::{batch, item_write};
 use super::*;
 use proptest::prelude::*;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::ETag;
 
 fn write_if(request: u64, condition: Condition, stored: Option<&Item<'static>>) -> Request {
@@ -16,7 +16,7 @@ fn item_of(values: &[Option<&'static [u8]>]) -> Item<'static> {
     let mut item = Item::empty();
     for (time, value) in (1..).zip(values) {
         let value = value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
-        item.write(Dot { actor: ActorId(time), time }, &Context::empty(), value);
+        item.write(Dot { writer: WriterId(time), time }, &Context::empty(), value);
     }
     item
 }
@@ -111,31 +111,31 @@ fn receipts_come_in_the_order_of_the_client_and_only_on_request() {
 }
 
 proptest! {
-    /// Each step is a writer, the actor that coordinates it, whether it reads first, and whether it deletes.
+    /// Each step is a client, the writer id that coordinates it, whether it reads first, and whether it deletes.
     #[test]
     fn a_receipt_covers_no_value_of_another_writer(
         steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
     ) {
         let writes: Vec<ItemWrite> = steps.iter().map(|_| item_write("k", &Context::empty(), b"v")).collect();
         let (mut item, mut tokens) = (Item::empty(), [Context::empty(), Context::empty(), Context::empty()]);
-        for ((time, (writer, actor, reads, deletes)), write) in (1..).zip(steps).zip(writes) {
-            let context = if reads { item.token_context() } else { tokens[writer].clone() };
+        for ((time, (client, writer, reads, deletes)), write) in (1..).zip(steps).zip(writes) {
+            let context = if reads { item.token_context() } else { tokens[client].clone() };
             let value = if deletes { Value::Tombstone } else { write.value.clone() };
             let write = ItemWrite { context, value, ..write };
             let mut new = item.clone();
-            let mint = |_: &Context, _: &Item<'_>| Dot { actor: ActorId(actor), time };
+            let mint = |_: &Context, _: &Item<'_>| Dot { writer: WriterId(writer), time };
             let dot = write.apply(&mut new, &ShardLimits::default(), NOW.into(), mint).unwrap();
             let receipt = write.receipt(dot, &new);
             let others: Vec<Dot> =
                 new.siblings().filter(|(other, value)| *other != dot && value.bytes().is_some()).map(|(dot, _)| dot).collect();
             prop_assert!(others.iter().all(|other| !receipt.context.covers(*other)));
-            prop_assert_eq!(receipt.context.covers(dot), others.iter().all(|other| other.actor != dot.actor));
+            prop_assert_eq!(receipt.context.covers(dot), others.iter().all(|other| other.writer != dot.writer));
             if new.sibling_count() == 1 {
                 prop_assert_eq!((&receipt.context, receipt.etag), (&new.token_context(), new.etag()));
             } else if !others.is_empty() {
                 prop_assert_ne!(receipt.etag, new.etag());
             }
-            (tokens[writer], item) = (receipt.context, new.into_owned());
+            (tokens[client], item) = (receipt.context, new.into_owned());
         }
     }
 }
@@ -147,7 +147,7 @@ fn a_heartbeat_that_repeats_its_value_is_never_refused() {
         let value = Value::until(bytes.into(), troupe_causality::Expiry::at(until));
         let write = ItemWrite { value, ..item_write("k", &Context::empty(), b"") };
         let mut new = item.borrowed();
-        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { actor: ActorId(1), time })?;
+        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { writer: WriterId(1), time })?;
         Ok::<_, WriteError>(new.into_owned())
     };
     let item = (1..=6).fold(Item::empty(), |item, time| beat(&item, time, b"up", 100 + time).unwrap());

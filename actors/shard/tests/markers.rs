@@ -3,13 +3,13 @@
 use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::SeenMarker;
 use troupe_store::StoredItem;
 use troupe_store::range::KeyRange;
 
-const THEIRS: ActorId = ActorId(77);
+const THEIRS: WriterId = WriterId(77);
 
 /// A replica and its disk, which commits every batch at once.
 #[derive(Clone)]
@@ -109,7 +109,7 @@ fn open(meta: Option<ShardMeta>, epoch: u64) -> ShardCore {
 
 fn theirs(time: u64) -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { actor: THEIRS, time }, &Context::empty(), Value::Bytes(b"t".as_slice().into()));
+    item.write(Dot { writer: THEIRS, time }, &Context::empty(), Value::Bytes(b"t".as_slice().into()));
     item
 }
 
@@ -126,7 +126,7 @@ fn a_merge_that_only_removes_a_value_is_reported_to_a_marker_that_lags() {
     replica.merge("k", &theirs(5));
     let marker = replica.marker();
     let mut removed = Item::empty();
-    removed.write(Dot { actor: THEIRS, time: 5 }, &mine, Value::Bytes(b"t".as_slice().into()));
+    removed.write(Dot { writer: THEIRS, time: 5 }, &mine, Value::Bytes(b"t".as_slice().into()));
     replica.merge("k", &removed);
     assert_eq!(replica.rows["k"].item.sibling_count(), 1);
     overflow_recent_changes(&mut replica);
@@ -195,7 +195,7 @@ fn is_refused_after_a_restore(ahead_ms: u64, restored_at_ms: u64, mutation: Opti
     let mut replica = Replica::new();
     replica.write("a");
     let image = replica.meta.clone();
-    let seen = replica.marker().positions().map(|(actor, time)| (actor, time + ahead_ms)).collect();
+    let seen = replica.marker().positions().map(|(writer, time)| (writer, time + ahead_ms)).collect();
     let marker = SeenMarker { seen }.issued_at(NOW);
     let limits = ShardLimits { restored_at_ms, ..ShardLimits::default() };
     let restored = ShardCore::open(index(), NODE, image, Epoch(2), limits, FENCE, [8; 32]);

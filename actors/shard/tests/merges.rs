@@ -7,7 +7,7 @@ mod under_way;
 use super::*;
 use crate::{Moment, PeerSide, Removal, RoundEnd};
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::Layout;
 use troupe_store::{Position, ShardState, StoredItem};
@@ -15,8 +15,8 @@ use troupe_test_kit::layouts::versions;
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
-/// Another replica's actor.
-const THEIRS: ActorId = ActorId(77);
+/// Another replica's writer id.
+const THEIRS: WriterId = WriterId(77);
 
 /// A replica and its disk.
 struct Replica {
@@ -102,13 +102,13 @@ fn item_write(key: &str) -> ItemWrite {
     write(0, key, &Context::empty(), b"", None).writes.remove(0)
 }
 
-fn context(pairs: &[(ActorId, u64)]) -> Context {
+fn context(pairs: &[(WriterId, u64)]) -> Context {
     Context::from_ascending(pairs.to_vec()).unwrap()
 }
 
-fn value(actor: ActorId, time: u64, text: &'static [u8]) -> Item<'static> {
+fn value(writer: WriterId, time: u64, text: &'static [u8]) -> Item<'static> {
     let mut item = Item::empty();
-    item.write(Dot { actor, time }, &Context::empty(), Value::Bytes(text.into()));
+    item.write(Dot { writer, time }, &Context::empty(), Value::Bytes(text.into()));
     item
 }
 
@@ -134,8 +134,8 @@ fn round(side: PeerSide, began: Moment) -> Event {
     })
 }
 
-fn side(peer: NodeId, actor: ActorId, committed: u64) -> PeerSide {
-    PeerSide { peer, actor, committed, is_complete: true, finished: 0 }
+fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
+    PeerSide { peer, writer, committed, is_complete: true, finished: 0 }
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn more_values_than_a_client_may_write_are_merged() {
     let mut replica = Replica::new();
     let mut many = Item::empty();
     for time in 1..20 {
-        many.write(Dot { actor: THEIRS, time }, &Context::empty(), Value::Bytes(vec![time as u8].into()));
+        many.write(Dot { writer: THEIRS, time }, &Context::empty(), Value::Bytes(vec![time as u8].into()));
     }
     replica.merge(&states("k", &many, Context::empty()));
     assert_eq!(replica.commit(), vec![ok(1)]);
@@ -198,7 +198,7 @@ fn a_value_that_was_overwritten_here_does_not_come_back_with_a_late_message() {
     assert_eq!(replica.merge(&late), vec![ok(3)]);
     assert_eq!(values(&replica.row("k")), [b"new"]);
 
-    // Once this replica has everything that the actor's node committed, the clock covers the actor and the item can
+    // Once this replica has everything that the writer id's node committed, the clock covers the writer id and the item can
     // drop its entry.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
@@ -249,24 +249,24 @@ fn states_are_sent_whole_and_with_the_clock_that_stripped_them() {
     assert_eq!(*peers, [B, C]);
     assert_eq!(values(&states.items[0].item()), [b"one", b"two"]);
     let clock = replica.core.clock();
-    assert_eq!(states.clock, context(&[(clock.actor(), NOW.0)]), "of the own actor what is committed");
+    assert_eq!(states.clock, context(&[(clock.writer(), NOW.0)]), "of the own writer what is committed");
     assert_eq!(*states, States { clock: clock.advertised(), items: states.items.clone() });
 }
 
 /// The disk was rolled back without the store noticing, or a batch was refused after it was sent.
 #[test]
-fn a_merged_unknown_dot_of_the_own_actor_retires_it_and_is_kept() {
+fn a_merged_unknown_dot_of_the_own_writer_retires_it_and_is_kept() {
     let mut replica = Replica::new();
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     replica.merge(&states("k", &value(mine, 500, b"lost"), Context::empty()));
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"lost"]);
-    assert_ne!(replica.core.clock().actor(), mine);
+    assert_ne!(replica.core.clock().writer(), mine);
 
     let mut replica = Replica::new();
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     replica.merge(&states("k", &value(THEIRS, 5, b"v"), context(&[(THEIRS, 4), (mine, 500)])));
-    assert_ne!(replica.core.clock().actor(), mine, "their clock knows of dots of mine that were lost");
+    assert_ne!(replica.core.clock().writer(), mine, "their clock knows of dots of mine that were lost");
 }
 
 /// The lane refused a merge, and will also refuse the write queued behind it. Peers already have that write, so a write
@@ -274,7 +274,7 @@ fn a_merged_unknown_dot_of_the_own_actor_retires_it_and_is_kept() {
 #[test]
 fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let mut replica = Replica::new();
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     replica.merge(&states("other", &value(THEIRS, 5, b"theirs"), Context::empty()));
     replica.write("k", &Context::empty(), b"one");
     let full = PersistError::Full(CommitError::DiskFull);
@@ -284,19 +284,19 @@ fn a_write_does_not_cover_an_earlier_one_that_only_peers_hold() {
     let mut sent = states.items[0].item().into_owned();
     sent.fill(&states.clock);
     assert_eq!(values(&sent), [b"two"]);
-    assert!(sent.branches().iter().all(|branch| branch.actor != mine), "{sent:?}");
+    assert!(sent.branches().iter().all(|branch| branch.writer != mine), "{sent:?}");
 }
 
 #[test]
-fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_actor() {
+fn a_batch_that_was_refused_here_and_sent_to_peers_retires_the_writer() {
     let mut replica = Replica::new();
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     let effects = replica.write("k", &Context::empty(), b"sent");
     let [Effect::SendMerge { states, .. }, ..] = effects.as_slice() else { panic!("{effects:?}") };
     replica.pending.clear();
     let outcome = Err(PersistError::Full(CommitError::MapFull));
     replica.step(Event::Persisted { batch: BatchId(0), outcome });
-    assert_ne!(replica.core.clock().actor(), mine);
+    assert_ne!(replica.core.clock().writer(), mine);
     // The peers have the write, and send it back.
     replica.merge(states);
     replica.commit();
@@ -371,10 +371,10 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     let sent = states("k", &value(THEIRS, 5, b"v"), Context::empty());
     replica.merge(&sent);
     assert!(replica.row("k").is_empty(), "whatever is missing was overwritten");
-    let actor = replica.core.clock().actor();
+    let writer = replica.core.clock().writer();
     replica.step(Event::Distrusted);
     assert!(!replica.core.status().may_vote());
-    assert_ne!(replica.core.clock().actor(), actor);
+    assert_ne!(replica.core.clock().writer(), writer);
     replica.merge(&sent);
     replica.commit();
     assert_eq!(values(&replica.row("k")), [b"v"]);

@@ -4,7 +4,7 @@ use super::*;
 use crate::message::{MalformedMerge, MergeAnswer, MergeRequest};
 use bytes::Bytes;
 use proptest::prelude::*;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_base::limits::MERGES_PER_MESSAGE_MAX;
 
 fn state(key: &str, encoded: &[u8]) -> ItemState {
@@ -13,14 +13,14 @@ fn state(key: &str, encoded: &[u8]) -> ItemState {
 }
 
 fn states(items: Vec<ItemState>) -> States {
-    let clock = Context::from_ascending(vec![(ActorId(5), 300), (ActorId(9), u64::MAX)]).unwrap();
+    let clock = Context::from_ascending(vec![(WriterId(5), 300), (WriterId(9), u64::MAX)]).unwrap();
     States { clock, items }
 }
 
 #[test]
 fn the_bytes_of_a_merge_never_change() {
     let mut item = Item::empty();
-    item.write(Dot { actor: ActorId(5), time: 3 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+    item.write(Dot { writer: WriterId(5), time: 3 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
     let states = states(vec![state("k", &item.encode()), state("l", &Item::empty().encode())]);
     let bucket = "01".repeat(32);
     let expected = [
@@ -54,7 +54,7 @@ fn the_bytes_of_a_merge_never_change() {
 fn a_merge_is_as_long_after_many_crashes_as_after_one() {
     let encoded = |crashes: u64| {
         let mut states = states(Vec::new());
-        (1..crashes).for_each(|crash| _ = states.clock.raise(ActorId(100 + crash), u64::MAX));
+        (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(100 + crash), u64::MAX));
         let short = crate::short_clock::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short)
     };
@@ -73,7 +73,7 @@ fn the_bytes_of_an_answer_never_change() {
     check(MergeAnswer::Refused(WriteError::InsufficientStorage(None)), "0104");
     check(MergeAnswer::Refused(WriteError::NotHere), "0107");
     check(MergeAnswer::Refused(WriteError::Unknown(UnknownCause::Remote)), "010b");
-    check(MergeAnswer::OtherClosedActors(vec![ActorId(5), ActorId(9)]), "02020509");
+    check(MergeAnswer::OtherClosedWriters(vec![WriterId(5), WriterId(9)]), "02020509");
 }
 
 #[test]

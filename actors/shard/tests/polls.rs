@@ -1,7 +1,7 @@
 //! Which pollers are woken, and which changes a range reader receives.
 
 use super::*;
-use troupe_base::ids::{ActorId, PartitionHash};
+use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_causality::SeenMarker;
 use troupe_store::range::KeyRange;
 
@@ -78,27 +78,27 @@ fn a_refused_write_wakes_no_poller() {
     assert_eq!(effects, vec![Effect::Answer { request: RequestId(1), outcome: Err(full.into()) }]);
 }
 
-fn meta(actors: &[u64], watermark: u64) -> ShardMeta {
-    ShardMeta::new(Epoch(1), actors.iter().copied().map(ActorId).collect(), watermark)
+fn meta(writers: &[u64], watermark: u64) -> ShardMeta {
+    ShardMeta::new(Epoch(1), writers.iter().copied().map(WriterId).collect(), watermark)
 }
 
 fn reopened(meta: ShardMeta, epoch: u64) -> ShardCore {
     ShardCore::open(index(), NODE, Some(meta), Epoch(epoch), ShardLimits::default(), FENCE, [9; 32])
 }
 
-fn since(shard: &ShardCore, actor: u64, time: u64) -> Since {
-    let marker = SeenMarker { seen: vec![(ActorId(actor), time)] };
+fn since(shard: &ShardCore, writer: u64, time: u64) -> Since {
+    let marker = SeenMarker { seen: vec![(WriterId(writer), time)] };
     shard.changes(NOW, watched_partition(), &KeyRange::all(), &marker).unwrap().since
 }
 
 #[test]
-fn a_marker_of_an_actor_that_the_shard_does_not_know_has_seen_nothing() {
+fn a_marker_of_a_writer_that_the_shard_does_not_know_has_seen_nothing() {
     assert_eq!(since(&shard(), 5, 10), Since::Everything);
     assert_eq!(since(&reopened(meta(&[5], 90), 2), 6, 10), Since::Everything);
 }
 
 #[test]
-fn a_marker_of_an_actor_before_the_previous_one_has_seen_nothing() {
+fn a_marker_of_a_writer_before_the_previous_one_has_seen_nothing() {
     let shard = reopened(meta(&[9, 5, 7], 90), 2);
     assert_eq!(since(&shard, 7, 40), Since::Unseen);
     assert_eq!(since(&shard, 5, 40), Since::Everything);
@@ -144,7 +144,7 @@ fn an_idle_shard_keeps_its_markers_over_clean_restarts() {
 }
 
 #[test]
-fn shards_and_epochs_begin_with_actor_ids_of_their_own() {
+fn shards_and_epochs_begin_with_writer_ids_of_their_own() {
     let reach = |shard: usize, epoch| {
         let shard = ShardIndex::new(shard).unwrap();
         let core = ShardCore::open(shard, NODE, None, Epoch(epoch), ShardLimits::default(), FENCE, [8; 32]);
@@ -152,13 +152,13 @@ fn shards_and_epochs_begin_with_actor_ids_of_their_own() {
             [0]
         .0
     };
-    let mut actors: Vec<_> = (0..1024).flat_map(|shard| [reach(shard, 1), reach(shard, 2)]).collect();
-    actors.sort_unstable();
-    actors.dedup();
-    assert_eq!(actors.len(), 2048);
+    let mut writers: Vec<_> = (0..1024).flat_map(|shard| [reach(shard, 1), reach(shard, 2)]).collect();
+    writers.sort_unstable();
+    writers.dedup();
+    assert_eq!(writers.len(), 2048);
 }
 
-/// An older image is restored and issues a marker. Then a newer image is restored. Both have the same actor id and
+/// An older image is restored and issues a marker. Then a newer image is restored. Both have the same writer id and
 /// watermark, but only the newer one has the writes made in between.
 #[test]
 fn a_marker_of_one_image_has_not_seen_what_only_another_one_holds() {

@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll};
@@ -99,17 +99,19 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     let mut shards = ShardIndex::all();
     let (damaged, intact) = (shards.next().unwrap(), shards.next().unwrap());
-    let actor = 0x7e57_7e57_7e57_7e57_u64;
-    let put =
-        |shard, actor| Write::PutShardMeta { shard, meta: ShardMeta::new(Epoch(1), vec![ActorId(actor)], 5) };
-    store.commit(&mut [put(damaged, actor), put(intact, 1)].iter()).unwrap();
+    let writer = 0x7e57_7e57_7e57_7e57_u64;
+    let put = |shard, writer| Write::PutShardMeta {
+        shard,
+        meta: ShardMeta::new(Epoch(1), vec![WriterId(writer)], 5),
+    };
+    store.commit(&mut [put(damaged, writer), put(intact, 1)].iter()).unwrap();
     store.checkpoint().unwrap();
     drop(store);
     let path = dir.path().join("data.mdb");
     let mut data = std::fs::read(&path).unwrap();
-    let actor = postcard::to_allocvec(&actor).unwrap();
+    let writer = postcard::to_allocvec(&writer).unwrap();
     let places: Vec<usize> =
-        (0..data.len() - actor.len()).filter(|at| data[*at..].starts_with(&actor)).collect();
+        (0..data.len() - writer.len()).filter(|at| data[*at..].starts_with(&writer)).collect();
     assert!(!places.is_empty());
     places.into_iter().for_each(|at| data[at] ^= 1);
     std::fs::write(&path, data).unwrap();
@@ -303,7 +305,7 @@ fn store_with_missing_row() -> (MemoryStore, ShardIndex) {
     let writes = ["hidden", "shown"].map(|key| {
         let ItemWrite { partition, sort_key, value, .. } = write_to("p", key, b"old");
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(9), time: 1 }, &Context::empty(), value);
+        item.write(Dot { writer: WriterId(9), time: 1 }, &Context::empty(), value);
         Write::put_item(partition, sort_key, Position(1), &Item::empty(), &item)
     });
     store.commit(&mut writes.iter()).unwrap();

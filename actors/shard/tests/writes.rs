@@ -1,8 +1,8 @@
 //! What is stored, in which order, and what is not.
 
 use super::*;
-use troupe_base::ids::ActorId;
-use troupe_base::limits::{SHARD_WRITES_IN_FLIGHT_MAX, TOKEN_ACTORS_MAX, WATERMARK_STEP_MS};
+use troupe_base::ids::WriterId;
+use troupe_base::limits::{SHARD_WRITES_IN_FLIGHT_MAX, TOKEN_WRITERS_MAX, WATERMARK_STEP_MS};
 use troupe_store::{FailureCause, Position};
 
 /// A request of several writes to keys of one partition.
@@ -26,11 +26,11 @@ fn a_batch_is_one_transaction_of_whole_items_and_the_watermark() {
     let none = Context::empty();
     let effects = shard.feed(NOW, batch(1, &[("a", &none, b"1"), ("b", &none, b"22"), ("a", &none, b"333")]));
 
-    let actor = stored_item(&effects).token_context().pairs()[0].0;
+    let writer = stored_item(&effects).token_context().pairs()[0].0;
     let item = |writes: &[(u64, &'static [u8])]| {
         let mut item = Item::empty();
         for &(time, value) in writes {
-            item.write(Dot { actor, time }, &Context::empty(), Value::Bytes(value.into()));
+            item.write(Dot { writer, time }, &Context::empty(), Value::Bytes(value.into()));
         }
         item
     };
@@ -38,7 +38,7 @@ fn a_batch_is_one_transaction_of_whole_items_and_the_watermark() {
         let ItemWrite { partition, sort_key, .. } = item_write(key, &Context::empty(), b"");
         Write::put_item(partition, sort_key, Position(changed), &Item::empty(), item)
     };
-    let meta = ShardMeta::new(Epoch(1), vec![actor], 1_002 + WATERMARK_STEP_MS);
+    let meta = ShardMeta::new(Epoch(1), vec![writer], 1_002 + WATERMARK_STEP_MS);
     let writes = vec![
         put("a", 1_001, &item(&[(1_000, b"1"), (1_001, b"333")])),
         put("b", 1_002, &item(&[(1_002, b"22")])),
@@ -84,7 +84,7 @@ fn a_write_builds_on_the_stored_item_unless_the_overlay_has_a_newer_one() {
     let mut shard = shard();
     let mut stored = Item::empty();
     stored.write(
-        Dot { actor: ActorId(3), time: 7 },
+        Dot { writer: WriterId(3), time: 7 },
         &Context::empty(),
         Value::Bytes(b"old".as_slice().into()),
     );
@@ -150,13 +150,13 @@ fn more_writes_in_flight_than_the_limit_are_refused_unminted() {
     );
 }
 
-/// An item keeps the entries that say which dots of other actors are dead. Its token names only live dots.
+/// An item keeps the entries that say which dots of other writer ids are dead. Its token names only live dots.
 #[test]
 fn no_item_outgrows_its_own_token() {
     let mut shard = shard();
     for round in 0..4 {
-        let actors = (0..TOKEN_ACTORS_MAX as u64).map(|n| (ActorId(1 + round * 1_000 + n), 9));
-        let foreign = Context::from_ascending(actors.collect()).unwrap();
+        let writers = (0..TOKEN_WRITERS_MAX as u64).map(|n| (WriterId(1 + round * 1_000 + n), 9));
+        let foreign = Context::from_ascending(writers.collect()).unwrap();
         let item = stored_item(&shard.feed(NOW, write(round, "k", &foreign, b"v", None)));
         assert_eq!(item.token_context().pairs().len(), 1);
         shard.feed(NOW, write(round, "k", &item.token_context(), b"w", None));

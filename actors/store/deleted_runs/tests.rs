@@ -8,7 +8,7 @@ use crate::{CommitError, Epoch, Position, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 use troupe_causality::{Context, Dot, Item, Value};
 
@@ -105,7 +105,7 @@ impl Queue {
         let (old, mut new) = (self.items.remove(&name(number)).unwrap_or_default(), Item::empty());
         if row != NewRow::Removed {
             let value = if row == NewRow::Value { Value::Bytes(b"job".into()) } else { Value::Tombstone };
-            new.write(Dot { actor: ActorId(1), time: self.time }, &Context::empty(), value);
+            new.write(Dot { writer: WriterId(1), time: self.time }, &Context::empty(), value);
             self.items.insert(name(number), new.clone());
         }
         let sort_key = SortKey::new(&name(number)).unwrap();

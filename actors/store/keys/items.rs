@@ -200,7 +200,7 @@ pub(crate) fn bounds(partition: PartitionHash, range: &KeyRange) -> (Bound<Vec<u
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot, Item, Value};
 
     fn key(partition: [u8; 16], sort_key: &str) -> Vec<u8> {
@@ -219,11 +219,11 @@ mod tests {
         let mut item = Item::empty();
         let context = Context::empty();
         item.write(
-            Dot { actor: ActorId(0x0102), time: 300 },
+            Dot { writer: WriterId(0x0102), time: 300 },
             &context,
             Value::Bytes(b"ab".as_slice().into()),
         );
-        item.write(Dot { actor: ActorId(0x0102), time: 301 }, &context, Value::Tombstone);
+        item.write(Dot { writer: WriterId(0x0102), time: 301 }, &context, Value::Tombstone);
         assert_eq!(hex::encode(item.encode()), "0102010000000000000002ac0201026162ad0200");
         let row = ItemRow::new(PartitionHash([7; 16]), &SortKey::new("s").unwrap(), Position(301), &item);
         assert_eq!(
@@ -236,7 +236,7 @@ mod tests {
     fn the_bytes_of_a_row_with_out_of_line_values_never_change() {
         let mut item = Item::empty();
         let empty = Value::Bytes(b"".as_slice().into());
-        item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), empty);
+        item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), empty);
         let references = vec![OutOfLineValue { sibling: 0, checksum: 0x0102_0304 }];
         let row = encode_out_of_line(b"key", Position(301), &references, &item);
         assert_eq!(
@@ -269,7 +269,7 @@ mod tests {
         fn a_row_is_read_as_it_was_written(partition: [u8; 16], name in "\\PC{1,20}", time in 1..u64::MAX, at: u64) {
             let (key, sort_key) = (key(partition, &name), SortKey::new(&name).unwrap());
             let mut item = Item::empty();
-            item.write(Dot { actor: ActorId(1), time }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
             let row = ItemRow::new(PartitionHash(partition), &sort_key, Position(at), &item);
             let encoded = row.item();
             prop_assert_eq!(Item::decode(&encoded), Some(item.clone()));
@@ -283,7 +283,7 @@ mod tests {
         ) {
             let sort_key = SortKey::new("s").unwrap();
             let mut item = Item::empty();
-            item.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+            item.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
             let row = ItemRow::new(PartitionHash([7; 16]), &sort_key, Position(1), &item);
             prop_assert!(decode(&key([7; 16], "t"), row.as_bytes()).is_err());
             let mut damaged = row.as_bytes().to_vec();

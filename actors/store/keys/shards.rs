@@ -1,7 +1,7 @@
 //! Shard metadata, and the registers of conditional writes.
 //!
 //! ```text
-//! shard u16 BE  →  postcard: epoch varint, actors [varint], watermark varint, clock [(actor varint, time varint)],
+//! shard u16 BE  →  postcard: epoch varint, writer ids [varint], watermark varint, clock [(writer id varint, time varint)],
 //!                           state u8, collected_upto varint
 //!                  ‖ CRC32C of key and all before, u32 BE
 //! ff ‖ shard u16 BE  →  the shard's encoded register ‖ CRC32C of the shard's number and the register, u32 BE
@@ -11,7 +11,7 @@
 
 use crate::{Epoch, Position, ShardMeta, ShardState};
 use serde::{Deserialize, Serialize};
-use troupe_base::ids::{ActorId, ShardIndex};
+use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_causality::Context;
 
 pub(crate) const NAME: &str = "shards";
@@ -42,12 +42,12 @@ pub(crate) fn shard_of(key: &[u8]) -> Option<ShardIndex> {
 
 /// The fields of [`ShardMeta`] in their stored order.
 #[derive(Serialize, Deserialize)]
-struct ShardRow(Epoch, Vec<ActorId>, u64, Vec<(ActorId, u64)>, ShardState, Position);
+struct ShardRow(Epoch, Vec<WriterId>, u64, Vec<(WriterId, u64)>, ShardState, Position);
 
 /// The row's content.
 pub(crate) fn encode(shard: ShardIndex, meta: &ShardMeta) -> Vec<u8> {
-    let ShardMeta { epoch, actors, watermark, clock, state, collected_upto } = meta;
-    let row = ShardRow(*epoch, actors.clone(), *watermark, clock.pairs().to_vec(), *state, *collected_upto);
+    let ShardMeta { epoch, writers, watermark, clock, state, collected_upto } = meta;
+    let row = ShardRow(*epoch, writers.clone(), *watermark, clock.pairs().to_vec(), *state, *collected_upto);
     let mut bytes = postcard::to_allocvec(&row)
         .expect("a vector takes every byte, and a shard's row is numbers and lists of numbers");
     bytes.extend(checksum(shard, &bytes).to_be_bytes());
@@ -64,10 +64,10 @@ pub(crate) fn decode(shard: ShardIndex, row: &[u8]) -> Option<ShardMeta> {
     if u32::from_be_bytes(*sum) != checksum(shard, body) {
         return None;
     }
-    let (ShardRow(epoch, actors, watermark, clock, state, collected_upto), rest) =
+    let (ShardRow(epoch, writers, watermark, clock, state, collected_upto), rest) =
         postcard::take_from_bytes(body).ok()?;
     let clock = Context::from_ascending(clock).filter(|_| rest.is_empty())?;
-    Some(ShardMeta { epoch, actors, watermark, clock, state, collected_upto })
+    Some(ShardMeta { epoch, writers, watermark, clock, state, collected_upto })
 }
 
 /// Appends the content of a register's row.
@@ -90,10 +90,10 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(key(ShardIndex::new(0x0102).unwrap()), [1, 2]);
-        let clock = Context::from_ascending(vec![(ActorId(1), 2), (ActorId(300), u64::MAX)]).unwrap();
-        let actors = vec![ActorId(300), ActorId(1)];
+        let clock = Context::from_ascending(vec![(WriterId(1), 2), (WriterId(300), u64::MAX)]).unwrap();
+        let writers = vec![WriterId(300), WriterId(1)];
         let (state, collected_upto) = (ShardState::Receiving, Position(300));
-        let meta = ShardMeta { epoch: Epoch(5), actors, watermark: 128, clock, state, collected_upto };
+        let meta = ShardMeta { epoch: Epoch(5), writers, watermark: 128, clock, state, collected_upto };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
         assert_eq!(hex::encode(&row), "0502ac02018001020102ac02ffffffffffffffffff0101ac02283d2671");
@@ -129,11 +129,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_row_is_read_as_it_was_written(
-            epoch: u64, actors: Vec<u64>, watermark: u64, clock: std::collections::BTreeMap<u64, u64>, state in 0..5u8,
+            epoch: u64, writers: Vec<u64>, watermark: u64, clock: std::collections::BTreeMap<u64, u64>, state in 0..5u8,
             collected_upto: u64,
         ) {
-            let actors = actors.into_iter().map(ActorId).collect();
-            let clock = clock.into_iter().map(|(actor, time)| (ActorId(actor), time)).collect();
+            let writers = writers.into_iter().map(WriterId).collect();
+            let clock = clock.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
             let clock = Context::from_ascending(clock).unwrap();
             let states = [
                 ShardState::Live,
@@ -144,7 +144,7 @@ mod tests {
             ];
             let state = states[usize::from(state)];
             let collected_upto = Position(collected_upto);
-            let meta = ShardMeta { epoch: Epoch(epoch), actors, watermark, clock, state, collected_upto };
+            let meta = ShardMeta { epoch: Epoch(epoch), writers, watermark, clock, state, collected_upto };
             let shard = ShardIndex::new(7).unwrap();
             prop_assert_eq!(decode(shard, &encode(shard, &meta)), Some(meta));
         }

@@ -1,7 +1,7 @@
 //! Out-of-line values.
 //!
 //! ```text
-//! hash[16] ‖ sort key ‖ actor u64 BE ‖ time u64 BE  →  the value's bytes
+//! hash[16] ‖ sort key ‖ writer u64 BE ‖ time u64 BE  →  the value's bytes
 //! ```
 //!
 //! A dot identifies one value, so a row is never changed. Its checksum is in the item's row.
@@ -12,18 +12,18 @@ pub(crate) const NAME: &str = "values";
 
 /// The key of the value of `dot` in the item whose row has the key `item`.
 pub(crate) fn key(item: &[u8], dot: Dot) -> Vec<u8> {
-    [item, &dot.actor.0.to_be_bytes(), &dot.time.to_be_bytes()].concat()
+    [item, &dot.writer.0.to_be_bytes(), &dot.time.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let key = key(b"item", Dot { actor: ActorId(0x0102), time: 300 });
+        let key = key(b"item", Dot { writer: WriterId(0x0102), time: 300 });
         assert_eq!(hex::encode(key), "6974656d0000000000000102000000000000012c");
     }
 
@@ -33,8 +33,8 @@ mod tests {
             a in (prop::collection::vec(0..2u8, 0..20), 0..3u64, 0..3u64),
             b in (prop::collection::vec(0..2u8, 0..20), 0..3u64, 0..3u64),
         ) {
-            let key = |(item, actor, time): &(Vec<u8>, u64, u64)| {
-                key(item, Dot { actor: ActorId(*actor), time: *time })
+            let key = |(item, writer, time): &(Vec<u8>, u64, u64)| {
+                key(item, Dot { writer: WriterId(*writer), time: *time })
             };
             prop_assert_eq!(key(&a) == key(&b), a == b);
         }

@@ -7,7 +7,7 @@ use crate::write_set::WriteSet;
 use crate::{Epoch, Position, Snapshot, Store, Write};
 use proptest::prelude::*;
 use std::ops::Bound;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::Context;
 
 fn partition() -> Partition {
@@ -27,7 +27,7 @@ fn with(old: &Item<'static>, time: u64, bytes: usize, covers: bool) -> Item<'sta
     let mut new = old.clone();
     let context = if covers { old.token_context() } else { Context::empty() };
     let value = Value::Bytes(vec![time as u8; bytes].into());
-    new.write(Dot { actor: ActorId(time % 3), time }, &context, value);
+    new.write(Dot { writer: WriterId(time % 3), time }, &context, value);
     new
 }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::LazyLock;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{ActorId, BucketId, NodeId, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_control::layout::Consistency;
 use troupe_shard::{
@@ -60,10 +60,10 @@ enum Requester {
     Round {
         other: usize,
         began: u64,
-        actor: ActorId,
+        writer: WriterId,
         committed: u64,
         is_complete: bool,
-        under_way: BTreeSet<ActorId>,
+        under_way: BTreeSet<WriterId>,
     },
 }
 
@@ -331,8 +331,8 @@ impl Cluster {
         self.writes.push(Promise::default());
         let request = self.asks(at, Requester::Client { write: number });
         self.feed(at, Event::Submit { request, staged });
-        let actor = self.replicas[at].core.clock().actor();
-        let minted = self.replicas[at].pending.back().and_then(|(_, writes)| newest_dot(writes, actor));
+        let writer = self.replicas[at].core.clock().writer();
+        let minted = self.replicas[at].pending.back().and_then(|(_, writes)| newest_dot(writes, writer));
         self.writes[number].dot = minted;
     }
 
@@ -402,12 +402,12 @@ impl Cluster {
     }
 }
 
-fn newest_dot(writes: &[Write], actor: ActorId) -> Option<Dot> {
+fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
     writes.iter().find_map(|write| match write {
         Write::PutItem { row, .. } => {
             let item = row.item();
             let item = Item::decode(&item)?;
-            item.siblings().map(|(dot, _)| dot).filter(|dot| dot.actor == actor).max_by_key(|dot| dot.time)
+            item.siblings().map(|(dot, _)| dot).filter(|dot| dot.writer == writer).max_by_key(|dot| dot.time)
         }
         Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }

@@ -92,7 +92,7 @@ const SCENARIOS: &[Scenario] = &[
         copies: 3,
         before: &[],
         bounds: Bounds { writes: 2, images: 1, steps: 9, ..NONE },
-        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::ActorIdReusedAfterDataLoss],
+        mutations: &[Mutation::RecoveringReplicaVotes, Mutation::WriterIdReusedAfterDataLoss],
     },
     Scenario {
         name: "a second write after a round, and a crash",

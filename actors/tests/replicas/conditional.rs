@@ -4,7 +4,7 @@ use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use futures_util::future::{join, join_all};
 use std::sync::Arc;
 use std::time::Duration;
-use troupe_base::ids::{ActorId, ShardIndex, SortKey};
+use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_replication::conditional::core::leaders;
@@ -45,7 +45,7 @@ impl Cluster {
     async fn leave_open(&self, at: usize, key: &str) {
         let (ballot, mut item) = (RegisterBallot { round: 7, leader: 7 }, Item::empty());
         item.write(
-            Dot { actor: ActorId::REGISTER, time: 5 },
+            Dot { writer: WriterId::REGISTER, time: 5 },
             &Context::empty(),
             Value::Bytes(b"open"[..].into()),
         );

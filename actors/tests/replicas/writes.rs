@@ -1,6 +1,6 @@
 use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
 use std::sync::Arc;
-use troupe_base::ids::{ActorId, SortKey};
+use troupe_base::ids::{SortKey, WriterId};
 use troupe_causality::{CLOSED, Context, Item, Value};
 use troupe_shard::clock::{Moment, PeerSide};
 use troupe_shard::message::{MergeAnswer, MergeRequest};
@@ -146,17 +146,17 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
 }
 
 #[test]
-fn replicas_acknowledge_writes_whichever_actors_each_has_closed() {
+fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
     with_cluster(async |cluster| {
         let shard = partition("pk").shard();
         // Only node 1 can make the quorum.
         cluster.sever(2);
         for (at, closed) in [(0, 1..100), (1, 1..100), (1, 100..110), (0, 105..120)] {
             let (node, peer) = (&cluster.nodes[at], cluster.nodes[2].id);
-            let pairs = closed.clone().map(|actor| (ActorId(actor), CLOSED)).collect();
+            let pairs = closed.clone().map(|writer| (WriterId(writer), CLOSED)).collect();
             let end = RoundEnd {
                 began: Moment(1),
-                side: PeerSide { peer, actor: ActorId(0), committed: 0, is_complete: true, finished: 0 },
+                side: PeerSide { peer, writer: WriterId(0), committed: 0, is_complete: true, finished: 0 },
                 register: Default::default(),
                 others: [peer].into(),
                 under_way: [].into(),
@@ -168,7 +168,7 @@ fn replicas_acknowledge_writes_whichever_actors_each_has_closed() {
                 let key = format!("{at} {closed:?} {write}");
                 cluster.write(0, &key, Context::empty(), "value").await.expect("node 1 stores it");
             }
-            assert_eq!(node.shards.clock(shard).time_of(ActorId(closed.start)), CLOSED);
+            assert_eq!(node.shards.clock(shard).time_of(WriterId(closed.start)), CLOSED);
         }
     });
 }

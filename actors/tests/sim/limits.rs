@@ -8,7 +8,7 @@ pub(crate) const SHARD_LIMITS: ShardLimits = ShardLimits {
     concurrent_values_max: 3,
     item_bytes_max: 16,
     recent_changes_max: 4,
-    actor_history_max: 3,
+    writer_history_max: 3,
     tombstone_delay_ms: 100,
     restored_at_ms: 0,
     proposal_bytes_max: 150,

@@ -3,7 +3,7 @@
 use crate::disk::DiskStore;
 use crate::keyspace::SHARDS;
 use std::collections::BTreeSet;
-use troupe_base::ids::{ActorId, ShardIndex};
+use troupe_base::ids::{ShardIndex, WriterId};
 use troupe_replication::anti_entropy::StoredShards;
 use troupe_shard::{Moment, Register, ReplicaStatus, ShardCore, View};
 use troupe_store::{Store, StoreError, StoreSnapshot};
@@ -29,8 +29,8 @@ impl StoredShards for LocalShards<'_> {
 
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         let clock = self.core(shard).clock();
-        let (actor, committed) = (clock.actor(), clock.committed());
-        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.advertised(), actor, committed })
+        let (writer, committed) = (clock.writer(), clock.committed());
+        Ok(View { snapshot: Store::snapshot(self.store)?, clock: clock.advertised(), writer, committed })
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {
@@ -53,7 +53,7 @@ impl StoredShards for LocalShards<'_> {
         self.core(shard).clock().finished()
     }
 
-    fn under_way(&self, shard: ShardIndex) -> BTreeSet<ActorId> {
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
         self.core(shard).under_way().collect()
     }
 }

@@ -56,7 +56,7 @@ const FIXED_SEEDS_OF_CONDITIONAL_WRITES: [u64; 2] = [100, 6];
 
 /// Seeds of clusters that found a bug.
 const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
-    // An actor was closed while another replica was about to store a value of it, which a reader then saw vanish.
+    // A writer id was closed while another replica was about to store a value of it, which a reader then saw vanish.
     13_139_743_546_631_617_986,
     // The oracle collected a tombstone a second time when its shard was notified of the commit late, and a newer
     // tombstone with it.
@@ -72,7 +72,7 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // a loss and let another node lose rows, so the two waited for each other.
     13_075_280_183_051_942_410,
     // A node gained a shard in a new layout version. A replica that had not received that version closed the node's
-    // actor, and treated its next value as overwritten.
+    // writer id, and treated its next value as overwritten.
     3_520_361_673_507_915_953,
     // A node acked a newer layout version while a write planned by the older one was queued at a busy shard.
     5_519_270_683_101_161_867,
@@ -85,8 +85,8 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
     // A full disk refused a shard's clock, and the process died. The oracle still counted what that clock covered as
     // known.
     8_826_645_530_566_763_432,
-    // A node minted dots under the actor that had received the shard. A replica without the new layout version had
-    // already closed that actor.
+    // A node minted dots under the writer id that had received the shard. A replica without the new layout version had
+    // already closed that writer id.
     183_043_483_158_420_556,
     // Rows that had lost their clock compared equal to those of a replica that knew what they had overwritten. A third
     // replica then brought an older value back.

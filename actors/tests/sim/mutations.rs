@@ -7,7 +7,7 @@ use crate::invariants::{
 use crate::shape::{Part, Shape};
 use troupe_base::mutation::Mutation;
 
-/// The invariants that break when an actor mints a dot a second time.
+/// The invariants that break when a writer id mints a dot a second time.
 const MINTED: &[&str] = &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, tokens::EXACT, rest::SOUND];
 
 /// The same when a shard resumes below the dots or the markers that it gave out.
@@ -16,7 +16,7 @@ const RESUMED: &[&str] =
 
 /// Mutations that a single node catches, each with the invariants of which it must break one.
 pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
-    (Mutation::ActorIdReusedAfterDataLoss, MINTED),
+    (Mutation::WriterIdReusedAfterDataLoss, MINTED),
     (Mutation::UnknownDotOfMineTaken, MINTED),
     (Mutation::WitnessAlwaysTrue, MINTED),
     (Mutation::EndEpochSkipped, MINTED),
@@ -134,11 +134,11 @@ const REMEMBERED: &[&str] = &[
 
 /// Mutations that a cluster catches, each with the invariants of which it must break one. `AnsweredWithoutTheRepair`,
 /// `ClosedOverWhatIsUnderWay`, `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
-/// `IncompleteReplicaClosesActors`, `NewIncarnationNotAnnounced`, `ReceivingReplicaCoordinates` and
-/// `ReceivedUnderTheSameActor` are too rare for it. Other tests cover them.
+/// `IncompleteReplicaClosesWriters`, `NewIncarnationNotAnnounced`, `ReceivingReplicaCoordinates` and
+/// `ReceivedUnderTheSameWriter` are too rare for it. Other tests cover them.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
-        Mutation::ActorIdReusedAfterDataLoss,
+        Mutation::WriterIdReusedAfterDataLoss,
         &[dots::ONCE, dots::ALIVE, of_a_cluster::held::EXACT, of_a_cluster::context::TRUE],
     ),
     (Mutation::OverlayIgnored, &[of_a_cluster::held::EXACT, counters::EXACT]),

@@ -5,7 +5,7 @@
 
 use crate::keyspace::{ITEM_COUNT, ItemIndex};
 use std::collections::BTreeMap;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::{CLOSED, Context, Dot};
 
 /// The most writes that one run tries.
@@ -130,11 +130,11 @@ impl History {
         self.covered.extend(&other.covered);
     }
 
-    /// Marks as overwritten the writes that another replica does not know although it has closed their actor.
+    /// Marks as overwritten the writes that another replica does not know although it has closed their writer id.
     pub(crate) fn bury(&mut self, oracle: &Oracle, known_there: &Writes, closed_there: &Context) {
         for id in self.known.without(known_there).iter() {
             let dot = oracle.tried(id).dot;
-            if dot.is_some_and(|dot| closed_there.time_of(dot.actor) == CLOSED) {
+            if dot.is_some_and(|dot| closed_there.time_of(dot.writer) == CLOSED) {
                 self.covered.insert(id);
             }
         }
@@ -233,9 +233,9 @@ impl Oracle {
         covered
     }
 
-    /// The times of every dot that an actor minted.
-    pub(crate) fn minted(&self, actor: ActorId) -> impl Iterator<Item = u64> {
-        self.by_dot.keys().filter(move |dot| dot.actor == actor).map(|dot| dot.time)
+    /// The times of every dot that a writer id minted.
+    pub(crate) fn minted(&self, writer: WriterId) -> impl Iterator<Item = u64> {
+        self.by_dot.keys().filter(move |dot| dot.writer == writer).map(|dot| dot.time)
     }
 
     /// Every dot that was minted, and for which write.

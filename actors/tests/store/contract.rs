@@ -5,7 +5,7 @@ use crate::counting::counters_equal_a_full_count_whatever_is_written;
 use crate::model::{BUCKET, Model, commit, index, items, key, open_journalled, partition};
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, ShardIndex};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, WriterId};
 use troupe_base::limits::{DELETED_RUN_ROWS_MIN, SORT_KEY_BYTES_MAX};
 use troupe_store::partition::StoredPartition;
 use troupe_store::range::KeyRange;
@@ -350,7 +350,7 @@ fn shard_metadata_is_read_as_it_was_written<S: Store>(open: impl Fn(&Path) -> S)
     let (store, _dir) = fresh(open);
     let [first, last] = [0, 1023].map(|index| ShardIndex::new(index).unwrap());
     assert_eq!(store.snapshot().unwrap().shard_meta(first), Ok(None));
-    let meta = |watermark| ShardMeta::new(Epoch(5), vec![ActorId(1), ActorId(u64::MAX)], watermark);
+    let meta = |watermark| ShardMeta::new(Epoch(5), vec![WriterId(1), WriterId(u64::MAX)], watermark);
     let put = |shard, watermark| Write::PutShardMeta { shard, meta: meta(watermark) };
     commit(&store, &[put(first, 1), put(last, 2), put(first, 3)]);
     let snapshot = store.snapshot().unwrap();

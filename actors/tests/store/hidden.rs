@@ -2,7 +2,7 @@
 //! checksums do.
 
 use crate::model::{Model, commit, key, open_journalled, partition};
-use troupe_base::ids::{ActorId, Partition, ShardIndex};
+use troupe_base::ids::{Partition, ShardIndex, WriterId};
 use troupe_causality::Context;
 use troupe_store::journalled::NodeStore;
 use troupe_store::rows::{Keyspace, RowChange, RowView};
@@ -110,7 +110,7 @@ fn journalled(dir: &std::path::Path) -> (NodeStore, Model) {
     let (store, mut model) = (open_journalled(dir, 1), Model::default());
     for name in ["p", "q", "r"] {
         let shard = partition(name).shard();
-        let meta = ShardMeta { clock: Context::empty(), ..ShardMeta::new(Epoch(1), vec![ActorId(1)], 1) };
+        let meta = ShardMeta { clock: Context::empty(), ..ShardMeta::new(Epoch(1), vec![WriterId(1)], 1) };
         commit(&store, &[Write::PutShardMeta { shard, meta }]);
         commit(&store, &NAMES.map(|sort_key| model.put(name, sort_key, (name != "q").then_some(b"value"))));
         store.checkpoint().unwrap();

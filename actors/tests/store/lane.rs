@@ -6,7 +6,7 @@ use actix::{Arbiter, System};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use troupe_base::ids::{ActorId, ItemKey, Partition, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::journalled::NodeStore;
@@ -25,7 +25,7 @@ fn partition() -> Partition {
 fn put(number: u64) -> Write {
     let mut item = Item::empty();
     let value = Value::Bytes(number.to_be_bytes().to_vec().into());
-    item.write(Dot { actor: ActorId(1), time: number + 1 }, &Context::empty(), value);
+    item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
     let sort_key = SortKey::new(&format!("{number:06}")).unwrap();
     Write::put_item(partition(), sort_key, Position(number), &Item::empty(), &item)
 }
@@ -133,7 +133,7 @@ fn a_batch_after_a_refused_one_is_refused_and_the_next_fence_is_accepted() {
             sender.send(2);
             assert_eq!(answers.next().await, Some((2, Err(PersistError::Fenced))));
             let shard = partition().shard();
-            let meta = ShardMeta::new(Epoch(1), vec![ActorId(1)], 9);
+            let meta = ShardMeta::new(Epoch(1), vec![WriterId(1)], 9);
             sender.send_writes(shard, FENCE.raised(), 3, vec![Write::PutShardMeta { shard, meta }]);
             assert_eq!(answers.next().await, Some((3, Ok(()))));
         },
@@ -217,7 +217,7 @@ fn a_small_write_is_in_the_next_transaction_whatever_large_ones_wait_before_it()
             let large = |number: u64| {
                 let mut item = Item::empty();
                 let value = Value::Bytes(vec![7; 4 << 20].into());
-                item.write(Dot { actor: ActorId(1), time: number + 1 }, &Context::empty(), value);
+                item.write(Dot { writer: WriterId(1), time: number + 1 }, &Context::empty(), value);
                 let of_partition = crate::model::partition(&format!("large-{number}"));
                 let shard = of_partition.shard();
                 let sort_key = SortKey::new("k").unwrap();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::counters::PartitionCounters;
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
@@ -67,7 +67,7 @@ impl Model {
         let mut new = old.clone();
         self.time += 1;
         let value = value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.to_vec().into()));
-        new.write(Dot { actor: ActorId(7), time: self.time }, seen, value);
+        new.write(Dot { writer: WriterId(7), time: self.time }, seen, value);
         let (partition, at) = (partition(partition_name), Position(self.time));
         let write = Write::put_item(partition, SortKey::new(sort_key).unwrap(), at, &old, &new);
         let key = (partition_name.to_owned(), sort_key.to_owned());

@@ -13,7 +13,7 @@ const REPLACED_KEYS: usize = 6;
 const BATCH_KEYS: usize = 5;
 const SIBLINGS_MAX: usize = 40;
 
-/// A dot: an actor id and a time.
+/// A dot: a writer id and a time.
 pub(super) type Dot = (u64, u64);
 
 /// One key: its certain content, and the tokens that were read.
@@ -87,7 +87,7 @@ impl Ledger {
         let before =
             self.known.get(sk).and_then(|known| known.token.as_deref()).map(context_of).unwrap_or_default();
         let moved =
-            context_of(&item.token).into_iter().filter(|(actor, time)| before.get(actor) != Some(time));
+            context_of(&item.token).into_iter().filter(|(writer, time)| before.get(writer) != Some(time));
         self.new_dots.extend(moved);
         self.known.insert(sk.to_owned(), Known { values: item.values, token: Some(item.token) });
     }

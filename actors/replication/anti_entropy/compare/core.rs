@@ -246,7 +246,7 @@ impl EntropyCore {
         };
         let summary = replica.summary(shard)?;
         Ok(Some(ComparisonSide {
-            actor: summary.actor,
+            writer: summary.writer,
             committed: summary.committed,
             // The shard may not have received `Transition::Gained` yet.
             is_complete: summary.may_vote && held.catch_up.task() != ShardTask::Receive,
@@ -272,7 +272,7 @@ impl EntropyCore {
         let FinishedComparison { shard: index, peer, own, theirs, began, is_answer } = outcome;
         let (index, peer, began) = (*index, *peer, *began);
         let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
-        if replica.summary(index)?.actor != own.actor {
+        if replica.summary(index)?.writer != own.writer {
             return Ok(false);
         }
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
@@ -288,7 +288,7 @@ impl EntropyCore {
                 began: own.learned,
                 side: PeerSide {
                     peer,
-                    actor: theirs.actor,
+                    writer: theirs.writer,
                     committed: theirs.committed,
                     is_complete: theirs.is_complete,
                     finished: theirs.finished,
@@ -545,7 +545,7 @@ impl EntropyCore {
             let ComparisonStart { pair, own, theirs, .. } = &start;
             let pair = *pair;
             let rechecks = own.is_complete && theirs.is_complete;
-            let mut round = Round::new(pair.shard, theirs.actor, self.limits.answers, rechecks);
+            let mut round = Round::new(pair.shard, theirs.writer, self.limits.answers, rechecks);
             if !self.has_disk_space(now_ms, pair.peer) {
                 round.stop_pushing();
             }
@@ -805,14 +805,14 @@ impl EntropyCore {
             MergeOutcome::Failed => {}
         }
         let answer = match (outcome, replica.summary(shard)) {
-            (MergeOutcome::Stored, Ok(summary)) => EntropyResponse::Pushed(summary.actor),
-            (MergeOutcome::DiskFull, Ok(summary)) => EntropyResponse::DiskFull(summary.actor),
+            (MergeOutcome::Stored, Ok(summary)) => EntropyResponse::Pushed(summary.writer),
+            (MergeOutcome::DiskFull, Ok(summary)) => EntropyResponse::DiskFull(summary.writer),
             (MergeOutcome::Failed, _) | (_, Err(_)) => EntropyResponse::Declined,
         };
         effects.push(Effect::Reply { request, answer });
     }
 
-    /// The initiator reports that its round has finished. The round counts only if this replica's boot and actor id are
+    /// The initiator reports that its round has finished. The round counts only if this replica's boot and writer id are
     /// unchanged.
     fn finished(
         &mut self,
@@ -824,7 +824,7 @@ impl EntropyCore {
     ) -> EntropyResponse {
         let FinishedComparison { shard, peer, own, .. } = outcome;
         let (shard, peer) = (*shard, *peer);
-        let is_mine = |summary: &ShardSummary| summary.actor == own.actor;
+        let is_mine = |summary: &ShardSummary| summary.writer == own.writer;
         let is_same = began.boot == self.boot && replica.summary(shard).is_ok_and(|now| is_mine(&now));
         if !is_same || !self.serves(shard, peer) {
             return EntropyResponse::Declined;
@@ -842,17 +842,17 @@ impl EntropyCore {
         let Some(shard) = question.shard().filter(|shard| self.serves(*shard, from)) else {
             return Ok(EntropyResponse::Declined);
         };
-        let actor = replica.summary(shard)?.actor;
+        let writer = replica.summary(shard)?.writer;
         let limits = self.limits.answers;
         Ok(match question {
-            EntropyRequest::Segments(_) => EntropyResponse::Segments(actor, replica.segments(shard)?),
+            EntropyRequest::Segments(_) => EntropyResponse::Segments(writer, replica.segments(shard)?),
             EntropyRequest::List(_, spans) => {
-                EntropyResponse::Listed(actor, list(replica, shard, spans, limits)?)
+                EntropyResponse::Listed(writer, list(replica, shard, spans, limits)?)
             }
             EntropyRequest::Digests(_, keys) => {
-                EntropyResponse::Digests(actor, replica.digests(shard, keys)?)
+                EntropyResponse::Digests(writer, replica.digests(shard, keys)?)
             }
-            EntropyRequest::Fetch(_, keys) => fetched(actor, states(replica, shard, keys, limits)?),
+            EntropyRequest::Fetch(_, keys) => fetched(writer, states(replica, shard, keys, limits)?),
             EntropyRequest::Compare(_) | EntropyRequest::Push(..) | EntropyRequest::Finish { .. } => {
                 EntropyResponse::Declined
             }

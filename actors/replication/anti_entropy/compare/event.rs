@@ -127,7 +127,7 @@ pub enum Effect {
         states: States,
     },
     /// Notify the shard that all differences from a peer are stored here. The shard raises its clock to what the peer
-    /// had committed when the comparison began, and may close actors that have ended.
+    /// had committed when the comparison began, and may close writer ids that have ended.
     RoundStored {
         /// The shard.
         shard: ShardIndex,

@@ -17,7 +17,7 @@ use troupe_shard::{RoundEnd, Transition};
 pub(super) struct PendingUpdates {
     /// The last round with each peer.
     pub(super) ends: BTreeMap<NodeId, RoundEnd>,
-    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard change its actor id.
+    /// The last transition. An earlier `Gained` is kept before it, because it makes the shard change its writer id.
     pub(super) transitions: Vec<Transition>,
 }
 
@@ -112,7 +112,7 @@ impl InFlightUpdate {
 }
 
 /// Combines two rounds with the same peer. The clocks and the registers are joined. A round that this node initiated is preferred,
-/// because only it can close actors.
+/// because only it can close writer ids.
 fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
     let mut clock = later.clock.clone();
     clock.join(&earlier.clock);
@@ -126,7 +126,7 @@ fn merged(earlier: &RoundEnd, later: RoundEnd) -> RoundEnd {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::Context;
     use troupe_shard::{LossCount, Moment, PeerSide};
 
@@ -139,12 +139,12 @@ mod tests {
     fn end(peer: u8, committed: u64, is_answer: bool, seen: u64) -> RoundEnd {
         let side = PeerSide {
             peer: NodeId([peer; 32]),
-            actor: ActorId(peer.into()),
+            writer: WriterId(peer.into()),
             committed,
             is_complete: true,
             finished: 0,
         };
-        let clock = Context::from_ascending(vec![(ActorId(seen), 1)]).unwrap();
+        let clock = Context::from_ascending(vec![(WriterId(seen), 1)]).unwrap();
         let (others, under_way) = Default::default();
         RoundEnd {
             began: Moment::default(),
@@ -181,7 +181,7 @@ mod tests {
         );
     }
 
-    /// Otherwise it would keep its actor id, which other replicas may have closed.
+    /// Otherwise it would keep its writer id, which other replicas may have closed.
     #[test]
     fn a_busy_shard_still_learns_that_it_was_gained() {
         let mut notifier = ShardNotifier::default();
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(updates.transitions, [CAUGHT_UP]);
         let delivered = |peer: u8| {
             let end = &updates.ends[&NodeId([peer; 32])];
-            let seen: Vec<u64> = end.clock.pairs().iter().map(|(actor, _)| actor.0).collect();
+            let seen: Vec<u64> = end.clock.pairs().iter().map(|(writer, _)| writer.0).collect();
             (end.side.committed, end.is_answer, seen)
         };
         assert_eq!(delivered(1), (4, true, vec![7, 8, 9]), "the round that this node initiated is preferred");

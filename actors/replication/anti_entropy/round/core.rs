@@ -6,7 +6,7 @@
 //!                └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
 //! ```
 //!
-//! The initiator keeps all state; the responder keeps none. If the responder's actor id changes, it may have lost data
+//! The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
 //! that it reported earlier, so the round is aborted.
 
 use super::diff::{Differences, differing};
@@ -17,7 +17,7 @@ use crate::anti_entropy::replica::{FetchedStates, LocalReplica};
 use crate::anti_entropy::span::Span;
 use std::collections::VecDeque;
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::{ActorId, ItemKey, ShardIndex};
+use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{ENTROPY_KEYS_MAX, ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
 use troupe_shard::States;
 use troupe_store::StoreError;
@@ -44,7 +44,7 @@ pub(crate) enum RoundOutput {
     Merge(States),
     /// No differences are left.
     Equal,
-    /// Abort: the peer's actor id changed, or it broke the protocol.
+    /// Abort: the peer's writer id changed, or it broke the protocol.
     Abort,
 }
 
@@ -61,8 +61,8 @@ enum RoundPhase {
 /// A running round.
 pub(crate) struct Round {
     shard: ShardIndex,
-    /// The peer's actor id when the round began.
-    theirs: ActorId,
+    /// The peer's writer id when the round began.
+    theirs: WriterId,
     limits: ResponseLimits,
     /// Whether differences are rechecked after a pause, to skip writes in flight.
     rechecks: bool,
@@ -83,8 +83,8 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// A round for `shard` with a peer whose actor id is `theirs`.
-    pub(crate) fn new(shard: ShardIndex, theirs: ActorId, limits: ResponseLimits, rechecks: bool) -> Round {
+    /// A round for `shard` with a peer whose writer id is `theirs`.
+    pub(crate) fn new(shard: ShardIndex, theirs: WriterId, limits: ResponseLimits, rechecks: bool) -> Round {
         Round {
             shard,
             theirs,
@@ -135,8 +135,8 @@ impl Round {
         let phase = std::mem::replace(&mut self.phase, RoundPhase::Push);
         match (input, phase) {
             (RoundInput::Answered(answer), phase) => {
-                if answer.actor().is_none_or(|actor| actor != self.theirs) {
-                    coverage::reach(Situation::PeerChangesActorDuringRound);
+                if answer.writer().is_none_or(|writer| writer != self.theirs) {
+                    coverage::reach(Situation::PeerChangesWriterDuringRound);
                     return Ok(RoundOutput::Abort);
                 }
                 self.answered(answer, phase, replica)

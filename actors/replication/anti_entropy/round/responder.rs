@@ -4,7 +4,7 @@ use crate::anti_entropy::message::{EntropyResponse, ListedRows, SpanListing};
 use crate::anti_entropy::replica::{FetchedStates, LocalReplica};
 use crate::anti_entropy::span::Span;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, ItemKey, ShardIndex};
+use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{
     ENTROPY_LIST_ROWS, ENTROPY_LISTED_KEYS_MAX, ENTROPY_SCAN_ROWS_MAX, ENTROPY_STATES_BYTES_MAX,
 };
@@ -116,6 +116,6 @@ pub(crate) fn states(
 }
 
 /// The response to [`EntropyRequest::Fetch`].
-pub(crate) fn fetched(actor: ActorId, states: FetchedStates) -> EntropyResponse {
-    EntropyResponse::Fetched { actor, clock: states.clock, states: states.states }
+pub(crate) fn fetched(writer: WriterId, states: FetchedStates) -> EntropyResponse {
+    EntropyResponse::Fetched { writer, clock: states.clock, states: states.states }
 }

@@ -7,7 +7,7 @@ use super::replica::{key, partitions};
 use super::world::World;
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
-use troupe_base::ids::{ActorId, ItemKey, Partition};
+use troupe_base::ids::{ItemKey, Partition, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 
 /// One write and its outcome.
@@ -19,7 +19,7 @@ pub(super) struct TrackedWrite {
     /// Writes whose tokens covered it.
     covered_by: Vec<usize>,
     node: usize,
-    actor: ActorId,
+    writer: WriterId,
     plan: Vec<(u64, BTreeSet<usize>)>,
     is_given_up: bool,
 }
@@ -108,7 +108,7 @@ impl Clients {
                 acks: BTreeSet::new(),
                 covered_by: Vec::new(),
                 node,
-                actor: dot.actor,
+                writer: dot.writer,
                 plan: world.versions.clone(),
                 is_given_up: false,
             },
@@ -126,7 +126,7 @@ impl Clients {
                 continue;
             }
             write.acks.insert(node);
-            let is_same = world.nodes[write.node].replica.actor() == write.actor;
+            let is_same = world.nodes[write.node].replica.writer() == write.writer;
             let is_durable = write.acks.contains(&write.node)
                 && write.plan.iter().all(|(_, set)| write.acks.intersection(set).count() * 2 > set.len());
             if write.acked.is_none() && !write.is_given_up && is_same && is_durable {
@@ -148,7 +148,7 @@ impl Clients {
         let is_over = |write: &&TrackedWrite| {
             write.acked.is_some()
                 || write.is_given_up
-                || world.nodes[write.node].replica.actor() != write.actor
+                || world.nodes[write.node].replica.writer() != write.writer
         };
         let newest = |plan: &[(u64, BTreeSet<usize>)]| plan.last().map_or(0, |(version, _)| *version);
         let under_way = self.writes.values().filter(|write| !is_over(write)).map(|write| newest(&write.plan));

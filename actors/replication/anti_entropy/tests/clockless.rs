@@ -3,7 +3,7 @@
 use crate::anti_entropy::{LocalReplica, Span, StoredReplica, StoredShards};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{LossCount, Moment, ReplicaStatus, View};
@@ -23,8 +23,8 @@ impl<'s> StoredShards for TestShards<'s> {
     }
 
     fn view(&self, _: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        let (clock, actor, committed) = (Context::empty(), ActorId(1), 0);
-        Ok(View { snapshot: Store::snapshot(self.store)?, clock, actor, committed })
+        let (clock, writer, committed) = (Context::empty(), WriterId(1), 0);
+        Ok(View { snapshot: Store::snapshot(self.store)?, clock, writer, committed })
     }
 
     fn moment(&self, _: ShardIndex) -> Moment {
@@ -48,7 +48,7 @@ impl<'s> StoredShards for TestShards<'s> {
         0
     }
 
-    fn under_way(&self, _: ShardIndex) -> BTreeSet<ActorId> {
+    fn under_way(&self, _: ShardIndex) -> BTreeSet<WriterId> {
         BTreeSet::new()
     }
 }
@@ -78,7 +78,11 @@ fn rows_that_lost_their_clock_equal_nothing_and_add_up() {
     let shard = partition.shard();
     let writes = ["a", "b", "c"].map(|name| {
         let mut item = Item::empty();
-        item.write(Dot { actor: ActorId(9), time: 1 }, &Context::empty(), Value::Bytes(b"v".to_vec().into()));
+        item.write(
+            Dot { writer: WriterId(9), time: 1 },
+            &Context::empty(),
+            Value::Bytes(b"v".to_vec().into()),
+        );
         let sort_key = SortKey::new(name).unwrap();
         Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &item)
     });

@@ -11,12 +11,12 @@ impl World {
     /// Crashes a node and restarts it after `down_ms`. `disk`, if given, replaces its disk.
     pub(super) fn crash(&mut self, node: usize, disk: Option<Disk>, down_ms: u64) {
         self.links_of(node, false);
-        self.next_actor += 1;
-        let (actor, is_rollback) = (self.next_actor, disk.is_some());
+        self.next_writer += 1;
+        let (writer, is_rollback) = (self.next_writer, disk.is_some());
         let own = &mut self.nodes[node];
         let disk = disk.unwrap_or_else(|| own.replica.disk.clone());
         let state = own.replica.completeness.status().state;
-        own.replica = TestReplica::open(disk, actor);
+        own.replica = TestReplica::open(disk, writer);
         own.replica.completeness = Completeness::new(state);
         own.boot += 1;
         own.merges.clear();
@@ -50,16 +50,16 @@ impl World {
         own.replica.pending.clear();
         own.acks.clear();
         if own.replica.disk.rows.pop_first().is_none() {
-            self.next_actor += 1;
+            self.next_writer += 1;
             let own = &mut self.nodes[node];
-            own.replica = TestReplica::new(self.next_actor);
+            own.replica = TestReplica::new(self.next_writer);
             (own.is_being_removed, own.image) = (false, None);
             own.replica.completeness.removed();
             self.step(node, Event::Removed(shard()));
         }
     }
 
-    /// Collects the eligible tombstones, and tracks the actors that only items name.
+    /// Collects the eligible tombstones, and tracks the writer ids that only items name.
     pub(super) fn collect_tombstones(&mut self, node: usize) {
         if self.status(node).state == ShardState::Dropping {
             return;

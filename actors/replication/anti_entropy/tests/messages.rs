@@ -5,19 +5,19 @@ use crate::anti_entropy::{
     SpanListing,
 };
 use proptest::prelude::*;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{ItemState, Moment, States};
 use troupe_store::segments::Segment;
 
 fn side(seed: u64) -> ComparisonSide {
     ComparisonSide {
-        actor: ActorId(seed),
+        writer: WriterId(seed),
         committed: 300,
         is_complete: seed.is_multiple_of(2),
         digest: 5,
         learned: Moment(6),
-        under_way: [ActorId(4)].into(),
+        under_way: [WriterId(4)].into(),
         wants_clock: seed.is_multiple_of(3),
         clock: None,
         finished: 0,
@@ -36,7 +36,7 @@ fn key(sort_key: &str) -> ItemKey {
 
 fn state(sort_key: &str) -> ItemState {
     let mut item = Item::empty();
-    item.write(Dot { actor: ActorId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
+    item.write(Dot { writer: WriterId(1), time: 2 }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
     let sort_key = SortKey::new(sort_key).unwrap();
     ItemState::new(partition(), sort_key, item.encode().into()).unwrap()
 }
@@ -47,7 +47,7 @@ fn shard() -> ShardIndex {
 
 fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
     let began = RoundStart { boot: number, moment: 2 };
-    let clock = Context::from_ascending(vec![(ActorId(number), 9)]).unwrap();
+    let clock = Context::from_ascending(vec![(WriterId(number), 9)]).unwrap();
     let span = Span { after: Some(key(name)), ..Span::segment(Segment::of(partition().hash).index) };
     vec![
         EntropyRequest::Compare(vec![(shard(), side(number))]),
@@ -61,21 +61,21 @@ fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
 }
 
 fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
-    let actor = ActorId(number);
+    let writer = WriterId(number);
     let began = RoundStart { boot: 1, moment: number };
-    let clock = Context::from_ascending(vec![(actor, 9)]).unwrap();
+    let clock = Context::from_ascending(vec![(writer, 9)]).unwrap();
     let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
     let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
     vec![
         EntropyResponse::Compared(began, vec![Some(side(number)), None]),
-        EntropyResponse::Segments(actor, vec![number; 256]),
-        EntropyResponse::Listed(actor, vec![items, runs]),
-        EntropyResponse::Digests(actor, vec![Some(number), None]),
-        EntropyResponse::Fetched { actor, clock, states: vec![Some(state(name)), None] },
-        EntropyResponse::Pushed(actor),
+        EntropyResponse::Segments(writer, vec![number; 256]),
+        EntropyResponse::Listed(writer, vec![items, runs]),
+        EntropyResponse::Digests(writer, vec![Some(number), None]),
+        EntropyResponse::Fetched { writer, clock, states: vec![Some(state(name)), None] },
+        EntropyResponse::Pushed(writer),
         EntropyResponse::Finished,
         EntropyResponse::Declined,
-        EntropyResponse::DiskFull(actor),
+        EntropyResponse::DiskFull(writer),
     ]
 }
 
@@ -131,10 +131,10 @@ fn what_lies_outside_of_its_bounds_is_refused() {
         assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedEntropyMessage), "{question:?}");
     }
     let descending = ListedRows::Items(vec![(key("b"), 1), (key("a"), 1)]);
-    let answer = EntropyResponse::Listed(ActorId(1), vec![SpanListing { rows: descending, through: None }]);
+    let answer = EntropyResponse::Listed(WriterId(1), vec![SpanListing { rows: descending, through: None }]);
     assert_eq!(EntropyResponse::decode(&answer.encode()), Err(MalformedEntropyMessage));
     assert_eq!(
-        EntropyResponse::decode(&EntropyResponse::Segments(ActorId(1), vec![1; 255]).encode()),
+        EntropyResponse::decode(&EntropyResponse::Segments(WriterId(1), vec![1; 255]).encode()),
         Err(MalformedEntropyMessage)
     );
 }

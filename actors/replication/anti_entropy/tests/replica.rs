@@ -3,7 +3,7 @@
 use crate::anti_entropy::{FetchedStates, LocalReplica, ShardSummary, Span};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{Completeness, ItemState, ReplicaStatus, RoundEnd, ShardClock, States};
@@ -16,8 +16,8 @@ use troupe_store::{ShardState, StoreError};
 pub(super) struct Disk {
     pub(super) rows: BTreeMap<ItemKey, Row>,
     clock: Context,
-    /// The actor ids used here, the latest last.
-    actors: Vec<ActorId>,
+    /// The writer ids used here, the latest last.
+    writers: Vec<WriterId>,
 }
 
 #[derive(Clone, Debug)]
@@ -65,15 +65,15 @@ pub(super) fn key(partition: &Partition, sort_key: &str) -> ItemKey {
 }
 
 impl TestReplica {
-    pub(super) fn new(actor: u64) -> TestReplica {
-        TestReplica::open(Disk::default(), actor)
+    pub(super) fn new(writer: u64) -> TestReplica {
+        TestReplica::open(Disk::default(), writer)
     }
 
-    /// Opens a disk under a new actor id.
-    pub(super) fn open(mut disk: Disk, actor: u64) -> TestReplica {
-        let actor = ActorId(actor);
-        let clock = ShardClock::open(disk.clock.clone(), actor, 0, &disk.actors);
-        disk.actors.push(actor);
+    /// Opens a disk under a new writer id.
+    pub(super) fn open(mut disk: Disk, writer: u64) -> TestReplica {
+        let writer = WriterId(writer);
+        let clock = ShardClock::open(disk.clock.clone(), writer, 0, &disk.writers);
+        disk.writers.push(writer);
         TestReplica {
             disk,
             clock,
@@ -85,8 +85,8 @@ impl TestReplica {
         }
     }
 
-    pub(super) fn actor(&self) -> ActorId {
-        self.clock.actor()
+    pub(super) fn writer(&self) -> WriterId {
+        self.clock.writer()
     }
 
     /// The newest state, committed or not.
@@ -106,7 +106,7 @@ impl TestReplica {
         let key = key(partition, sort_key);
         let mut item = self.head(&key);
         self.minted += 1;
-        let dot = Dot { actor: self.actor(), time: self.minted };
+        let dot = Dot { writer: self.writer(), time: self.minted };
         item.write(dot, token, value);
         let state = encoded(partition, &key, &item);
         (self.push(key, partition.clone(), item, self.minted), dot, state)
@@ -121,7 +121,7 @@ impl TestReplica {
             // What was minted is in the head, committed or not.
             item.fill(&self.clock.known(self.minted));
             let mut theirs = state.item().into_owned();
-            theirs.branches().iter().for_each(|branch| self.clock.observe(branch.actor));
+            theirs.branches().iter().for_each(|branch| self.clock.observe(branch.writer));
             theirs.fill(&states.clock);
             item.merge(&theirs);
             self.push(key, state.partition.clone(), item, 0);
@@ -145,8 +145,8 @@ impl TestReplica {
     /// Collects the eligible tombstones.
     pub(super) fn collect_tombstones(&mut self, may_go: impl Fn(&Row, &Context) -> bool) {
         let named = self.disk.rows.values().flat_map(|row| row.item.branches());
-        let named: Vec<ActorId> = named.map(|branch| branch.actor).collect();
-        named.into_iter().for_each(|actor| self.clock.observe(actor));
+        let named: Vec<WriterId> = named.map(|branch| branch.writer).collect();
+        named.into_iter().for_each(|writer| self.clock.observe(writer));
         let clock = self.clock.advertised();
         let rows = self
             .disk
@@ -228,14 +228,14 @@ impl LocalReplica for TestReplica {
         let under_way = self.pending.iter().flat_map(|(_, change)| match change {
             Change::Item { key, item, .. } => {
                 let stored = self.disk.rows.get(key).map_or(&empty, |row| &row.item);
-                item.actors_of_other_values(stored).collect::<Vec<ActorId>>()
+                item.writers_of_other_values(stored).collect::<Vec<WriterId>>()
             }
             Change::Clock(_) | Change::Drop(_) => Vec::new(),
         });
         let under_way = under_way.collect();
         Ok(ShardSummary {
             finished: 0,
-            actor: self.actor(),
+            writer: self.writer(),
             committed: self.clock.committed(),
             learned: self.clock.moment(),
             may_vote: self.completeness.status().may_vote(),

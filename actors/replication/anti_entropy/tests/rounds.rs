@@ -3,7 +3,7 @@
 use super::replica::{Row, key, partitions, put, shard};
 use super::world::{World, limits};
 use crate::anti_entropy::{EntropyLimits, ShardTask};
-use troupe_base::ids::{ActorId, SortKey};
+use troupe_base::ids::{SortKey, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{ItemState, States};
@@ -114,15 +114,15 @@ fn tombstones_are_collected_while_a_replica_is_away() {
     }
 }
 
-/// One replica holds two values of an actor, the other knows that the first of them is dead: their contexts are equal.
+/// One replica holds two values of a writer id, the other knows that the first of them is dead: their contexts are equal.
 fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     turn_on(mutation);
     let mut world = two_nodes();
     let partition = &partitions(1)[0];
-    let (ended, value) = (ActorId(99), || Value::Bytes(b"v".as_slice().into()));
+    let (ended, value) = (WriterId(99), || Value::Bytes(b"v".as_slice().into()));
     let mut item = Item::empty();
     for time in [2, 3] {
-        item.write(Dot { actor: ended, time }, &Context::empty(), value());
+        item.write(Dot { writer: ended, time }, &Context::empty(), value());
     }
     let state = |item: &Item<'_>| {
         let (partition, sort_key) = (partition.clone(), SortKey::new("a").unwrap());
@@ -133,7 +133,7 @@ fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     };
     world.nodes[0].replica.merge(&state(&item));
     let mut later = Item::empty();
-    later.write(Dot { actor: ended, time: 3 }, &Context::from_ascending(vec![(ended, 2)]).unwrap(), value());
+    later.write(Dot { writer: ended, time: 3 }, &Context::from_ascending(vec![(ended, 2)]).unwrap(), value());
     world.nodes[1].replica.merge(&state(&later));
     world.pass(5_000);
     turn_on(None);

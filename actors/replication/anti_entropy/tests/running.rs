@@ -205,7 +205,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         until_layout_is_seen(&nodes[..2]).await;
         write_all(&nodes[0], &WritePlan::majority_of(&[id(0), id(1)])).await;
         let shard = write(0).partition.shard();
-        let minting = nodes[0].shards.view(shard).unwrap().actor;
+        let minting = nodes[0].shards.view(shard).unwrap().writer;
         *layout.write().unwrap() = Layout::new(second);
         until("the shard's row is left", || !holds(&nodes[0], &write(0))).await;
         until("the shard does not begin anew", || {
@@ -213,7 +213,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
             meta.is_some_and(|meta| meta.clock == Context::empty() && meta.state == ShardState::Receiving)
         })
         .await;
-        assert_ne!(nodes[0].shards.view(shard).unwrap().actor, minting);
+        assert_ne!(nodes[0].shards.view(shard).unwrap().writer, minting);
         assert!((0..ITEMS).all(|number| holds(&nodes[1], &write(number))), "the other replica keeps it");
     });
 }

@@ -82,7 +82,7 @@ pub(super) struct World {
     in_flight: Vec<Envelope>,
     requests: OpenRequests,
     next_request: u64,
-    pub(super) next_actor: u64,
+    pub(super) next_writer: u64,
     /// Acks that arrived: write, node, incarnation.
     pub(super) arrived: Vec<(usize, usize, u64)>,
     pub(super) bytes: u64,
@@ -103,17 +103,17 @@ impl World {
             in_flight: Vec::new(),
             requests: BTreeMap::new(),
             next_request: 0,
-            next_actor: 0,
+            next_writer: 0,
             arrived: Vec::new(),
             bytes: 0,
             limits,
             history: Vec::new(),
         };
         for node in 0..nodes {
-            world.next_actor += 1;
+            world.next_writer += 1;
             world.nodes.push(Node {
                 core: EntropyCore::new(id(node), 0, limits, []),
-                replica: TestReplica::new(world.next_actor),
+                replica: TestReplica::new(world.next_writer),
                 boot: 0,
                 incarnation: 0,
                 image: None,

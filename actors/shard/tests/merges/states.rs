@@ -15,7 +15,7 @@ fn a_recovering_replica_votes_again_once_it_has_caught_up() {
     // The shard does not decide which comparisons are enough.
     let began = replica.core.clock().moment();
     replica.step(round(side(B, THEIRS, 9), began));
-    replica.step(round(side(C, ActorId(78), 9), began));
+    replica.step(round(side(C, WriterId(78), 9), began));
     assert!(!replica.core.status().may_vote());
 
     let meta = replica.meta.clone();
@@ -46,28 +46,28 @@ fn a_clockless_replica_stays_clockless_until_it_is_complete() {
     assert!(!replica.core.status().is_clockless() && replica.core.status().may_vote());
 }
 
-/// A replica that used the previous layout version did not count this node, and may have closed its first actor.
+/// A replica that used the previous layout version did not count this node, and may have closed its first writer id.
 #[test]
-fn a_replica_that_received_its_shard_mints_under_a_new_actor() {
-    let actor_after = |transitions: &[Transition]| {
+fn a_replica_that_received_its_shard_mints_under_a_new_writer() {
+    let writer_after = |transitions: &[Transition]| {
         let mut replica = Replica::new();
-        let before = replica.core.clock().actor();
+        let before = replica.core.clock().writer();
         transitions.iter().for_each(|&transition| drop(replica.step(Event::Transition(transition))));
         replica.step(Event::StoreRow);
         replica.commit();
-        let actors = replica.meta.expect("the row was stored").actors;
-        assert_eq!(actors.last(), Some(&replica.core.clock().actor()));
-        actors != [before]
+        let writers = replica.meta.expect("the row was stored").writers;
+        assert_eq!(writers.last(), Some(&replica.core.clock().writer()));
+        writers != [before]
     };
-    assert!(actor_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]));
-    assert!(!actor_after(&[Transition::Gained]), "it has not been compared with every replica yet");
+    assert!(writer_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]));
+    assert!(!writer_after(&[Transition::Gained]), "it has not been compared with every replica yet");
     assert!(
-        !actor_after(&[Transition::DataLost, Transition::CaughtUp(LossCount(1))]),
+        !writer_after(&[Transition::DataLost, Transition::CaughtUp(LossCount(1))]),
         "it was a replica all the time"
     );
-    turn_on(Some(Mutation::ReceivedUnderTheSameActor));
+    turn_on(Some(Mutation::ReceivedUnderTheSameWriter));
     assert!(
-        !actor_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]),
+        !writer_after(&[Transition::Gained, Transition::CaughtUp(LossCount(0))]),
         "the mutation is detected"
     );
     turn_on(None);

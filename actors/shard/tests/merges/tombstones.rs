@@ -5,7 +5,7 @@ use super::*;
 /// Collects a tombstone, and returns the writes of that batch.
 fn collect(replica: &mut Replica) -> Vec<Write> {
     let mut deleted = Item::empty();
-    deleted.write(Dot { actor: THEIRS, time: 5 }, &context(&[(THEIRS, 4)]), Value::Tombstone);
+    deleted.write(Dot { writer: THEIRS, time: 5 }, &context(&[(THEIRS, 4)]), Value::Tombstone);
     replica.merge(&states("k", &deleted, Context::empty()));
     replica.commit();
     let began = replica.core.clock().moment();

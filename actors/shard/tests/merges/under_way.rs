@@ -12,13 +12,13 @@ fn answered(batch: u64, peer: NodeId) -> Event {
 }
 
 impl Replica {
-    fn under_way(&self) -> Vec<ActorId> {
+    fn under_way(&self) -> Vec<WriterId> {
         self.core.under_way().collect()
     }
 
     /// Compares with each of the other replicas now, and finds no difference.
     fn is_compared(&mut self) {
-        for side in [side(B, THEIRS, 0), side(C, ActorId(78), 0)] {
+        for side in [side(B, THEIRS, 0), side(C, WriterId(78), 0)] {
             let (others, under_way, clock) =
                 ([B, C].into(), self.core.under_way().collect(), Context::empty());
             let began = self.core.clock().moment();
@@ -41,7 +41,7 @@ fn values_are_under_way_until_they_are_stored() {
     let mut replica = Replica::new();
     replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty()));
     assert_eq!(replica.under_way(), [THEIRS]);
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     replica.write("k", &Context::empty(), b"mine");
     assert_eq!(replica.under_way().len(), 2);
     replica.commit();
@@ -50,12 +50,12 @@ fn values_are_under_way_until_they_are_stored() {
     assert_eq!(replica.under_way(), vec![], "nothing is new");
 }
 
-/// Regression: a replica closed its actor at once, and so declared dead a value that another replica was about to store
+/// Regression: a replica closed its writer id at once, and so declared dead a value that another replica was about to store
 /// and return.
 #[test]
-fn an_actor_stays_open_while_other_replicas_may_store_what_was_refused_here() {
+fn a_writer_stays_open_while_other_replicas_may_store_what_was_refused_here() {
     let mut replica = Replica::new();
-    let mine = replica.core.clock().actor();
+    let mine = replica.core.clock().writer();
     replica.write("k", &Context::empty(), b"sent");
     replica.step(refused(0));
     replica.step(answered(0, C));

@@ -5,7 +5,7 @@ use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
 use crate::{LaneId, Position, Snapshot, Store, Write};
 use std::ops::ControlFlow;
-use troupe_base::ids::{ActorId, BucketId, Partition, PartitionKey, SortKey};
+use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 
 fn open(dir: &Path, epoch: u64) -> NodeStore {
@@ -21,7 +21,7 @@ fn partition() -> Partition {
 
 fn put(store: &NodeStore, name: &str) {
     let (old, mut new) = (Item::empty(), Item::empty());
-    new.write(Dot { actor: ActorId(1), time: 1 }, &Context::empty(), Value::Bytes(vec![7; 2000].into()));
+    new.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(vec![7; 2000].into()));
     let write = Write::put_item(partition(), SortKey::new(name).unwrap(), Position(1), &old, &new);
     store.commit(&mut std::iter::once(&write)).unwrap();
 }

@@ -13,8 +13,8 @@ impl Cluster {
                     self.feed(coordinator, Event::PeerAnswered { batch, peer, durable: true });
                 }
             }
-            Requester::Round { other, began, actor, committed, is_complete, under_way } => {
-                let side = PeerSide { peer: node(other), actor, committed, is_complete, finished: 0 };
+            Requester::Round { other, began, writer, committed, is_complete, under_way } => {
+                let side = PeerSide { peer: node(other), writer, committed, is_complete, finished: 0 };
                 let others = (0..self.copies()).filter(|peer| *peer != at).map(node).collect();
                 self.learns(
                     at,

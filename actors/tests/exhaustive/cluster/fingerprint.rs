@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::Item;
 use troupe_store::Write;
 
@@ -96,6 +96,6 @@ impl Replica {
     }
 }
 
-fn meta(disk: &Disk) -> Option<(Vec<(ActorId, u64)>, u8)> {
+fn meta(disk: &Disk) -> Option<(Vec<(WriterId, u64)>, u8)> {
     disk.meta.as_ref().map(|meta| (meta.clock.pairs().to_vec(), meta.state as u8))
 }

@@ -24,7 +24,7 @@ impl Cluster {
             let asked = Requester::Round {
                 other,
                 began: self.replicas[to].core.clock().moment().0,
-                actor: clock.actor(),
+                writer: clock.writer(),
                 committed: clock.committed(),
                 is_complete: self.votes(other),
                 under_way: [to, other].iter().flat_map(|at| self.replicas[*at].core.under_way()).collect(),

@@ -594,12 +594,12 @@ impl Cluster {
             is_awaited: false,
             hash: 0,
         });
-        let (actor, committed) = (other.shard.clock().actor(), other.shard.clock().committed());
+        let (writer, committed) = (other.shard.clock().writer(), other.shard.clock().committed());
         let end = RoundEnd {
             began: self.nodes[wiped].shard.clock().moment(),
             side: PeerSide {
                 peer: id(with),
-                actor,
+                writer,
                 committed,
                 is_complete: true,
                 finished: other.shard.clock().finished(),

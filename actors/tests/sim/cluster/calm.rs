@@ -12,7 +12,7 @@ use crate::token::{SentToken, Token};
 
 /// Anti-entropy periods, each long enough to compare every pair of replicas. The first limit is for recovering all
 /// nodes and retiring all layout versions but one. The periods afterwards let former replicas remove their rows, and
-/// let ended actors be closed.
+/// let ended writer ids be closed.
 const PERIODS_UNTIL_RECOVERED_MAX: u64 = 10;
 const PERIODS_AFTERWARDS: u64 = 4;
 
@@ -94,7 +94,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// One pass marks tombstones and the next removes them. A sole replica closes ended actors in the first pass.
+    /// One pass marks tombstones and the next removes them. A sole replica closes ended writer ids in the first pass.
     fn collect_all_tombstones(&mut self) -> Result<(), Violation> {
         self.collection_us = self.scheduler.now_us();
         for _ in 0..3 {

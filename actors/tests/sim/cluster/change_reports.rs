@@ -4,7 +4,7 @@ use super::world::Cluster;
 use crate::keyspace::{PARTITIONS, shard_of};
 use crate::oracle::Histories;
 use std::borrow::Cow;
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::SeenMarker;
 use troupe_replication::local_replica::items_page;
 use troupe_replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
@@ -20,7 +20,7 @@ pub(crate) enum ChangesRequest {
     /// What changed since a marker.
     Since { partition: usize, range: KeyRange, marker: SeenMarker },
     /// Which rows changed since these pairs of a marker; without pairs, all of them.
-    Changed { partition: usize, selection: Selection, since: Vec<(ActorId, u64)> },
+    Changed { partition: usize, selection: Selection, since: Vec<(WriterId, u64)> },
     /// The states of the selected rows.
     Page { partition: usize, selection: Selection },
 }

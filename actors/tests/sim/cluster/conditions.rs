@@ -11,7 +11,7 @@ use crate::shape::Part;
 use crate::token::SentToken;
 use std::collections::BTreeMap;
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::ActorId;
+use troupe_base::ids::WriterId;
 use troupe_causality::{Dot, ETag, Item};
 use troupe_shard::{Condition, Proposal, ProposalId, RegisterBallot, States, WriteError};
 
@@ -197,7 +197,8 @@ impl Cluster {
             proposed.seen.join(at, &History::with_live(known, &known));
             // A write that a later one of the same proposal replaces leaves no dot.
             let survivors = &ids[ids.iter().rposition(|id| self.conditions.of(*id).is_some()).unwrap_or(0)..];
-            let is_new = |dot: &Dot| dot.actor == ActorId::REGISTER && dot.time > proposed.proposal.previous;
+            let is_new =
+                |dot: &Dot| dot.writer == WriterId::REGISTER && dot.time > proposed.proposal.previous;
             let dots: Vec<Dot> = item.siblings().map(|(dot, _)| dot).filter(is_new).collect();
             decided::check_dots(&self.oracle, survivors, &dots)?;
             survivors.iter().zip(dots).for_each(|(id, dot)| self.oracle.name(*id, dot));
@@ -244,7 +245,7 @@ impl Cluster {
     /// Those of the `known` writes that the context of `item` covers, or that have no dot.
     fn claimed(&self, item: &Item<'_>, known: &Writes) -> Writes {
         let is_claimed = |id: &WriteId| {
-            self.oracle.tried(*id).dot.is_none_or(|dot| dot.time <= item.newest_time_of(dot.actor))
+            self.oracle.tried(*id).dot.is_none_or(|dot| dot.time <= item.newest_time_of(dot.writer))
         };
         known.iter().filter(is_claimed).collect()
     }

@@ -145,7 +145,7 @@ impl Entropy {
         let sides = self.sides.get(&(peer, shard, way))?;
         let is_it = |side: &ComparisonSide| match began {
             Some(began) => side == began,
-            None => (side.actor, side.committed) == (end.actor, end.committed),
+            None => (side.writer, side.committed) == (end.writer, end.committed),
         };
         sides.iter().rfind(|(side, _)| is_it(side)).map(|(_, known)| known.clone())
     }

@@ -24,7 +24,7 @@ use troupe_shard::{self, RegisterReply, RegisterRequest, RequestId, States, Unkn
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
 const ASTRAY_PERCENT: u64 = 35;
 
-/// The registers of all shards mint under one actor id, and the oracle names a write by its dot alone. So the times of
+/// The registers of all shards mint under one writer id, and the oracle names a write by its dot alone. So the times of
 /// different shards lie this far apart.
 const SHARDS_APART_MS: u64 = 1 << 40;
 

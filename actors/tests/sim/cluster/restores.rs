@@ -17,7 +17,7 @@ use crate::shape::Part;
 use crate::token::Token;
 use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
-use troupe_base::ids::{ActorId, NodeId};
+use troupe_base::ids::{NodeId, WriterId};
 use troupe_causality::SeenMarker;
 use troupe_shard::ShardCore;
 use troupe_store::lane::Fence;
@@ -92,29 +92,29 @@ impl Cluster {
         let snapshot = store.snapshot().ok()?;
         let mut tokens = Vec::new();
         for at in 0..SHARDS.len() {
-            let Some((actor, watermark)) = newest(copy, &snapshot, at) else { continue };
+            let Some((writer, watermark)) = newest(copy, &snapshot, at) else { continue };
             let is_unknown = |time| time > watermark;
-            if !self.oracle.minted(actor).any(is_unknown) {
+            if !self.oracle.minted(writer).any(is_unknown) {
                 continue;
             }
             let known = self.clients.iter().flat_map(Client::tokens).find(|(item, token)| {
                 let stored = snapshot.item(item.key()).ok().flatten().unwrap_or_default();
                 // A write whose token covers every sibling is never refused.
                 let is_taken = stored.siblings().all(|(dot, _)| token.context.covers(dot));
-                item.shard() == at && is_taken && is_unknown(token.context.time_of(actor))
+                item.shard() == at && is_taken && is_unknown(token.context.time_of(writer))
             });
             tokens.push(known?.clone());
         }
         Some(tokens)
     }
 
-    /// Followers begin again if their markers have positions that the resumed actor will use a second time. The node
+    /// Followers begin again if their markers have positions that the resumed writer id will use a second time. The node
     /// cannot always detect those (`docs/design/polls.md`).
     fn drop_lost_markers(&mut self, node: usize) {
         let Some(process) = &self.machines[node].process else { return };
-        for (actor, watermark) in process.shards.iter().filter_map(reach) {
+        for (writer, watermark) in process.shards.iter().filter_map(reach) {
             let is_lost =
-                |marker: &SeenMarker| marker.positions().any(|(of, time)| of == actor && time > watermark);
+                |marker: &SeenMarker| marker.positions().any(|(of, time)| of == writer && time > watermark);
             let followers = self.clients.iter_mut().filter_map(|client| client.follower.as_mut());
             followers
                 .filter(|follower| follower.marker.as_ref().is_some_and(is_lost))
@@ -136,8 +136,8 @@ impl Cluster {
     }
 }
 
-/// The actor that a shard would resume, and the time above which it never minted.
-fn newest(copy: &Copy, snapshot: &impl Snapshot, at: usize) -> Option<(ActorId, u64)> {
+/// The writer id that a shard would resume, and the time above which it never minted.
+fn newest(copy: &Copy, snapshot: &impl Snapshot, at: usize) -> Option<(WriterId, u64)> {
     let epoch = copy.epoch()?;
     let meta = snapshot.shard_meta(SHARDS[at]).ok()?;
     let core =
@@ -146,7 +146,7 @@ fn newest(copy: &Copy, snapshot: &impl Snapshot, at: usize) -> Option<(ActorId, 
 }
 
 /// The same for a shard that has just been opened.
-fn reach(core: &ShardCore) -> Option<(ActorId, u64)> {
+fn reach(core: &ShardCore) -> Option<(WriterId, u64)> {
     let reach = core.changes(WallMs(0), PARTITIONS[0].hash, &KeyRange::all(), &SeenMarker::default());
     reach.ok()?.marker.seen.first().copied()
 }

@@ -34,7 +34,9 @@ impl Moments {
                 item.fill(&states.clock);
                 let mut known = held.of(at).known.iter().filter_map(|id| oracle.tried(id).dot);
                 let covers = |dot: Dot| {
-                    item.branches().iter().any(|branch| branch.actor == dot.actor && branch.seen >= dot.time)
+                    item.branches()
+                        .iter()
+                        .any(|branch| branch.writer == dot.writer && branch.seen >= dot.time)
                 };
                 held.of(at).live() == live && known.all(covers)
             })

@@ -204,7 +204,7 @@ impl Cluster {
         self.shard_steps(node, shard, Event::Persisted { batch, outcome }, Vec::new())
     }
 
-    /// The history that a replica gains from another one. If either has closed an actor, the writes of that actor that
+    /// The history that a replica gains from another one. If either has closed a writer id, the writes of that writer id that
     /// it does not know arrived too late and count as overwritten.
     pub(super) fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
         let Some(process) = &self.machines[node].process else { return theirs };
@@ -214,7 +214,7 @@ impl Cluster {
         let sent = states.items.iter().filter(|state| state.key() == *at.key());
         for state in sent {
             state.item().branches().iter().for_each(|branch| {
-                their_clock.raise(branch.actor, branch.seen);
+                their_clock.raise(branch.writer, branch.seen);
             });
         }
         let mut gained = theirs;

@@ -227,7 +227,7 @@ impl Cluster {
         self.trace.note(self.scheduler.now_us(), what, numbers);
     }
 
-    /// How long a message between two actors of one node takes.
+    /// How long a message between two writer ids of one node takes.
     pub(super) fn hop_us(&mut self) -> u64 {
         let hop_us = match self.random.below(10) {
             0 => self.random.between(0, 5_000),

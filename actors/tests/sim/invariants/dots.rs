@@ -26,7 +26,7 @@ pub(crate) fn check(
             None => unnamed.push((dot, value)),
         }
     }
-    // Sort into minting order: times only grow, even across actors.
+    // Sort into minting order: times only grow, even across writer ids.
     unnamed.sort_by_key(|(dot, _)| dot.time);
     require(ALIVE, unnamed.len() == minted.len(), || {
         format!("{minted:?} of {at:?} were minted, and the new dots are {unnamed:?}")

@@ -67,7 +67,7 @@ fn listed(item: &Item<'_>, never: &str) -> Option<String> {
 mod tests {
     use super::*;
     use troupe_base::clock::WallMs;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot};
 
     fn asked(query: &str) -> Result<Option<u64>, String> {
@@ -97,7 +97,7 @@ mod tests {
             let mut item = Item::empty();
             for (time, (text, at)) in (1..).zip(values) {
                 let value = Value::until(text.as_bytes().into(), at.and_then(Expiry::at));
-                item.write(Dot { actor: ActorId(7), time }, &Context::empty(), value);
+                item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
             }
             expires_header(&item).map(|header| header.to_str().unwrap().to_owned())
         };

@@ -56,14 +56,14 @@ fn push_value(out: &mut Vec<u8>, value: &Value<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::ActorId;
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Context, Dot};
 
     fn item(values: &[Option<&'static str>]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
             let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-            item.write(Dot { actor: ActorId(7), time }, &Context::empty(), value);
+            item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
         }
         item
     }

@@ -147,14 +147,14 @@ mod tests {
     use super::*;
     use crate::http::k2v::service::TOKEN_HEADER;
     use actix_web::body::{MessageBody, to_bytes};
-    use troupe_base::ids::{ActorId, PartitionHash, SortKey};
+    use troupe_base::ids::{PartitionHash, SortKey, WriterId};
     use troupe_causality::{Context, Dot};
 
     fn item(values: &[Option<&'static str>]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, value) in (1..).zip(values) {
             let value = value.map_or(Value::Tombstone, |text| Value::Bytes(text.as_bytes().into()));
-            item.write(Dot { actor: ActorId(7), time }, &Context::empty(), value);
+            item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
         }
         item
     }

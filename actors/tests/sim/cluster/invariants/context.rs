@@ -21,7 +21,7 @@ fn claims(cluster: &Cluster, node: usize, at: ItemIndex) -> Option<Context> {
     let mut context = core.clock().advertised();
     let item = stored_item(&machine.disk, at.key()).unwrap_or_default();
     for branch in item.branches() {
-        context.raise(branch.actor, branch.seen);
+        context.raise(branch.writer, branch.seen);
     }
     Some(context)
 }
@@ -36,13 +36,13 @@ fn named<'c>(
     dots.map(|(dot, id)| (id, context.covers(dot)))
 }
 
-/// Unpromised writes that arrived after the replica had closed their actor. Some replicas hold them, and others treat
+/// Unpromised writes that arrived after the replica had closed their writer id. Some replicas hold them, and others treat
 /// them as overwritten.
 pub(crate) fn late(cluster: &Cluster, node: usize, at: ItemIndex) -> Writes {
     let Some(context) = claims(cluster, node, at) else { return Writes::default() };
     let promised = cluster.promises.of(at);
     let is_closed =
-        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.actor) == CLOSED);
+        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.writer) == CLOSED);
     named(cluster, at, &context)
         .map(|(id, _)| id)
         .filter(|id| is_closed(*id) && !promised.contains(*id))
@@ -57,13 +57,13 @@ pub(crate) fn unclaimed(cluster: &Cluster, node: usize, at: ItemIndex, writes: W
 }
 
 /// Checks that a replica knows every write that its context claims. It may also claim unpromised writes that arrived
-/// too late, because a closed actor mints no more dots.
+/// too late, because a closed writer id mints no more dots.
 pub(crate) fn check(cluster: &Cluster, node: usize, at: ItemIndex) -> Result<(), Violation> {
     let Some(context) = claims(cluster, node, at) else { return Ok(()) };
     let known = cluster.machines[node].disk.held.of(at).known;
     let promised = cluster.promises.of(at);
     let is_closed =
-        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.actor) == CLOSED);
+        |id: WriteId| cluster.oracle.tried(id).dot.is_some_and(|dot| context.time_of(dot.writer) == CLOSED);
     let is_late = |id: WriteId| is_closed(id) && !promised.contains(id);
     let mut claimed = named(cluster, at, &context).filter(|(_, is_claimed)| *is_claimed);
     // No replica holds a refused write.

@@ -29,9 +29,9 @@ pub(crate) fn check(cluster: &Cluster, replicas: &[usize], at: ItemIndex) -> Res
             process.map(|process| process.shards[at.shard()].clock().advertised()).unwrap_or_default();
         let mut stripped = other.clone();
         stripped.strip(&clock);
-        // An actor that only an idle item names is not tracked until that item is touched.
-        let mut tracked = stripped.branches().iter().filter(|branch| clock.time_of(branch.actor) > 0);
-        // A sole replica runs no rounds, so it never learns that the actor of a former replica has ended.
+        // A writer id that only an idle item names is not tracked until that item is touched.
+        let mut tracked = stripped.branches().iter().filter(|branch| clock.time_of(branch.writer) > 0);
+        // A sole replica runs no rounds, so it never learns that the writer id of a former replica has ended.
         let is_compared = replicas.len() > 1;
         if is_compared && tracked.any(|branch| branch.newest_time() != Some(branch.seen)) {
             let what = format!("{at:?} at node {node}: {stripped:?}, clock {clock:?}");

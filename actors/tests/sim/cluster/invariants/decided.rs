@@ -63,7 +63,8 @@ pub(crate) fn check_refusal(
     require(CURRENT, unseen.is_empty(), || {
         format!("{id:?} was refused with {failed:?}, which lacks {unseen:?}")
     })?;
-    let named = failed.context.pairs().iter().filter_map(|&(actor, time)| oracle.by_dot(Dot { actor, time }));
+    let named =
+        failed.context.pairs().iter().filter_map(|&(writer, time)| oracle.by_dot(Dot { writer, time }));
     let reasons: Writes = named.filter(|other| oracle.tried(*other).item == at).filter(is_value).collect();
     acknowledged::check_readers(cluster, at.shard(), reasons.iter())?;
     Ok(reasons)
