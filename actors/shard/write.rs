@@ -93,12 +93,12 @@ impl BatchPart {
 }
 
 impl Condition {
-    /// Whether `item` is as expected.
-    pub fn holds(self, item: &Item<'_>) -> bool {
+    /// Whether an item with the tag `etag` is as expected. Reads and writes both ask this.
+    pub fn holds(self, etag: ETag) -> bool {
         match self {
-            Condition::Absent => item.is_tombstone(),
-            Condition::Exists => !item.is_tombstone(),
-            Condition::Matches(etag) => item.etag() == etag,
+            Condition::Absent => etag == ETag::ABSENT,
+            Condition::Exists => etag != ETag::ABSENT,
+            Condition::Matches(expected) => etag == expected,
         }
     }
 }
@@ -111,7 +111,7 @@ impl ItemWrite {
 
     /// The refusal, if the write has a condition that does not hold for `item`.
     pub fn failed_condition(&self, item: &Item<'_>) -> Option<FailedCondition> {
-        self.condition.filter(|condition| !condition.holds(item)).map(|_| FailedCondition {
+        self.condition.filter(|condition| !condition.holds(item.etag())).map(|_| FailedCondition {
             sort_key: self.sort_key.clone(),
             etag: item.etag(),
             context: item.token_context(),

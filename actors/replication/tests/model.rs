@@ -137,8 +137,8 @@ pub(super) fn replicas() -> impl Strategy<Value = Vec<Replica>> {
                     item.write(Dot { writer, time }, &context, value);
                     replicas[at].clock.raise(writer, time);
                     replicas[at].store(&key, item);
-                    let writer = replicas[at].clone();
-                    replicas[heard_by].hear(&writer, &key);
+                    let coordinator = replicas[at].clone();
+                    replicas[heard_by].hear(&coordinator, &key);
                 }
                 Step::Compare { at, with } => {
                     let other = replicas[with % count].clone();

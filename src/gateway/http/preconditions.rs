@@ -26,11 +26,12 @@ pub(super) fn check(call: Call, headers: &HeaderMap) -> Result<(), ApiError> {
     if are_plain { Ok(()) } else { Err(ApiError::ContentEncoding) }
 }
 
-/// The `If-Match` and `If-None-Match` of a request for one item.
+/// The `If-Match` and `If-None-Match` of a request for one item. Each is a list of alternatives, in which `*` is
+/// [`Condition::Exists`].
 #[derive(Debug, Default)]
 pub(super) struct Preconditions {
-    if_match: Option<Tags>,
-    if_none_match: Option<Tags>,
+    if_match: Option<Vec<Condition>>,
+    if_none_match: Option<Vec<Condition>>,
 }
 
 /// What the preconditions make of a read.
@@ -44,15 +45,6 @@ pub(super) enum ReadVerdict {
     Failed,
 }
 
-/// The value of one of the two headers.
-#[derive(Debug)]
-enum Tags {
-    /// `*`: any item that has a value.
-    Any,
-    /// A tag that cannot match is [`ETag::UNMATCHED`].
-    Listed(Vec<ETag>),
-}
-
 impl Preconditions {
     pub(super) fn of(headers: &HeaderMap) -> Result<Preconditions, ApiError> {
         let parse = |header, name, accepts_weak| {
@@ -61,7 +53,7 @@ impl Preconditions {
                 return Ok(None);
             }
             let rule = "must be * or ETags as they were received, with their double quotes";
-            Tags::parse(lines, accepts_weak).map(Some).ok_or(ApiError::Header { name, rule })
+            parse_tags(lines, accepts_weak).map(Some).ok_or(ApiError::Header { name, rule })
         };
         Ok(Preconditions {
             if_match: parse(IF_MATCH, "if-match", false)?,
@@ -72,24 +64,23 @@ impl Preconditions {
     /// The condition of a write, which can have only one.
     pub(super) fn into_condition(self) -> Result<Option<Condition>, ApiError> {
         let refused = |name, rule| Err(ApiError::Header { name, rule });
-        match (self.if_match, self.if_none_match) {
+        match (self.if_match.as_deref(), self.if_none_match.as_deref()) {
             (None, None) => Ok(None),
-            (None, Some(Tags::Any)) => Ok(Some(Condition::Absent)),
-            (Some(Tags::Any), None) => Ok(Some(Condition::Exists)),
-            (Some(Tags::Listed(tags)), None) => match tags[..] {
-                [etag] => Ok(Some(Condition::Matches(etag))),
-                _ => refused("if-match", "of a write must be * or a single ETag"),
-            },
-            (None, Some(Tags::Listed(_))) => refused("if-none-match", "of a write must be *"),
+            (Some(&[condition]), None) => Ok(Some(condition)),
+            (Some(_), None) => refused("if-match", "of a write must be * or a single ETag"),
+            (None, Some([Condition::Exists])) => Ok(Some(Condition::Absent)),
+            (None, Some(_)) => refused("if-none-match", "of a write must be *"),
             (Some(_), Some(_)) => refused("if-match", "cannot be combined with 'if-none-match' on a write"),
         }
     }
 
     /// Evaluates the headers for a read of an item with this tag, in the order of section 13.2.2.
     pub(super) fn judge_read(&self, etag: ETag) -> ReadVerdict {
-        if self.if_match.as_ref().is_some_and(|tags| !tags.include(etag)) {
+        let any_holds =
+            |conditions: &Vec<Condition>| conditions.iter().any(|condition| condition.holds(etag));
+        if !self.if_match.as_ref().is_none_or(any_holds) {
             ReadVerdict::Failed
-        } else if self.if_none_match.as_ref().is_some_and(|tags| tags.include(etag)) {
+        } else if self.if_none_match.as_ref().is_some_and(any_holds) {
             ReadVerdict::NotModified
         } else {
             ReadVerdict::Respond
@@ -109,40 +100,31 @@ pub(super) fn parse_condition(text: &str) -> Result<Condition, ApiError> {
     }
 }
 
-impl Tags {
-    /// `None` if the lines are neither `*` nor a list of at least one entity tag.
-    fn parse<'h>(lines: impl Iterator<Item = &'h [u8]>, accepts_weak: bool) -> Option<Tags> {
-        let (mut tags, mut stars) = (Vec::new(), 0);
-        for line in lines {
-            let mut rest = line.trim_ascii();
-            if rest == b"*" {
-                stars += 1;
-                continue;
-            }
-            while !rest.is_empty() {
-                // A list may have empty elements.
-                if !rest.starts_with(b",") {
-                    let (etag, after) = split_tag(rest, accepts_weak)?;
-                    tags.push(etag);
-                    rest = after.trim_ascii_start();
-                }
-                if !rest.is_empty() {
-                    rest = rest.strip_prefix(b",")?.trim_ascii_start();
-                }
-            }
+/// `None` if the lines are neither `*` nor a list of at least one entity tag.
+fn parse_tags<'h>(lines: impl Iterator<Item = &'h [u8]>, accepts_weak: bool) -> Option<Vec<Condition>> {
+    let (mut tags, mut stars) = (Vec::new(), 0);
+    for line in lines {
+        let mut rest = line.trim_ascii();
+        if rest == b"*" {
+            stars += 1;
+            continue;
         }
-        match (stars, tags.is_empty()) {
-            (1, true) => Some(Tags::Any),
-            (0, false) => Some(Tags::Listed(tags)),
-            _ => None,
+        while !rest.is_empty() {
+            // A list may have empty elements.
+            if !rest.starts_with(b",") {
+                let (etag, after) = split_tag(rest, accepts_weak)?;
+                tags.push(Condition::Matches(etag));
+                rest = after.trim_ascii_start();
+            }
+            if !rest.is_empty() {
+                rest = rest.strip_prefix(b",")?.trim_ascii_start();
+            }
         }
     }
-
-    fn include(&self, etag: ETag) -> bool {
-        match self {
-            Tags::Any => etag != ETag::ABSENT,
-            Tags::Listed(tags) => tags.contains(&etag),
-        }
+    match (stars, tags.is_empty()) {
+        (1, true) => Some(vec![Condition::Exists]),
+        (0, false) => Some(tags),
+        _ => None,
     }
 }
 
@@ -224,7 +206,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_header_makes_it_panic(line in r#"[W/", *0é]{0,12}"#) {
-            let _ = (Tags::parse([line.as_bytes()].into_iter(), true), parse_condition(&line));
+            let _ = (parse_tags([line.as_bytes()].into_iter(), true), parse_condition(&line));
         }
     }
 }
