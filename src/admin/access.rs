@@ -1,6 +1,5 @@
 //! Which caller may call which endpoint.
 
-use super::endpoint::{Audience, Endpoint};
 use super::error::AdminError;
 use actix_web::http::header::{AUTHORIZATION, HeaderMap};
 use sha2::{Digest, Sha256};
@@ -30,6 +29,26 @@ pub struct PortTokens {
     pub metrics: Option<Secret>,
     /// Whether `/metrics` needs a token even if `metrics` is not set.
     pub metrics_require_token: bool,
+}
+
+/// Who may make a call on the port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Audience {
+    /// Tokens with the call in their scope.
+    Scope,
+    /// Those, and the token for metrics. Every client, if the configuration asks for no such token.
+    Scrapers,
+    /// Every client, within the probes' share of the connections.
+    Probes,
+    /// Every client.
+    Public,
+}
+
+impl Audience {
+    /// Whether the call never needs a token.
+    pub(super) fn is_open(self) -> bool {
+        matches!(self, Audience::Probes | Audience::Public)
+    }
 }
 
 /// The caller of an authorised call.
@@ -83,14 +102,15 @@ impl PortTokens {
     /// Authorises a call that arrived on a port, and returns its caller.
     pub(super) fn check(
         &self,
-        endpoint: &Endpoint,
+        name: &str,
+        audience: Audience,
         headers: &HeaderMap,
         snapshot: &ControlSnapshot,
         now: WallMs,
     ) -> Result<Caller, AdminError> {
-        let is_metrics = endpoint.audience == Audience::Scrapers;
+        let is_metrics = audience == Audience::Scrapers;
         let metrics_are_open = self.metrics.is_none() && !self.metrics_require_token;
-        if endpoint.is_open() || (is_metrics && metrics_are_open) {
+        if audience.is_open() || (is_metrics && metrics_are_open) {
             return Ok(Caller::Reader);
         }
         let given = bearer(headers);
@@ -100,10 +120,10 @@ impl PortTokens {
         }
         let given = given.ok_or(AdminError::NoToken)?;
         let login = self.identify(given, snapshot, now);
-        if let Some(caller) = login.and_then(|login| login.authorise(endpoint.name, snapshot, now)) {
+        if let Some(caller) = login.and_then(|login| login.authorise(name, snapshot, now)) {
             return Ok(caller);
         }
-        let is_about_caller = endpoint.name == OWN_TOKEN;
+        let is_about_caller = name == OWN_TOKEN;
         if (is_metrics || is_about_caller) && self.metrics.as_ref().is_some_and(|s| same(s.reveal(), given)) {
             return Ok(Caller::Reader);
         }

@@ -1,22 +1,19 @@
 //! A call of the admin API. Routing, token scopes, the OpenAPI description and `troupe json-api` all read its
 //! [`Endpoint`], which stands beside its handler.
 
+use super::Admin;
+use super::access::Audience;
 use super::call::AdminCall;
 use super::error::{AdminError, AdminResult};
-use super::{Admin, handlers};
 use actix_web::http::Method;
 use futures_util::future::LocalBoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use std::sync::LazyLock;
 
 /// The name in a scope that lets the console read the items of all buckets.
 pub(crate) const READ_ITEMS: &str = "ReadItems";
 
 /// The name in a scope that lets the console write and delete the items of all buckets.
 pub(crate) const WRITE_ITEMS: &str = "WriteItems";
-
-/// Every call.
-pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(handlers::endpoints);
 
 /// A call of the admin API.
 pub struct Endpoint {
@@ -32,19 +29,6 @@ pub struct Endpoint {
     pub(super) request_body: Option<RequestBody>,
     pub(super) response: SuccessResponse,
     pub(super) handler: Box<dyn Handler>,
-}
-
-/// Who may make a call on the port.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Audience {
-    /// Tokens with the call in their scope.
-    Scope,
-    /// Those, and the token for metrics. Every client, if the configuration asks for no such token.
-    Scrapers,
-    /// Every client, within the probes' share of the connections.
-    Probes,
-    /// Every client.
-    Public,
 }
 
 /// A parameter of the query string.
@@ -176,51 +160,5 @@ impl Endpoint {
     pub(super) fn may_take<T: JsonSchema>(self) -> Endpoint {
         let schema = SchemaGenerator::subschema_for::<T>;
         Endpoint { request_body: Some(RequestBody { schema, is_required: false }), ..self }
-    }
-
-    /// Whether the call never needs a token.
-    pub(super) fn is_open(&self) -> bool {
-        matches!(self.audience, Audience::Probes | Audience::Public)
-    }
-}
-
-/// The call with this name.
-pub(crate) fn by_name(name: &str) -> Option<&'static Endpoint> {
-    ENDPOINTS.iter().find(|endpoint| endpoint.name == name)
-}
-
-/// The call at this path.
-pub(super) fn by_path(path: &str) -> Option<&'static Endpoint> {
-    ENDPOINTS.iter().find(|endpoint| endpoint.path == path)
-}
-
-/// The path of a call. A name that is none gets a path that the node refuses.
-pub fn path_of(name: &str) -> &'static str {
-    by_name(name).map_or("/v2/", |endpoint| &endpoint.path)
-}
-
-/// The calls that return JSON.
-pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
-    ENDPOINTS
-        .iter()
-        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Tar))
-}
-
-/// Whether this name in a scope allows anything.
-pub fn is_scope(name: &str) -> bool {
-    ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || by_name(name).is_some()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_call_is_documented() {
-        let page = include_str!("../../docs/reference/admin-api.md");
-        for Endpoint { path, .. } in ENDPOINTS.iter() {
-            let place = path.trim_start_matches("/v2/").trim_start_matches("/troupe/v1/");
-            assert!(page.contains(place), "the reference of the admin API does not name {place}");
-        }
     }
 }

@@ -1,5 +1,6 @@
-use super::UsageError;
+use super::limits::BODY_TIMEOUT;
 use super::model::ErrorBody;
+use super::node_view::UsageError;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use troupe_base::blocking::BlockingError;
@@ -17,7 +18,7 @@ pub(super) enum AdminError {
     Name(#[from] NameError),
     #[error("the body is not valid JSON for this call: {0}")]
     Body(String),
-    #[error("the body did not arrive within {} s", super::BODY_TIMEOUT.as_secs())]
+    #[error("the body did not arrive within {} s", BODY_TIMEOUT.as_secs())]
     BodyTimeout,
     #[error(
         "this caller uses its whole share of the connections: nothing was done, make fewer calls at a time"

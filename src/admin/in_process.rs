@@ -3,8 +3,9 @@
 
 use super::access::{Caller, Login};
 use super::call::AdminCall;
+use super::dispatch::execute;
 use super::error::AdminError;
-use super::{Admin, endpoint, execute};
+use super::{Admin, handlers};
 use actix_web::HttpRequest;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
@@ -92,7 +93,7 @@ impl InProcessClient {
     }
 
     async fn call(&self, name: &str, query: &[(&str, &str)], body: Bytes) -> Result<Bytes, CallFailure> {
-        let endpoint = endpoint::by_name(name).ok_or(AdminError::UnknownEndpoint)?;
+        let endpoint = handlers::by_name(name).ok_or(AdminError::UnknownEndpoint)?;
         self.require(name)?;
         let query = query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let call = AdminCall::new(&self.head, endpoint.name, query, body, self.caller(name)?, wall_now());

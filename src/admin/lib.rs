@@ -15,6 +15,7 @@ mod call;
 pub mod console;
 mod dates;
 pub mod deletion;
+mod dispatch;
 pub mod endpoint;
 mod error;
 mod expiry;
@@ -30,6 +31,7 @@ mod node_view;
 mod openapi;
 mod search;
 pub mod socket;
+mod state;
 #[cfg(test)]
 mod tests;
 pub mod tickets;
@@ -37,169 +39,11 @@ mod top;
 
 pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};
-pub use handlers::AUDIT_MODULES;
+pub use handlers::{AUDIT_MODULES, is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
-pub use local::{LocalAnswer, LocalCall, LocalServing};
+pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    BucketUsage, Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive,
-    UsageError, VariableError,
+    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive, UsageError,
+    VariableError,
 };
-
-use access::Caller;
-use actix_http::{Request, Response};
-use actix_web::body::BoxBody;
-use actix_web::http::Method;
-use actix_web::http::header::HeaderMap;
-use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
-use call::AdminCall;
-use endpoint::{Audience, Endpoint};
-use error::{AdminError, AdminResult};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-use tickets::Tickets;
-use troupe_base::clock::{WallMs, wall_now};
-use troupe_control::Control;
-use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
-
-/// The largest request body. A hundred CORS rules fit. At the limit: 400.
-const BODY_BYTES_MAX: usize = 1 << 20;
-
-/// How long a client may take to send a body. After that: 408.
-const BODY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// The state of the admin API for one listener.
-#[derive(Clone)]
-pub struct Admin {
-    /// The control plane.
-    pub control: Control,
-    /// The state of the running node.
-    pub view: Arc<dyn NodeView>,
-    /// The node's id, address and fixed settings.
-    pub identity: NodeIdentity,
-    /// The tokens of the configuration.
-    pub tokens: PortTokens,
-    /// How this listener identifies its callers.
-    pub access: ListenerAuth,
-    /// `None` if the node has no admin port, and so no console.
-    pub console: Option<Arc<ConsoleEntrance>>,
-}
-
-/// What the admin API shares with the console.
-pub struct ConsoleEntrance {
-    /// The URL of the port on this machine; `None` for a Unix socket.
-    pub origin: Option<String>,
-    /// The links that were not used yet.
-    pub links: Tickets<()>,
-}
-
-impl Admin {
-    /// Makes the API the default service of an application:
-    /// `App::new().configure(|app| admin.clone().configure(app))`.
-    pub fn configure(self, app: &mut web::ServiceConfig) {
-        app.app_data(web::Data::new(self)).default_service(web::to(answer));
-    }
-
-    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
-    pub fn check_expect(&self, request: &Request) -> Result<(), Response<BoxBody>> {
-        let admitted = admit(self, request.method(), request.path(), request.headers(), wall_now());
-        admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
-    }
-}
-
-async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Admin>) -> HttpResponse {
-    let result = dispatch(&request, payload, &admin).await;
-    let response = match result {
-        Ok(response) => response,
-        Err(error) => error.response(&admin.identity.region, request.path()),
-    };
-    log::debug!("admin: {} {} {}", request.method(), request.path(), response.status().as_u16());
-    response
-}
-
-async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
-    let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
-    let (endpoint, caller) = check()?;
-    claim_slot(request, admin, endpoint, &caller)?;
-    let body = read_body(payload, &caller).await?;
-    // The token may have been revoked while the body arrived.
-    let (_, caller) = check()?;
-    let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string())
-        .map_err(|e| AdminError::Query(e.to_string()))?;
-    let call = AdminCall::new(request, endpoint.name, query.into_inner(), body, caller, wall_now());
-    execute(admin, endpoint, &call, || check().map(drop)).await
-}
-
-/// Runs an authorised call. `check` authorises it again.
-async fn execute(
-    admin: &Admin,
-    endpoint: &Endpoint,
-    call: &AdminCall,
-    check: impl Fn() -> Result<(), AdminError>,
-) -> AdminResult {
-    let answer = endpoint.handler.run(admin, call).await;
-    // A read may have waited, so its token is checked again. A completed change is always reported, even one that
-    // revoked its own token.
-    if endpoint.method.is_safe() {
-        check()?;
-    }
-    answer
-}
-
-/// Runs all checks that do not need the body.
-fn admit(
-    admin: &Admin,
-    method: &Method,
-    path: &str,
-    headers: &HeaderMap,
-    now: WallMs,
-) -> Result<(&'static Endpoint, Caller), AdminError> {
-    let endpoint = endpoint::by_path(path).ok_or(AdminError::UnknownEndpoint)?;
-    let caller = match admin.access {
-        ListenerAuth::Socket => Caller::Operator,
-        ListenerAuth::Port => {
-            let snapshot = admin.control.snapshot();
-            admin.tokens.check(endpoint, headers, &snapshot, now)?
-        }
-    };
-    // Load balancers probe with HEAD instead of GET.
-    let is_head = method == Method::HEAD && endpoint.method == Method::GET;
-    if method != endpoint.method && !is_head {
-        return Err(AdminError::Method { endpoint: endpoint.name, method: endpoint.method.to_string() });
-    }
-    Ok((endpoint, caller))
-}
-
-/// Counts the request in its caller's share of the connections.
-fn claim_slot(
-    request: &HttpRequest,
-    admin: &Admin,
-    endpoint: &Endpoint,
-    caller: &Caller,
-) -> Result<(), AdminError> {
-    let principal = match (caller, endpoint.audience) {
-        (_, Audience::Probes) => Principal::Probes,
-        (Caller::Operator, _) => Principal::Operator,
-        (Caller::Token { id, .. }, _) => Principal::Token(*id),
-        (Caller::Reader, Audience::Scrapers) if admin.tokens.metrics.is_some() => Principal::Scraper,
-        (Caller::Reader, _) => return Ok(()),
-    };
-    match edge::claim(request, principal, Purpose::Call) {
-        Err(ShareUsedUp) if principal != Principal::Probes => Err(AdminError::ShareUsedUp),
-        // Any client can use up the share of probes, so further probes are served in the unauthenticated share.
-        Ok(()) | Err(ShareUsedUp) => Ok(()),
-    }
-}
-
-/// Reads the body. Calls that need no token take no body and do not wait for one.
-async fn read_body(payload: web::Payload, caller: &Caller) -> Result<web::Bytes, AdminError> {
-    if *caller == Caller::Reader {
-        return Ok(web::Bytes::new());
-    }
-    match tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(BODY_BYTES_MAX)).await {
-        Ok(Ok(Ok(body))) => Ok(body),
-        Ok(Ok(Err(error))) => Err(AdminError::Body(error.to_string())),
-        Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
-        Err(_) => Err(AdminError::BodyTimeout),
-    }
-}
+pub use state::{Admin, ConsoleEntrance};

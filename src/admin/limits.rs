@@ -41,3 +41,9 @@ pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
 
 /// Partitions that `ListLargestPartitions` returns.
 pub const LARGEST_PARTITIONS_MAX: usize = 20;
+
+/// The largest request body. A hundred CORS rules fit. At the limit: 400.
+pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// How long a client may take to send a body. After that: 408.
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(20);

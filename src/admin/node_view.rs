@@ -1,10 +1,8 @@
-use super::local::{LocalAnswer, LocalCall, LocalServing};
 use super::model::{
-    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+    BucketUsage, FreeSpaceResp, ListLargestPartitionsResponse, LocalAnswer, LocalCall, LocalServing,
+    PartitionConflicts, RepairType, WorkerInfoResp,
 };
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read;
 use troupe_base::blocking::BlockingError;
@@ -14,7 +12,6 @@ use troupe_control::layout::LayoutParameters;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_replication::ReadError;
 use troupe_store::StoreError;
-use troupe_store::totals::BucketTotal;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 /// The admin API's view of the running node. The node's composition root implements it.
@@ -255,41 +252,6 @@ pub struct PeerInfo {
     pub clock_ahead_ms: Option<i64>,
     /// The state of its disk, as it last reported.
     pub disk: DiskState,
-}
-
-/// How much a bucket holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct BucketUsage {
-    /// Partitions with at least one entry.
-    pub partitions: u64,
-    /// Items with at least one value that is not a tombstone.
-    pub entries: u64,
-    /// Those of them that have concurrent values.
-    pub conflicts: u64,
-    /// Values, concurrent ones included.
-    pub values: u64,
-    /// Their total length.
-    pub bytes: u64,
-    /// The count that `maxObjects` limits: items, including deleted ones until their tombstones are collected.
-    #[serde(default, rename = "storedItems")]
-    pub stored_items: u64,
-    /// The size that `maxSize` limits: the keys, values and overhead of those items.
-    #[serde(default, rename = "storedBytes")]
-    pub stored_bytes: u64,
-}
-
-impl From<BucketTotal> for BucketUsage {
-    fn from(BucketTotal { partitions, counters, stored_items, stored_bytes }: BucketTotal) -> BucketUsage {
-        BucketUsage {
-            partitions,
-            entries: counters.entries,
-            conflicts: counters.conflicts,
-            values: counters.values,
-            bytes: counters.bytes,
-            stored_items,
-            stored_bytes,
-        }
-    }
 }
 
 /// A named metric that can go up and down.

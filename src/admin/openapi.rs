@@ -1,21 +1,21 @@
 //! The OpenAPI description of the admin API. It is generated from each [`Endpoint`] and the types of its bodies. Nodes
 //! serve it, and `docs/openapi.json` is a copy.
 
-use super::endpoint::{ENDPOINTS, Endpoint, RequestBody, SuccessResponse};
+use super::endpoint::{Endpoint, RequestBody, SuccessResponse};
 use super::model::ErrorBody;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 /// Builds the OpenAPI document.
-pub(super) fn document() -> Value {
+pub(super) fn document(endpoints: &[Endpoint]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
     });
     let mut generator = settings.into_generator();
     let mut paths = Map::new();
-    for endpoint in ENDPOINTS.iter() {
+    for endpoint in endpoints {
         let described = describe(endpoint, &mut generator);
         paths.insert(endpoint.path.clone(), json!({ endpoint.method.as_str().to_lowercase(): described }));
     }
@@ -57,7 +57,7 @@ fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
         "parameters": parameters.collect::<Vec<_>>(),
         "responses": { "default": { "$ref": "#/components/responses/Error" } },
     });
-    if endpoint.is_open() {
+    if endpoint.audience.is_open() {
         described["security"] = json!([]);
     }
     if let Some(RequestBody { schema, is_required }) = endpoint.request_body {

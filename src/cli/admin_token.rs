@@ -7,7 +7,7 @@ use super::report::Report;
 use super::table::{fields, table};
 use clap::{Args, Subcommand};
 use serde_json::json;
-use troupe_admin::endpoint::is_scope;
+use troupe_admin::is_scope;
 use troupe_admin::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
 
 #[derive(Debug, Subcommand)]

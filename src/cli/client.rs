@@ -12,8 +12,8 @@ use serde_json::Value;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::net::UnixStream;
-use troupe_admin::endpoint::path_of;
 use troupe_admin::model::ErrorBody;
+use troupe_admin::path_of;
 
 /// Calls one node.
 pub(super) enum Client {

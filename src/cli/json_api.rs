@@ -7,7 +7,7 @@ use actix_web::http::Method;
 use clap::Args;
 use serde_json::{Map, Value};
 use std::io::{self, Read};
-use troupe_admin::endpoint::json_calls;
+use troupe_admin::json_calls;
 
 #[derive(Debug, Args)]
 pub(super) struct JsonApiArgs {

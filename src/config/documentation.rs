@@ -1,7 +1,7 @@
 //! Checks `docs/reference/configuration.md` and `deploy/troupe.toml` against the list of keys and the defaults.
 
-use super::keys::{ConfigKey, IGNORED_SECTIONS, KEYS, Support};
-use super::{Bytes, Config, OTHER_VARIABLES};
+use super::keys::{ConfigKey, IGNORED_SECTIONS, KEYS, OTHER_VARIABLES, Support};
+use super::{Bytes, Config};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

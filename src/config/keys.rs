@@ -1,6 +1,18 @@
 //! All configuration keys: whether Troupe supports each, and its environment variables. The types of the supported keys
 //! are in `shape.rs`.
 
+/// `TROUPE_` variables that the command line and the logger read.
+pub(super) const OTHER_VARIABLES: [&str; 8] = [
+    "TROUPE_CONFIG_FILE",
+    "TROUPE_LOG",
+    "TROUPE_LOG_FORMAT",
+    "TROUPE_DEFAULT_BUCKET",
+    "TROUPE_DEFAULT_KEY",
+    "TROUPE_DEFAULT_KEY_FILE",
+    "TROUPE_DEFAULT_ACCESS_KEY",
+    "TROUPE_DEFAULT_SECRET_KEY",
+];
+
 /// Whether Troupe supports a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Support {

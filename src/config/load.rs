@@ -1,21 +1,81 @@
 //! Builds a [`Config`] from the parsed shape: applies defaults, converts old spellings and checks for conflicts.
 
+use super::config::{
+    AdminConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, RequestConfig, RpcConfig,
+    SnapshotConfig, StoreConfig, TlsFiles,
+};
 use super::error::ConfigError;
 use super::keys;
+use super::listen::ListenAddr;
 use super::secret::{Secret, open_config_notice, read_secret_file};
 use super::settings::Settings;
 use super::shape::{AdminApi, Count, Engine, Limit, Shape, Text, TroupeSection};
-use super::{
-    AdminConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, ListenAddr, RequestConfig,
-    RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
-};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use troupe_base::limits::ROW_BYTES_MAX;
 use troupe_causality::Item;
 
+/// The default paths of the configuration file, in order.
+pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
+
+impl Config {
+    /// Reads `file`, or else the first of [`DEFAULT_FILES`] that exists, under this process's environment.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the key, the file, the line, and what to do.
+    pub fn load(file: Option<&Path>) -> Result<Config, ConfigError> {
+        let chosen = match file {
+            Some(file) => file.to_owned(),
+            None => find_default_file()?,
+        };
+        let (text, mode) =
+            read_with_mode(&chosen).map_err(|source| ConfigError::Read { path: chosen.clone(), source })?;
+        let settings = Settings::read(&chosen, &text, &environment())?;
+        config_of(&settings, Some(mode))
+    }
+
+    /// Builds a configuration from a file's `text` and `environment`. `file` is used only in messages.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the key, the file, the line, and what to do.
+    pub fn parse(
+        file: &Path,
+        text: &str,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Config, ConfigError> {
+        config_of(&Settings::read(file, text, environment)?, None)
+    }
+}
+
+/// The environment variables of this process that are valid UTF-8.
+pub fn environment() -> BTreeMap<String, String> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
+fn read_with_mode(path: &Path) -> io::Result<(String, u32)> {
+    let mut file = File::open(path)?;
+    let mode = file.metadata()?.permissions().mode() & 0o7777;
+    let mut text = String::new();
+    file.read_to_string(&mut text)?;
+    Ok((text, mode))
+}
+
+fn find_default_file() -> Result<PathBuf, ConfigError> {
+    DEFAULT_FILES
+        .iter()
+        .map(PathBuf::from)
+        .find(|file| file.exists())
+        .ok_or_else(|| ConfigError::Missing { searched: PathBuf::from(DEFAULT_FILES[0]) })
+}
+
 /// `mode`: the permission bits of the file, if it was read from one.
-pub(super) fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigError> {
+fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigError> {
     let shape: Shape = settings.read_as()?;
     let (replication_factor, consistency_mode) = replication(settings, &shape)?;
     let metadata_dir = shape.metadata_dir.ok_or_else(|| absent(settings, "metadata_dir"))?;

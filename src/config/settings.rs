@@ -190,7 +190,7 @@ impl Settings {
     fn note_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         for name in environment.keys().filter(|name| name.starts_with("TROUPE_")) {
             let known = KEYS.iter().any(|key| key.variables().any(|variable| variable == *name));
-            if known || super::OTHER_VARIABLES.contains(&name.as_str()) {
+            if known || keys::OTHER_VARIABLES.contains(&name.as_str()) {
                 continue;
             }
             let meant = KEYS

@@ -1,8 +1,9 @@
 //! The shape of the configuration: every supported key, its type and its valid values.
 
+use super::config::{ConsistencySetting, DurabilitySetting};
+use super::listen::ListenAddr;
 use super::secret::Secret;
 use super::size::Bytes;
-use super::{ConsistencySetting, DurabilitySetting, ListenAddr};
 use jiff::{Span, SpanRelativeTo};
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, IgnoredAny};

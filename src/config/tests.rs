@@ -1,5 +1,6 @@
 use super::*;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 const GARAGE_V2: &str = r#"
 metadata_dir = "/var/lib/garage/meta"

@@ -1,8 +1,7 @@
 //! Query strings and forms, in both directions.
 
-use super::ROOT;
+use super::failure::{failure, invalid};
 use super::limits::{FIELDS_MAX, FORM_TIMEOUT};
-use super::visit::{failure, invalid};
 use crate::CallFailure;
 use actix_web::http::StatusCode;
 use actix_web::web;
@@ -11,6 +10,9 @@ use jiff::{Span, Timestamp};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use troupe_base::clock::wall_now;
+
+/// The path of the first page, and the prefix of all others.
+pub(super) const ROOT: &str = "/console";
 
 /// The fields of a query string or a form. An empty field is the same as a missing one. A field `NAME_hex` is the
 /// field `NAME` in hex, for text that a form would change.

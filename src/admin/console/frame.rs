@@ -1,10 +1,10 @@
 //! What all pages share: the document, the navigation, and the files that they load.
 
-use super::ROOT;
-use super::fields::url;
+use super::fields::{ROOT, url};
 use super::format::short_id;
+use super::session::Notice;
 use super::stored_text::{cell, line, plain};
-use super::visit::{Notice, Visit};
+use super::visit::Visit;
 use super::widgets::{alert, copyable, post_form};
 use crate::CallFailure;
 use crate::endpoint::READ_ITEMS;
@@ -102,7 +102,31 @@ pub(super) fn error_page(visit: &Visit<'_>, failure: &CallFailure) -> HttpRespon
     document(failure.status, &page.title, &page.markup(visit))
 }
 
-pub(super) fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
+/// The sign-in page. Fetching a link does not use it up, so a preview in a chat does no harm: its form does.
+pub(super) fn login_page(code: &str, failure: Option<&CallFailure>) -> HttpResponse {
+    let content = html! {
+        main.login {
+            (brand())
+            section.card {
+                h1 { "Sign in" }
+                @if let Some(failure) = failure { (alert(failure)) }
+                form.stack method="post" action=(url("/login", &[])) data-submit[!code.is_empty()] {
+                    @if code.is_empty() {
+                        label { "Admin token" input type="password" name="token" required autofocus autocomplete="off"; }
+                        button.primary { "Sign in" }
+                    } @else {
+                        input type="hidden" name="code" value=(code);
+                        button.primary autofocus { "Open the console" }
+                    }
+                }
+                p.hint { "Or run " code { "troupe console" } " on this node. It prints a link that works once." }
+            }
+        }
+    };
+    document(failure.map_or(StatusCode::OK, |failure| failure.status), "Sign in", &content)
+}
+
+fn document(status: StatusCode, title: &str, content: &Markup) -> HttpResponse {
     let markup = html! {
         (DOCTYPE)
         html lang="en" {
@@ -132,7 +156,7 @@ pub(super) fn asset(path: &str) -> Option<HttpResponse> {
     )
 }
 
-pub(super) fn brand() -> Markup {
+fn brand() -> Markup {
     html! { a.brand href=(ROOT) { img src=(asset_url("/icon.svg")) alt="" width="26" height="26"; "Troupe" } }
 }
 

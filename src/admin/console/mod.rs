@@ -8,6 +8,7 @@
 //! The console has no rights of its own: each call is checked against the scope of the session's admin token. Every
 //! page works without its script, which only fetches the same pages again and replaces parts of them.
 
+mod failure;
 mod fields;
 mod format;
 mod frame;
@@ -15,47 +16,27 @@ mod limits;
 mod pages;
 mod plot;
 mod session;
+mod state;
 mod stored_text;
 mod visit;
 mod widgets;
 
-use crate::tickets::Tickets;
-use crate::{Admin, CallFailure};
+pub use state::Console;
+
+use crate::CallFailure;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
-use fields::Fields;
+use failure::failure;
+use fields::{Fields, ROOT};
 use limits::FORM_BYTES_MAX;
-use session::Session;
-use std::sync::Arc;
 use troupe_base::clock::monotonic_now;
-use troupe_gateway::http::operator::OperatorItems;
-use visit::{Done, Visit, failure};
-
-/// The path of the first page, and the prefix of all others.
-const ROOT: &str = "/console";
-
-/// The script sends this header with its requests.
-const SCRIPT_HEADER: &str = "x-console-script";
+use visit::{Done, SCRIPT_HEADER, Visit};
 
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                               connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// The console of one node.
-#[derive(Clone)]
-pub struct Console {
-    admin: Admin,
-    items: OperatorItems,
-    sessions: Arc<Tickets<Session>>,
-    is_tls: bool,
-}
-
 impl Console {
-    /// A console without sessions. `is_tls` says whether its listener uses TLS.
-    pub fn new(admin: Admin, items: OperatorItems, is_tls: bool) -> Console {
-        Console { admin, items, sessions: Arc::new(session::no_sessions()), is_tls }
-    }
-
     /// Adds the console to the application of the admin port.
     pub fn configure(&self, app: &mut web::ServiceConfig) {
         app.service(web::scope(ROOT).app_data(web::Data::new(self.clone())).default_service(web::to(answer)));
@@ -66,7 +47,7 @@ async fn answer(request: HttpRequest, payload: web::Payload, console: web::Data<
     let started = monotonic_now();
     let path = request.path().strip_prefix(ROOT).unwrap_or_default().trim_end_matches('/');
     let answered = route(&console, &request, path, payload).await;
-    let mut response = answered.unwrap_or_else(|failure| session::login_page("", Some(&failure)));
+    let mut response = answered.unwrap_or_else(|failure| frame::login_page("", Some(&failure)));
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
@@ -103,9 +84,12 @@ async fn route(
     }
     if path == "/login" {
         return match is_post {
-            true => session::sign_in(console, request, payload).await,
+            true => {
+                let cookie = console.sessions.sign_in(&console.admin, request, payload).await?;
+                Ok(with_cookie(see_other(request, ROOT), cookie))
+            }
             false => {
-                Ok(session::login_page(Fields::parse(request.query_string().as_bytes()).text("code"), None))
+                Ok(frame::login_page(Fields::parse(request.query_string().as_bytes()).text("code"), None))
             }
         };
     }
@@ -126,7 +110,8 @@ async fn act(visit: &Visit<'_>, path: &str, payload: web::Payload) -> Result<Htt
     let form = Fields::read(payload, FORM_BYTES_MAX).await?;
     visit.check_form_token(&form)?;
     if path == "/logout" {
-        return Ok(session::sign_out(visit.console, visit.request));
+        let cookie = visit.console.sessions.sign_out(visit.request);
+        return Ok(with_cookie(see_other(visit.request, &fields::url("/login", &[])), cookie));
     }
     let Done { next, notice } = pages::act(visit, path, &form).await?;
     visit.leave(notice);
@@ -138,4 +123,9 @@ fn see_other(request: &HttpRequest, location: &str) -> HttpResponse {
     let is_script_form = request.method() == Method::POST && request.headers().contains_key(SCRIPT_HEADER);
     let status = if is_script_form { StatusCode::NO_CONTENT } else { StatusCode::SEE_OTHER };
     HttpResponse::build(status).insert_header((header::LOCATION, location)).finish()
+}
+
+fn with_cookie(mut response: HttpResponse, cookie: HeaderValue) -> HttpResponse {
+    response.headers_mut().insert(header::SET_COOKIE, cookie);
+    response
 }

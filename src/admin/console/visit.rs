@@ -1,14 +1,22 @@
 //! One request of a browser that has signed in.
 
+use super::failure::failure;
 use super::fields::Fields;
-use super::{Console, SCRIPT_HEADER, session};
+use super::session::Notice;
+use super::state::Console;
 use crate::model::GetAdminTokenInfoResponse;
 use crate::{CallFailure, InProcessClient, Login};
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
 use subtle::ConstantTimeEq;
 use troupe_base::clock::monotonic_now;
-use troupe_gateway::http::operator::{ApiError, OperatorItems};
+use troupe_gateway::http::operator::OperatorItems;
+
+/// The script sends this header with its requests.
+pub(super) const SCRIPT_HEADER: &str = "x-console-script";
+
+/// The query that addresses a call to all nodes.
+pub(super) const ALL_NODES: &[(&str, &str)] = &[("node", "*")];
 
 /// A request with a valid session.
 pub(super) struct Visit<'r> {
@@ -29,13 +37,6 @@ pub(super) struct Done {
     pub(super) notice: Notice,
 }
 
-/// What the next page shows once.
-pub(super) struct Notice {
-    pub(super) text: String,
-    /// The id and the secret of a new access key.
-    pub(super) credentials: Option<(String, String)>,
-}
-
 impl Done {
     pub(super) fn new(next: String, text: impl Into<String>) -> Done {
         Done { next, notice: Notice { text: text.into(), credentials: None } }
@@ -48,15 +49,16 @@ impl<'r> Visit<'r> {
         console: &'r Console,
         request: &'r HttpRequest,
     ) -> Result<Option<Visit<'r>>, CallFailure> {
-        let found = session::secrets(console, request).find_map(|secret| {
+        let found = console.sessions.secrets(request).find_map(|secret| {
             console
                 .sessions
+                .tickets
                 .with(secret, monotonic_now(), |login, session| (secret, login, session.form_token.clone()))
         });
         let Some((secret, login, form_token)) = found else { return Ok(None) };
         let api = InProcessClient::new(&console.admin, login, request)?;
         let Ok(token) = api.get::<GetAdminTokenInfoResponse>("GetCurrentAdminTokenInfo", &[]).await else {
-            console.sessions.take(secret, monotonic_now());
+            console.sessions.tickets.take(secret, monotonic_now());
             return Ok(None);
         };
         let login_name = if login == Login::Operator { "Operator".to_owned() } else { token.name };
@@ -86,7 +88,10 @@ impl<'r> Visit<'r> {
 
     /// Leaves a notice for the next page.
     pub(super) fn leave(&self, notice: Notice) {
-        self.console.sessions.with(self.secret, monotonic_now(), |_, session| session.notice = Some(notice));
+        self.console
+            .sessions
+            .tickets
+            .with(self.secret, monotonic_now(), |_, session| session.notice = Some(notice));
     }
 
     /// Removes the notice from the session, unless this response will not be displayed as a page.
@@ -94,22 +99,9 @@ impl<'r> Visit<'r> {
         if self.request.method() != Method::GET || self.request.headers().contains_key(SCRIPT_HEADER) {
             return None;
         }
-        self.console.sessions.with(self.secret, monotonic_now(), |_, session| session.notice.take())?
-    }
-}
-
-pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
-    CallFailure { status, message: message.into() }
-}
-
-/// The failure for a mistake in a query or a form.
-pub(super) fn invalid(message: impl Into<String>) -> CallFailure {
-    failure(StatusCode::BAD_REQUEST, message)
-}
-
-impl From<ApiError> for CallFailure {
-    fn from(error: ApiError) -> CallFailure {
-        error.log("a request of the console failed");
-        failure(error.status(), error.to_string())
+        self.console
+            .sessions
+            .tickets
+            .with(self.secret, monotonic_now(), |_, session| session.notice.take())?
     }
 }

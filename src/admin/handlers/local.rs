@@ -3,8 +3,9 @@
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::local::{self, LocalAnswer, LocalCall};
+use crate::local;
 use crate::model::*;
+use crate::model::{LocalAnswer, LocalCall};
 use crate::{Admin, top};
 use actix_web::http::Method;
 use futures_util::future::join_all;

@@ -14,10 +14,46 @@ mod permission;
 mod snapshot;
 mod token;
 
-use super::endpoint::{Audience, Endpoint};
+use super::access::Audience;
+use super::call::{AdminCall, json};
+use super::endpoint::{Endpoint, READ_ITEMS, SuccessResponse, WRITE_ITEMS};
+use super::error::AdminResult;
+use super::{Admin, openapi};
 use actix_web::http::Method;
+use serde_json::Value;
+use std::sync::LazyLock;
 
-pub(super) fn endpoints() -> Vec<Endpoint> {
+/// Every call.
+pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(endpoints);
+
+/// The call with this name.
+pub(crate) fn by_name(name: &str) -> Option<&'static Endpoint> {
+    ENDPOINTS.iter().find(|endpoint| endpoint.name == name)
+}
+
+/// The call at this path.
+pub(super) fn by_path(path: &str) -> Option<&'static Endpoint> {
+    ENDPOINTS.iter().find(|endpoint| endpoint.path == path)
+}
+
+/// The path of a call. A name that is none gets a path that the node refuses.
+pub fn path_of(name: &str) -> &'static str {
+    by_name(name).map_or("/v2/", |endpoint| &endpoint.path)
+}
+
+/// The calls that return JSON.
+pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
+    ENDPOINTS
+        .iter()
+        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Tar))
+}
+
+/// Whether this name in a scope allows anything.
+pub fn is_scope(name: &str) -> bool {
+    ["*", READ_ITEMS, WRITE_ITEMS].contains(&name) || by_name(name).is_some()
+}
+
+fn endpoints() -> Vec<Endpoint> {
     let subjects = [
         alias::endpoints,
         bucket::endpoints,
@@ -31,9 +67,20 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         permission::endpoints,
         snapshot::endpoints,
         token::endpoints,
+        description,
         not_offered,
     ];
     subjects.iter().flat_map(|endpoints| endpoints()).collect()
+}
+
+/// The call that describes all calls.
+fn description() -> Vec<Endpoint> {
+    async fn describe(_: &Admin, _: &AdminCall) -> AdminResult {
+        json(&openapi::document(&ENDPOINTS))
+    }
+    vec![
+        Endpoint::get::<Value>("OpenApi", describe, "This description").at("/openapi.json", Audience::Public),
+    ]
 }
 
 /// Garage's calls for S3.
@@ -59,3 +106,17 @@ fn not_offered() -> Vec<Endpoint> {
 /// The prefix of the modules that log operators' changes. They are exempt from the log's rate limit, or a flood could hide a
 /// change.
 pub const AUDIT_MODULES: &str = module_path!();
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_call_is_documented() {
+        let page = include_str!("../../../docs/reference/admin-api.md");
+        for Endpoint { path, .. } in ENDPOINTS.iter() {
+            let place = path.trim_start_matches("/v2/").trim_start_matches("/troupe/v1/");
+            assert!(page.contains(place), "the reference of the admin API does not name {place}");
+        }
+    }
+}

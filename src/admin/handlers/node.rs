@@ -1,8 +1,9 @@
+use crate::access::Audience;
 use crate::call::{AdminCall, json};
-use crate::endpoint::{Audience, Endpoint, SuccessResponse};
+use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
 use crate::model::AcceptDataLossResponse;
-use crate::{Admin, expiry, findings, health, openapi};
+use crate::{Admin, expiry, findings, health};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -12,14 +13,28 @@ use troupe_gateway::metrics::{Exposition, Kind};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
-Endpoint::get::<()>("Health", health, "Whether every shard can be read and written; 503 if not").at("/health", Audience::Probes).responds(SuccessResponse::Text),
-Endpoint::get::<()>("Live", live, "Whether the process answers").at("/livez", Audience::Probes).responds(SuccessResponse::Text),
-Endpoint::get::<()>("Ready", ready, "Whether this node can serve reads and writes; 503 if not").at("/readyz", Audience::Probes).accepts("readOnly", "`true` to ask about reads alone").responds(SuccessResponse::Text),
-Endpoint::get::<()>("Metrics", metrics, "The node's numbers, for Prometheus").at("/metrics", Audience::Scrapers).responds(SuccessResponse::Text),
-Endpoint::get::<Value>("OpenApi", admin_description, "This description").at("/openapi.json", Audience::Public),
-Endpoint::get::<Value>("K2vOpenApi", k2v_description, "The description of the K2V API").at("/k2v-openapi.json", Audience::Public),
-Endpoint::post::<AcceptDataLossResponse>("AcceptDataLoss", accept_data_loss, "Let this node take part in reads again after a data loss, although it was not compared with all replicas").extension(),
-]
+        Endpoint::get::<()>("Health", health, "Whether every shard can be read and written; 503 if not")
+            .at("/health", Audience::Probes)
+            .responds(SuccessResponse::Text),
+        Endpoint::get::<()>("Live", live, "Whether the process answers")
+            .at("/livez", Audience::Probes)
+            .responds(SuccessResponse::Text),
+        Endpoint::get::<()>("Ready", ready, "Whether this node can serve reads and writes; 503 if not")
+            .at("/readyz", Audience::Probes)
+            .accepts("readOnly", "`true` to ask about reads alone")
+            .responds(SuccessResponse::Text),
+        Endpoint::get::<()>("Metrics", metrics, "The node's numbers, for Prometheus")
+            .at("/metrics", Audience::Scrapers)
+            .responds(SuccessResponse::Text),
+        Endpoint::get::<Value>("K2vOpenApi", k2v_description, "The description of the K2V API")
+            .at("/k2v-openapi.json", Audience::Public),
+        Endpoint::post::<AcceptDataLossResponse>(
+            "AcceptDataLoss",
+            accept_data_loss,
+            "Let this node take part in reads again after a data loss, although it was not compared with all replicas",
+        )
+        .extension(),
+    ]
 }
 
 /// For load balancers: 200 as long as every shard can be read and written.
@@ -99,10 +114,6 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     findings::write(&findings, &mut out);
     admin.view.write_metrics(&mut out);
     Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text()))
-}
-
-async fn admin_description(_: &Admin, _: &AdminCall) -> AdminResult {
-    json(&openapi::document())
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {

@@ -1,10 +1,11 @@
 //! `DownloadSnapshot`. It has a scope of its own, because a snapshot holds the node's items and all secret keys.
 
+use crate::access::Audience;
 use crate::call::AdminCall;
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::{AdminError, AdminResult};
 use crate::limits::SNAPSHOT_PIECE_BYTES;
-use crate::{Admin, SnapshotArchive, admit};
+use crate::{Admin, SnapshotArchive};
 use actix_web::HttpResponse;
 use actix_web::body::SizedStream;
 use bytes::Bytes;
@@ -40,10 +41,9 @@ async fn download(admin: &Admin, call: &AdminCall) -> AdminResult {
             log::warn!("the download of a snapshot failed: {error}");
         }
     });
-    let (admin, head) = (admin.clone(), call.head.clone());
-    let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx)).map(move |piece| {
-        admit(&admin, head.method(), head.path(), head.headers(), wall_now()).map(|_| piece)
-    });
+    let (admin, name, head) = (admin.clone(), call.endpoint, call.head.clone());
+    let pieces = stream::poll_fn(move |cx| pieces.poll_recv(cx))
+        .map(move |piece| admin.authorise(name, Audience::Scope, head.headers(), wall_now()).map(|_| piece));
     Ok(HttpResponse::Ok().content_type("application/x-tar").body(SizedStream::new(bytes, pieces)))
 }
 

@@ -1,8 +1,8 @@
-use super::ApiBucketKeyPerm;
-use crate::BucketUsage;
+use super::key::ApiBucketKeyPerm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use troupe_control::{CorsRule, Quotas};
+use troupe_store::totals::BucketTotal;
 
 /// One bucket in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -20,6 +20,41 @@ pub struct ListBucketsResponseItem {
     /// responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<BucketUsage>,
+}
+
+/// How much a bucket holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct BucketUsage {
+    /// Partitions with at least one entry.
+    pub partitions: u64,
+    /// Items with at least one value that is not a tombstone.
+    pub entries: u64,
+    /// Those of them that have concurrent values.
+    pub conflicts: u64,
+    /// Values, concurrent ones included.
+    pub values: u64,
+    /// Their total length.
+    pub bytes: u64,
+    /// The count that `maxObjects` limits: items, including deleted ones until their tombstones are collected.
+    #[serde(default, rename = "storedItems")]
+    pub stored_items: u64,
+    /// The size that `maxSize` limits: the keys, values and overhead of those items.
+    #[serde(default, rename = "storedBytes")]
+    pub stored_bytes: u64,
+}
+
+impl From<BucketTotal> for BucketUsage {
+    fn from(BucketTotal { partitions, counters, stored_items, stored_bytes }: BucketTotal) -> BucketUsage {
+        BucketUsage {
+            partitions,
+            entries: counters.entries,
+            conflicts: counters.conflicts,
+            values: counters.values,
+            bytes: counters.bytes,
+            stored_items,
+            stored_bytes,
+        }
+    }
 }
 
 /// A bucket alias that is local to one access key.

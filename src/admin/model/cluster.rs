@@ -1,4 +1,4 @@
-use super::NodeAssignedRole;
+use super::layout::NodeAssignedRole;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

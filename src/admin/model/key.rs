@@ -1,4 +1,3 @@
-use super::ApiBucketKeyPerm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -107,4 +106,33 @@ pub struct ImportKeyRequest {
     /// The name of the access key.
     #[serde(default)]
     pub name: Option<String>,
+}
+
+/// A key's permissions on a bucket. In a change request: the permissions to change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApiBucketKeyPerm {
+    /// Read items, list partitions, poll.
+    #[serde(default)]
+    pub read: bool,
+    /// Insert and delete items.
+    #[serde(default)]
+    pub write: bool,
+    /// Change the bucket itself.
+    #[serde(default)]
+    pub owner: bool,
+}
+
+impl From<troupe_control::Permissions> for ApiBucketKeyPerm {
+    fn from(permissions: troupe_control::Permissions) -> ApiBucketKeyPerm {
+        let troupe_control::Permissions { read, write, owner } = permissions;
+        ApiBucketKeyPerm { read, write, owner }
+    }
+}
+
+impl From<ApiBucketKeyPerm> for troupe_control::Permissions {
+    fn from(permissions: ApiBucketKeyPerm) -> troupe_control::Permissions {
+        let ApiBucketKeyPerm { read, write, owner } = permissions;
+        troupe_control::Permissions { read, write, owner }
+    }
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod k2v;
 mod key;
 mod layout;
+mod local;
 mod token;
 mod worker;
 
@@ -18,40 +19,12 @@ pub use cluster::*;
 pub use k2v::*;
 pub use key::*;
 pub use layout::*;
+pub use local::*;
 pub use token::*;
 pub use worker::*;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-/// A key's permissions on a bucket. In a change request: the permissions to change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct ApiBucketKeyPerm {
-    /// Read items, list partitions, poll.
-    #[serde(default)]
-    pub read: bool,
-    /// Insert and delete items.
-    #[serde(default)]
-    pub write: bool,
-    /// Change the bucket itself.
-    #[serde(default)]
-    pub owner: bool,
-}
-
-impl From<troupe_control::Permissions> for ApiBucketKeyPerm {
-    fn from(permissions: troupe_control::Permissions) -> ApiBucketKeyPerm {
-        let troupe_control::Permissions { read, write, owner } = permissions;
-        ApiBucketKeyPerm { read, write, owner }
-    }
-}
-
-impl From<ApiBucketKeyPerm> for troupe_control::Permissions {
-    fn from(permissions: ApiBucketKeyPerm) -> troupe_control::Permissions {
-        let ApiBucketKeyPerm { read, write, owner } = permissions;
-        troupe_control::Permissions { read, write, owner }
-    }
-}
 
 /// An error, in the format that every API of this server uses.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

@@ -1,3 +1,4 @@
+use crate::handlers::ENDPOINTS;
 use crate::openapi::document;
 use serde_json::Value;
 use std::path::Path;
@@ -5,7 +6,7 @@ use std::path::Path;
 #[test]
 fn the_description_in_docs_is_the_one_that_nodes_serve() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
-    let document = document();
+    let document = document(&ENDPOINTS);
     if std::env::var_os("TROUPE_TEST_WRITE_OPENAPI").is_some() {
         std::fs::write(&path, format!("{document:#}\n")).unwrap();
     }

@@ -14,6 +14,8 @@ mod exchange;
 pub(super) mod in_memory;
 mod outgoing;
 
+pub(super) use self::exchange::WorkerServices;
+
 use self::outgoing::SendQuota;
 use super::limits::{HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX};
 use super::link::ClientLink;
@@ -21,7 +23,6 @@ use super::registry::Registry;
 use super::request::InProgress;
 use super::stream::Stream;
 use actix_http::{Request, Response};
-use actix_server::GracefulShutdownSignal;
 use actix_service::Service;
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceResponse;
@@ -38,15 +39,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use troupe_base::clock::monotonic_now;
-
-/// The services that handle the requests of one worker.
-pub(super) struct WorkerServices<App, CheckExpect> {
-    pub(super) app: App,
-    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
-    pub(super) check_expect: CheckExpect,
-    pub(super) stopping: GracefulShutdownSignal,
-    pub(super) registry: Arc<Registry>,
-}
 
 /// Serves a connection until the client disconnects, or until the server stops and the last response is sent.
 ///

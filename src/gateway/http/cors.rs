@@ -1,7 +1,7 @@
 //! Cross-origin requests: what a bucket's CORS rules let browsers do, by the semantics of S3.
 
 use super::error::ApiError;
-use super::k2v::LAST_EVENT_ID;
+use super::words::LAST_EVENT_ID;
 use actix_web::HttpResponse;
 use actix_web::http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,

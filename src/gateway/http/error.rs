@@ -2,8 +2,8 @@
 
 use super::delegation::PolicyError;
 use super::json::{push_number, push_string};
-use super::k2v::ItemVersion;
 use super::k2v::accept::NotAcceptable;
+use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
 use super::query::QueryError;
 use super::route::{Access, Call, RouteError};

@@ -3,10 +3,17 @@
 //! write also refuses parameters and fields that are no words at all, such as `dry_run`.
 
 use super::error::ApiError;
-use super::k2v::{ETAG_COPY, EXPIRES_HEADER, LAST_EVENT_ID, NON_MONOTONIC_HEADER, TOKEN_HEADER};
+use super::k2v::expiry::EXPIRES_HEADER;
+use super::k2v::item_version::{ETAG_COPY, TOKEN_HEADER};
 use super::query::Query;
 use super::route::{Access, Call};
 use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+
+/// The header by which an `EventSource` resumes.
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+
+/// With `true`, a read does not wait for its repair.
+pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
 const NAMES: [&str; 32] = [

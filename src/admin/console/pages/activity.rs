@@ -1,13 +1,12 @@
 //! The last refused and slow requests of all nodes, with their reasons.
 
-use super::ALL_NODES;
 use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::format::{count, counted, latency, short_id, when};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
 use crate::console::stored_text::cell;
-use crate::console::visit::Visit;
+use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{Tone, badge, bounded_table, card, empty, field, filter, sentence};
 use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp};
 use jiff::Timestamp;

@@ -7,7 +7,7 @@ use crate::console::format::{count, counted, size, when};
 use crate::console::frame::Page;
 use crate::console::limits::{PARTITIONS_SCANNED, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
-use crate::console::visit::{Done, Visit};
+use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
     Tone, bar, bounded_table, card, confirmed, field, or_reason, popup, stat, usage_bar,
 };
@@ -132,7 +132,7 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     visit.api.require("GetTop")?;
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     if visit.query.has("sample") {
-        let samples: MultiResponse<TopResp> = visit.api.get("GetTop", super::ALL_NODES).await?;
+        let samples: MultiResponse<TopResp> = visit.api.get("GetTop", ALL_NODES).await?;
         let prefix = format!("{}/", address(&bucket.global_aliases, &bucket.id));
         for row in samples.success.values().flat_map(|sample| &sample.partitions) {
             if let Some(key) = row.name.strip_prefix(&prefix) {

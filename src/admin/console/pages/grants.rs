@@ -3,10 +3,11 @@
 
 use super::buckets::{address, display_name};
 use crate::CallFailure;
+use crate::console::failure::invalid;
 use crate::console::fields::{Fields, url};
 use crate::console::limits::{LIST_BYTES_MAX, SUGGESTIONS_MAX};
 use crate::console::stored_text::{cell, plain};
-use crate::console::visit::{Done, Visit, invalid};
+use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{Tone, badge, checkbox, field, paged_table, popup};
 use crate::model::{
     ApiBucketKeyPerm, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse,

@@ -7,6 +7,7 @@ use super::browse::parents;
 use super::snippets;
 use super::watch::{fingerprint, read_when_changed};
 use crate::CallFailure;
+use crate::console::failure::{failure, invalid};
 use crate::console::fields::{Fields, url};
 use crate::console::format::{count, date, size, when};
 use crate::console::frame::{Page, Updates};
@@ -14,7 +15,7 @@ use crate::console::limits::{
     CELL_BYTES_MAX, EDITING_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX,
 };
 use crate::console::stored_text::{self, ValueFormat};
-use crate::console::visit::{Done, Visit, failure, invalid};
+use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{Tone, badge, card, confirmed, empty, field, fit, pager, post_form};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use actix_web::HttpResponse;

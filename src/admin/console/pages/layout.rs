@@ -1,14 +1,14 @@
 //! The layout: roles, staged changes with what they would move, and the version history.
 
-use super::ALL_NODES;
 use super::overview::{node_state, repairs};
 use crate::CallFailure;
+use crate::console::failure::{failure, invalid};
 use crate::console::fields::{Fields, url};
 use crate::console::format::{count, counted, short_id, size, with_short_ids};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
-use crate::console::visit::{Done, Visit, failure, invalid};
+use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
     Tone, badge, bar, bounded_table, card, checkbox, confirmed, field, fit, or_reason, paged_table, popup,
     post_form, sentence, stat,

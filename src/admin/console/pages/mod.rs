@@ -12,14 +12,12 @@ mod overview;
 mod snippets;
 mod watch;
 
+use super::failure::failure;
 use super::fields::Fields;
-use super::visit::{Done, Visit, failure};
+use super::visit::{Done, Visit};
 use crate::CallFailure;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-
-/// The query that addresses a call to all nodes.
-const ALL_NODES: &[(&str, &str)] = &[("node", "*")];
 
 /// Answers a GET. It changes nothing.
 pub(super) async fn show(visit: &Visit<'_>, path: &str) -> Result<HttpResponse, CallFailure> {

@@ -1,13 +1,12 @@
 //! The first page: whether everything is served, what to do if not, the traffic, the nodes, and the repairs.
 
-use super::ALL_NODES;
 use crate::CallFailure;
 use crate::console::format::{count, counted, short_id, size, with_short_ids};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::plot;
 use crate::console::stored_text::cell;
-use crate::console::visit::Visit;
+use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{Tone, badge, bar, bounded_table, card, fit, or_reason, sentence, usage_bar};
 use crate::model::{
     FindingResp, GetClusterHealthResponse, GetClusterStatusResponse, LocalListWorkersRequest, MultiResponse,

@@ -1,13 +1,14 @@
 //! Adapts one HTTP/2 request and its response to the types that the application uses for HTTP/1.1.
 
-use super::WorkerServices;
 use super::outgoing::SendQuota;
 use crate::edge::Principal;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
+use crate::edge::registry::Registry;
 use crate::edge::request::{InProgress, ResponseBody};
 use actix_http::error::PayloadError;
 use actix_http::header::HttpDate;
 use actix_http::{BoxedPayloadStream, ConnectionType, HttpMessage, Payload, Request, Response, ResponseHead};
+use actix_server::GracefulShutdownSignal;
 use actix_service::Service;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::ServiceResponse;
@@ -22,10 +23,20 @@ use h2::{Reason, RecvStream, SendStream};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::timeout;
 use troupe_base::clock::wall_now;
+
+/// The services that handle the requests of one worker.
+pub(crate) struct WorkerServices<App, CheckExpect> {
+    pub(crate) app: App,
+    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
+    pub(crate) check_expect: CheckExpect,
+    pub(crate) stopping: GracefulShutdownSignal,
+    pub(crate) registry: Arc<Registry>,
+}
 
 /// Serves a request. Returns whether the response asks the client to close the connection.
 pub(super) async fn run<App, CheckExpect>(

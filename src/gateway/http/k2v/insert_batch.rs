@@ -1,8 +1,8 @@
 //! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
 //! with a condition has only one part, so it happens as a whole or not at all.
 
-use super::ItemVersion;
 use super::expiry::requested_expiry;
+use super::item_version::ItemVersion;
 use super::request::{Nullable, Text, parse_list};
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;

@@ -1,12 +1,14 @@
 //! The two names of an item's version that a client receives: its causality token and its ETag.
 
-use super::service::TOKEN_HEADER;
 use crate::http::json::push_string;
 use actix_web::HttpResponseBuilder;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ETAG, HeaderName, HeaderValue};
 use troupe_base::ids::{ItemKey, PartitionHash, SortKey};
 use troupe_causality::{Context, ETag, Item, TokenKey};
+
+/// Carries a causality token in either direction.
+pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
 
 /// Repeats `ETag`, which a proxy rewrites or drops when it compresses the response.
 pub(crate) const ETAG_COPY: HeaderName = HeaderName::from_static("x-troupe-etag");

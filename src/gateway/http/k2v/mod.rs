@@ -5,13 +5,13 @@
 pub(crate) mod accept;
 mod delete_batch;
 mod delete_item;
-mod expiry;
+pub(super) mod expiry;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
 mod insert_batch;
 mod insert_item;
 mod item_json;
-mod item_version;
+pub(super) mod item_version;
 pub(crate) mod listing;
 pub mod openapi;
 mod pages;
@@ -28,10 +28,7 @@ mod take;
 mod tests;
 mod watch;
 
-pub(crate) use expiry::EXPIRES_HEADER;
-pub(crate) use item_version::{ETAG_COPY, ItemVersion};
-pub(crate) use service::{Admitted, NON_MONOTONIC_HEADER, Outcome, Service, TOKEN_HEADER};
-pub(crate) use watch::LAST_EVENT_ID;
+pub(crate) use service::{Admitted, Outcome, Service};
 
 use super::error::ApiError;
 use super::route::Call;

@@ -1,9 +1,9 @@
 //! ReadItem, and the form in which an item is answered.
 
-use super::ItemVersion;
 use super::accept::Accept;
 use super::expiry::{EXPIRES_HEADER, expires_header};
 use super::item_json::push_values;
+use super::item_version::ItemVersion;
 use super::poll::PollRead;
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::budget::Share;
@@ -145,7 +145,7 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::k2v::service::TOKEN_HEADER;
+    use crate::http::k2v::item_version::TOKEN_HEADER;
     use actix_web::body::{MessageBody, to_bytes};
     use troupe_base::ids::{PartitionHash, SortKey, WriterId};
     use troupe_causality::{Context, Dot};

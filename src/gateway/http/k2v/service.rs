@@ -1,6 +1,6 @@
 //! What every K2V call receives: the node's services and the admitted request.
 
-use super::ItemVersion;
+use super::item_version::{ItemVersion, TOKEN_HEADER};
 use crate::budget::Budget;
 use crate::http::body::process;
 use crate::http::error::ApiError;
@@ -9,9 +9,10 @@ use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::route::{Call, Target};
 use crate::http::stop::Stopping;
+use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::http::header::HeaderValue;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -22,12 +23,6 @@ use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_replication::Replicas;
 use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError};
-
-/// Carries a causality token in either direction.
-pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-garage-causality-token");
-
-/// With `true`, a read does not wait for its repair.
-pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");

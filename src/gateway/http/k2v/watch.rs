@@ -16,16 +16,13 @@ use crate::http::error::ApiError;
 use crate::http::limits::{WATCH_PARTITIONS_MAX, WATCHED_PARTITION_BYTES};
 use crate::http::query::Query;
 use crate::http::response_budget::hold;
+use crate::http::words::LAST_EVENT_ID;
 use actix_web::http::Method;
-use actix_web::http::header::HeaderName;
 use bucket::BucketEvents;
 use partitions::PartitionEvents;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use troupe_base::ids::{Partition, PartitionKey};
-
-/// The header by which an `EventSource` resumes.
-pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
 /// stream that ends, but gives up after any other status than 200.

@@ -5,13 +5,14 @@
 
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
-use super::head::Headers;
-use super::payload::UNSIGNED_PAYLOAD;
+use super::error::SigV4Error;
+use super::head::{HeaderSource, Headers, RequestHead};
+use super::payload::{BodyHash, UNSIGNED_PAYLOAD};
 use super::proof::Proof;
 use super::query::CanonicalQuery;
 use super::session::session_token;
 use super::signing_key::{SigningKey, signing_key};
-use super::{BodyHash, HeaderSource, RequestHead, SigV4Error, SignerKey, VerifierConfig, signer};
+use super::verifier::{SignerKey, VerifierConfig, signer};
 use sha2::{Digest, Sha256};
 
 /// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.

@@ -4,8 +4,8 @@ use super::credentials::{ALGORITHM, SERVICE, TERMINATOR};
 use super::date::AmzDate;
 use super::encode::push_hex;
 use super::error::SigV4Error;
+use super::payload::{BodyHash, PayloadCheck};
 use super::signing_key::SigningKey;
-use super::{Authenticated, BodyHash, PayloadCheck};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -29,6 +29,19 @@ impl Proof<'_> {
         let words = |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
         bool::from(words(self.key.clone().sign(buffer)).ct_eq(&words(self.signature)))
     }
+}
+
+/// A request that was signed with a key that exists.
+#[derive(Debug)]
+pub struct Authenticated<K> {
+    /// The key that signed, as the lookup gave it.
+    pub key: K,
+    /// The session token whose secret signed. It restricts what `key` may do.
+    pub session_token: Option<String>,
+    /// For a presigned URL: the first second in which it is refused, since 1970.
+    pub url_expires_s: Option<u64>,
+    /// The check that the body must pass.
+    pub payload: PayloadCheck,
 }
 
 /// A request with a valid head and an existing key, whose signature covers a body that has not been read. Sending one

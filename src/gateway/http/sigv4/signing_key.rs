@@ -5,7 +5,6 @@
 
 use super::credentials::{SERVICE, TERMINATOR};
 use super::limits::SIGNING_KEY_SLOTS;
-use super::session::session_secret;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::cell::RefCell;
@@ -36,7 +35,18 @@ impl SigningKey {
     }
 }
 
-pub(super) fn keyed(key: &[u8]) -> Hmac<Sha256> {
+/// Separates this use of a secret from every other.
+const SESSION_CONTEXT: &str = "troupe-delegation-v1\n";
+
+/// The secret of the temporary credentials with this session token: 64 lower-case hex digits.
+///
+/// It is a MAC of the token under the parent key's secret, so a valid signature also proves the token.
+pub fn session_secret(parent_secret: &str, session_token: &str) -> String {
+    let mac = keyed(parent_secret.as_bytes()).chain_update(SESSION_CONTEXT).chain_update(session_token);
+    hex::encode(mac.finalize().into_bytes())
+}
+
+fn keyed(key: &[u8]) -> Hmac<Sha256> {
     Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
@@ -162,5 +172,14 @@ mod tests {
             }
         }
         CACHE.with_borrow(|cache| assert_eq!(cache.slots.len(), SIGNING_KEY_SLOTS));
+    }
+
+    /// `printf 'troupe-delegation-v1\ne30' | openssl dgst -sha256 -hmac secret`
+    #[test]
+    fn the_secret_of_a_session_never_changes() {
+        assert_eq!(
+            session_secret("secret", "e30"),
+            "0648fae6877448ef476554a4cdd75715af873ce267e90053dee3a1f08385c100"
+        );
     }
 }

@@ -334,7 +334,7 @@ fn a_large_head_does_not_hold_memory_after_its_request() {
     let huge =
         Request { query: format!("sort_key={}", "x".repeat(100_000)), ..Request::insert() }.signed(&RIGHT);
     assert!(huge.verify().is_ok());
-    super::super::SCRATCH.with(|scratch| {
+    super::super::verifier::SCRATCH.with(|scratch| {
         let kept = scratch.take();
         assert!(
             kept.canonical.capacity() + kept.query.bytes_kept()

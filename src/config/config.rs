@@ -1,0 +1,233 @@
+//! The checked configuration, and its defaults.
+
+use super::listen::ListenAddr;
+use super::secret::Secret;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+use troupe_base::limits;
+use troupe_transport::PeerAddr;
+
+/// The configuration of a node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The node's own directory: its key, its admin socket, its store.
+    pub metadata_dir: PathBuf,
+    /// The number of nodes that store each item.
+    pub replication_factor: NonZeroUsize,
+    /// How many of them a read or write waits for.
+    pub consistency_mode: ConsistencySetting,
+    /// Whether secret files may be readable by other users.
+    pub allow_world_readable_secrets: bool,
+    /// How the nodes of a cluster find and authenticate each other.
+    pub rpc: RpcConfig,
+    /// Automatic creation of the first layout.
+    pub bootstrap: BootstrapConfig,
+    /// The K2V API.
+    pub k2v: K2vConfig,
+    /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
+    pub admin: AdminConfig,
+    /// The storage settings.
+    pub store: StoreConfig,
+    /// The snapshot settings.
+    pub snapshots: SnapshotConfig,
+    /// The limits on requests.
+    pub requests: RequestConfig,
+    /// HTTP threads; by default one per core.
+    pub http_workers: Option<NonZeroUsize>,
+    /// The connection limit of the K2V API; by default derived from the file descriptors, up to a maximum.
+    pub connections_max: Option<NonZeroUsize>,
+    /// Threads that run shard actors; by default chosen by the node.
+    pub shard_workers: Option<NonZeroUsize>,
+    /// How long a node keeps serving after a stop signal, so that load balancers notice.
+    pub stop_delay: Duration,
+    /// Lines to log about the configuration, such as ignored keys and unused engines.
+    pub notices: Vec<String>,
+}
+
+/// How many replicas a request waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConsistencySetting {
+    /// A majority for reads and for writes: a read sees every acknowledged write.
+    Consistent,
+    /// A majority for writes, one replica for reads.
+    Degraded,
+    /// One replica for either.
+    Dangerous,
+}
+
+/// The ports and secrets of the cluster.
+#[derive(Clone, Debug)]
+pub struct RpcConfig {
+    /// Where other nodes connect.
+    pub bind_addr: ListenAddr,
+    /// The host and port that other nodes use to reach this one.
+    pub public_addr: Option<String>,
+    /// The secret that a node needs to join; ideally 64 hex digits.
+    pub secret: Option<Secret>,
+    /// A second secret that is valid while the first one is rotated.
+    pub previous_secret: Option<Secret>,
+    /// Nodes to connect to at first.
+    pub bootstrap_peers: Vec<PeerAddr>,
+}
+
+/// Automatic creation of a new cluster's first layout.
+#[derive(Clone, Default, Debug)]
+pub struct BootstrapConfig {
+    /// How many nodes must have connected and offered a role. Without it, an operator creates the first layout.
+    pub expect: Option<NonZeroUsize>,
+    /// The zone of this node's role.
+    pub zone: Option<String>,
+    /// This node's capacity in bytes; by default the size of its disk.
+    pub capacity_bytes: Option<u64>,
+}
+
+/// The K2V API.
+#[derive(Clone, Debug)]
+pub struct K2vConfig {
+    /// Where clients connect. A node that serves needs it.
+    pub bind_addr: Option<ListenAddr>,
+    /// The region in the scope of every signature.
+    pub region: String,
+    /// The TLS files; without them the port uses plain HTTP.
+    pub tls: Option<TlsFiles>,
+}
+
+/// A certificate and its key, as PEM.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TlsFiles {
+    /// The certificate and its chain.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// Whether others may read the key.
+    pub is_open_key_allowed: bool,
+}
+
+/// The admin API's port.
+#[derive(Clone, Debug)]
+pub struct AdminConfig {
+    /// Where it listens; without it there is only the Unix socket.
+    pub bind_addr: Option<ListenAddr>,
+    /// The bearer token with all permissions.
+    pub admin_token: Option<Secret>,
+    /// The bearer token that may read `/metrics`.
+    pub metrics_token: Option<Secret>,
+    /// Whether `/metrics` needs a token even if none is configured here.
+    pub metrics_require_token: bool,
+    /// The TLS files; without them the port uses plain HTTP.
+    pub tls: Option<TlsFiles>,
+}
+
+/// The storage settings.
+#[derive(Clone, Debug)]
+pub struct StoreConfig {
+    /// When a write counts as durable.
+    pub durability: DurabilitySetting,
+    /// How large an LMDB map may grow, in bytes.
+    pub map_size_bytes: u64,
+    /// How many LMDB environments the shards are spread over; by default chosen by the node. Fixed once the store
+    /// has been created.
+    pub lanes: Option<NonZeroUsize>,
+}
+
+/// The settings for snapshots of a running node.
+#[derive(Clone, Default, Debug)]
+pub struct SnapshotConfig {
+    /// The folder for snapshots; by default inside the node's own directory.
+    pub dir: Option<PathBuf>,
+    /// The interval between automatic snapshots; by default none are taken.
+    pub interval: Option<Duration>,
+}
+
+/// When a write counts as durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DurabilitySetting {
+    /// After an fsync, one per group of writes.
+    Commit,
+    /// After the write, without an fsync. A power cut may lose the latest writes, but never corrupts the store.
+    Relaxed,
+}
+
+/// The limits on requests.
+#[derive(Clone, Debug)]
+pub struct RequestConfig {
+    /// Longest value.
+    pub value_bytes_max: usize,
+    /// Longest request body.
+    pub body_bytes_max: usize,
+    /// Most concurrent values of one item before a write needs a causality token.
+    pub concurrent_values_max: usize,
+    /// Most bytes of concurrent values of one item before a write needs a causality token.
+    pub item_bytes_max: usize,
+    /// How long a tombstone stays visible to range pollers before it is collected.
+    pub tombstone_delay: Duration,
+    /// How far a signature's date may be from this node's clock, either way.
+    pub clock_window: Duration,
+    /// A request that takes longer is logged.
+    pub slow_request: Duration,
+    /// Whether the log names the partition of a slow request by its key, and not by its hash.
+    pub log_partition_keys: bool,
+}
+
+/// LMDB reserves address space, not memory or disk, so a map may be larger than its disk.
+pub const MAP_SIZE_BYTES_DEFAULT: u64 = 1 << 40;
+
+const REGION_DEFAULT: &str = "garage";
+const RPC_ADDR_DEFAULT: &str = "[::]:3901";
+const CLOCK_WINDOW_DEFAULT: Duration = Duration::from_secs(15 * 60);
+const SLOW_REQUEST_DEFAULT: Duration = Duration::from_secs(1);
+
+impl Config {
+    /// The default configuration of a single node in `metadata_dir`, without listen addresses.
+    pub fn single_node(metadata_dir: PathBuf) -> Config {
+        Config {
+            metadata_dir,
+            replication_factor: NonZeroUsize::MIN,
+            consistency_mode: ConsistencySetting::Consistent,
+            allow_world_readable_secrets: false,
+            rpc: RpcConfig {
+                bind_addr: ListenAddr::Tcp(RPC_ADDR_DEFAULT.to_owned()),
+                public_addr: None,
+                secret: None,
+                previous_secret: None,
+                bootstrap_peers: Vec::new(),
+            },
+            bootstrap: BootstrapConfig::default(),
+            k2v: K2vConfig { bind_addr: None, region: REGION_DEFAULT.to_owned(), tls: None },
+            admin: AdminConfig {
+                bind_addr: None,
+                admin_token: None,
+                metrics_token: None,
+                metrics_require_token: false,
+                tls: None,
+            },
+            store: StoreConfig {
+                durability: DurabilitySetting::Commit,
+                map_size_bytes: MAP_SIZE_BYTES_DEFAULT,
+                lanes: None,
+            },
+            snapshots: SnapshotConfig::default(),
+            requests: RequestConfig {
+                value_bytes_max: limits::VALUE_BYTES_MAX_DEFAULT,
+                body_bytes_max: limits::BODY_BYTES_MAX_DEFAULT,
+                concurrent_values_max: limits::CONCURRENT_VALUES_MAX_DEFAULT,
+                item_bytes_max: limits::ITEM_BYTES_MAX_DEFAULT,
+                tombstone_delay: Duration::from_millis(limits::TOMBSTONE_DELAY_MS_DEFAULT),
+                clock_window: CLOCK_WINDOW_DEFAULT,
+                slow_request: SLOW_REQUEST_DEFAULT,
+                log_partition_keys: false,
+            },
+            http_workers: None,
+            connections_max: None,
+            shard_workers: None,
+            stop_delay: Duration::ZERO,
+            notices: Vec::new(),
+        }
+    }
+
+    /// The Unix socket over which the commands reach the running node.
+    pub fn admin_socket(&self) -> PathBuf {
+        self.metadata_dir.join("admin.sock")
+    }
+}
