@@ -5,7 +5,7 @@
 //! bounds. Requests wait in a bounded channel, and the actor takes them in turns whenever its mailbox is empty. A
 //! flooded shard therefore handles its commits first, and yields to the other shards of its thread.
 
-use super::batch_sender::BatchSender;
+use super::batch_sender::{BatchSender, PeerAnswered};
 use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
 use super::lookup::BatchLookup;
@@ -45,6 +45,8 @@ pub(super) struct ShardActor {
     services: ShardServices,
     sender: Rc<BatchSender>,
     address: Arc<ShardAddress>,
+    /// The same mailbox, for the answers of peers.
+    peer_answers: Arc<Recipient<PeerAnswered>>,
     /// The request that waits for the row check. No other is taken meanwhile.
     paused: Option<Box<ShardRequest>>,
     /// Bytes of the new states that this turn has produced.
@@ -63,19 +65,10 @@ pub(super) struct ShardActor {
 pub(super) type RequestSender = mpsc::Sender<Box<ShardRequest>>;
 
 /// Where the outcomes of a shard's own work go.
-pub(super) struct ShardAddress {
+struct ShardAddress {
     actor: Addr<ShardActor>,
     /// Receives the keys of the shard's commits.
     change_logs: Arc<ChangeLogs>,
-}
-
-/// Another replica has stored a batch, or has failed to.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(super) struct PeerAnswered {
-    pub(super) batch: BatchId,
-    pub(super) peer: NodeId,
-    pub(super) durable: bool,
 }
 
 /// The timer of [`Effect::ScheduleTick`] has fired.
@@ -120,7 +113,7 @@ pub(super) struct ShardServices {
 
 impl ShardAddress {
     /// Never finds the mailbox full. A shard that has stopped needs no outcome.
-    pub(super) fn send<M: Message<Result = ()> + Send + 'static>(&self, outcome: M)
+    fn send<M: Message<Result = ()> + Send + 'static>(&self, outcome: M)
     where
         ShardActor: Handler<M>,
     {
@@ -260,6 +253,7 @@ impl ShardActor {
                 core,
                 services,
                 sender,
+                peer_answers: Arc::new(actor.clone().recipient()),
                 address: Arc::new(ShardAddress { actor, change_logs }),
                 paused: None,
                 turn_bytes: 0,
@@ -393,7 +387,7 @@ impl ShardActor {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
-                self.sender.send(self.shard, states, batch, peers, &self.address);
+                self.sender.send(self.shard, states, batch, peers, &self.peer_answers);
             }
             Effect::Answer { request, outcome } => {
                 if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {

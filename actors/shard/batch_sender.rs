@@ -4,11 +4,11 @@
 //! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
 //! all of them, at both ends.
 
-use super::actor::{PeerAnswered, ShardAddress};
 use super::message::{MergeAnswer, MergeRequest};
 use super::reply::{ReplyTo, WriteOutcome};
 use super::short_clock::Omitted;
 use super::{BatchId, States, short_clock};
+use actix::{Message, Recipient};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +24,15 @@ use troupe_base::limits::{
 use troupe_causality::Context;
 use troupe_store::lane::{Batch, LaneHandle};
 use troupe_transport::{Link, OnOutcome, Peers, Subsystem};
+
+/// Another replica has stored a batch, or has failed to.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct PeerAnswered {
+    pub(super) batch: BatchId,
+    pub(super) peer: NodeId,
+    pub(super) durable: bool,
+}
 
 /// Collects what the shards of one thread send, and sends it once the shards that are ready have had their turns.
 pub(super) struct BatchSender {
@@ -47,7 +56,7 @@ struct PendingMerge {
     batch: BatchId,
     peer: NodeId,
     is_durable: bool,
-    shard: Arc<ShardAddress>,
+    shard: Arc<Recipient<PeerAnswered>>,
     /// What to send again if the peer cannot restore a shortened clock.
     whole: Option<(ShardIndex, Arc<States>)>,
 }
@@ -55,7 +64,8 @@ struct PendingMerge {
 impl Drop for PendingMerge {
     fn drop(&mut self) {
         let PendingMerge { batch, peer, is_durable: durable, .. } = *self;
-        self.shard.send(PeerAnswered { batch, peer, durable });
+        // The mailbox has no limit, and a shard that has stopped needs no answer.
+        let _ = self.shard.try_send(PeerAnswered { batch, peer, durable });
     }
 }
 
@@ -127,7 +137,7 @@ impl BatchSender {
         states: States,
         batch: BatchId,
         to: Vec<NodeId>,
-        address: &Arc<ShardAddress>,
+        address: &Arc<Recipient<PeerAnswered>>,
     ) {
         self.schedule_flush();
         let states = Arc::new(states);
