@@ -1,6 +1,6 @@
 //! Accounts for the memory held for clients, from the first byte of a request to the last byte of its response.
 //!
-//! A [`Budget`] is a number of bytes. A [`Share`] is a part of it, charged to an access key and released on drop.
+//! A [`Budget`] is a number of bytes. A `Share` is a part of it, charged to an access key and released on drop.
 //! Requests and responses have separate budgets. A task that waits for a response share never holds another one, so
 //! there is no cyclic wait.
 

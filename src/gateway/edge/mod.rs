@@ -1,7 +1,7 @@
 //! Client connections: sockets, deadlines and connection limits.
 //!
 //! actix-web handles HTTP on a connection, but has a deadline only for the first head. So each socket is wrapped in a
-//! [`stream`], which tracks its phase in a [`connection`] core and closes when a deadline passes:
+//! `stream`, which tracks its phase in a `connection` core and closes when a deadline passes:
 //!
 //! ```text
 //!            first byte         end of the head      end of the body        last byte sent
@@ -9,14 +9,14 @@
 //!   75 s                  10 s                    paced by its reader                 └──────▶ Leftover   1 s, 8 MiB
 //! ```
 //!
-//! With [`tls`], the handshake counts as part of the first head. A [`request`] notifies the core when it begins and
-//! when its response is fully sent. The [`registry`] of a listener checks the deadlines of all its connections once a
-//! second, which adds no cost to a request. With [`http2`], a connection has several requests and is idle while it has
+//! With `tls`, the handshake counts as part of the first head. A `request` notifies the core when it begins and
+//! when its response is fully sent. The `registry` of a listener checks the deadlines of all its connections once a
+//! second, which adds no cost to a request. With `http2`, a connection has several requests and is idle while it has
 //! none.
 //!
 //! A request is unauthenticated until the application has verified it and calls [`claim`]. From then on it counts in
-//! the [`shares`] of its key or token. A full listener reclaims slots according to their [`progress`], in the order
-//! defined by [`shedding`]. TLS [`handshakes`] have their own threads.
+//! the `shares` of its key or token. A full listener reclaims slots according to their `progress`, in the order
+//! defined by `shedding`. TLS `handshakes` have their own threads.
 
 mod bound_socket;
 mod capacity;
