@@ -164,7 +164,7 @@ impl Dots {
 
     fn draw_writer(&mut self) -> WriterId {
         let mut hasher = Sha256::new();
-        hasher.update(b"troupe further writer of an epoch");
+        hasher.update(b"troupe further actor of an epoch");
         hasher.update(self.seed);
         hasher.update(self.drawn.to_be_bytes());
         self.drawn += 1;
@@ -182,10 +182,11 @@ impl Dots {
     }
 }
 
-/// The first writer id of a shard in an epoch. Epochs are random, so it is as unique as a random id.
+/// The first writer id of a shard in an epoch. Epochs are random, so it is as unique as a random id. Seen markers
+/// name it before it is stored, so the hashed text must not change.
 fn first_writer(shard: ShardIndex, epoch: Epoch) -> WriterId {
     let mut hasher = Sha256::new();
-    hasher.update(b"troupe first writer of an epoch");
+    hasher.update(b"troupe first actor of an epoch");
     hasher.update(epoch.0.to_be_bytes());
     hasher.update((shard.index() as u64).to_be_bytes());
     writer_of(hasher)
@@ -198,4 +199,14 @@ fn writer_of(hasher: Sha256) -> WriterId {
 
 fn newest_known_time(writer: WriterId, context: &Context, item: &Item<'_>) -> u64 {
     context.time_of(writer).max(item.newest_time_of(writer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_writer_id_of_an_epoch_is_the_same_in_every_build() {
+        assert_eq!(first_writer(ShardIndex::new(2).unwrap(), Epoch(1)), WriterId(0x8cd7_2fa2_12fd_348a));
+    }
 }

@@ -65,7 +65,7 @@ fn a_token_serves_its_item_alone() {
 /// Clients influence both the sort key and the first pair, so 16 bytes of one must not be accepted as the other.
 #[test]
 fn the_end_of_a_sort_key_is_no_pair() {
-    let pair = "writerid.timetime";
+    let pair = "writeridtimetime";
     let long = key().seal_token(HERE, &format!("sk{pair}"), &Context::empty());
     let mac = base64::Engine::decode(&base64::engine::general_purpose::URL_SAFE_NO_PAD, long).unwrap();
     let moved = [&mac[..], pair.as_bytes()].concat();
