@@ -9,6 +9,7 @@
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
 //! | [`request_timing`] | where a slow request spent its time |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
+//! | [`machine`] | the memory that the process may use |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
 
 #[cfg(not(target_os = "linux"))]
@@ -21,6 +22,7 @@ pub mod coverage;
 pub mod ids;
 pub mod job;
 pub mod limits;
+pub mod machine;
 pub mod mutation;
 pub mod request_timing;
 pub mod wake;

@@ -441,6 +441,36 @@ pub const PEER_COMMITS_SAVE_TICKS: u32 = 2;
 /// Beyond it a read is answered 500.
 pub const STORE_READERS_MAX: u32 = 4096;
 
+/// Threads of a node that wait for the disk on behalf of requests. Further reads queue. At 1 ms a read, this is more than
+/// most cloud volumes deliver.
+pub const READER_THREADS_MAX: usize = 128;
+
+/// The stack of such a thread, in bytes.
+pub const READER_STACK_BYTES: usize = 1 << 20;
+
+/// Seconds without work after which such a thread ends.
+pub const READER_IDLE_S: u64 = 10;
+
+/// How long a request waits for its rows to be read from the disk, in seconds. Then it fails without effect.
+pub const DISK_READ_TIMEOUT_S: u64 = 10;
+
+/// While pages are found in memory, one read in this many is checked for absent pages. About as many reads wait in place
+/// before a store is found to be cold. It is prime, so that no pattern of requests escapes the sample.
+pub const CHECKED_READS_ONE_IN: u32 = 31;
+
+/// Reads that are all checked after a start, and after a page was absent.
+pub const CHECKED_READS_AFTER_MISS: u32 = 16_384;
+
+/// Pages that a scan reads ahead: the first window, and the largest. A short range should fetch little that it does not
+/// return, and a long one should keep the disk's queue full.
+pub const READ_AHEAD_PAGES: std::ops::RangeInclusive<u64> = 2..=256;
+
+/// Bytes after which a scan or a value reads ahead although the store is thought to be in memory.
+pub const READ_AHEAD_AFTER_BYTES: usize = PAGE_BYTES_MAX;
+
+/// Bytes that one system call fetches. The kernel ignores what exceeds its own read-ahead, which is rarely less.
+pub const READ_AHEAD_CALL_BYTES: u64 = 128 << 10;
+
 /// How long a full lane refuses growing writes before it retries with one group, in milliseconds.
 pub const FULL_PROBE_INTERVAL_MS: u64 = 1000;
 

@@ -1,25 +1,37 @@
 //! Records where a request spends its time, for the log of slow requests.
 //!
 //! [`RequestTiming::scope`] runs a request with its [`RequestTiming`] in a task-local variable. Code that makes the
-//! request wait adds the time there.
+//! request wait adds the time there. The variable also names the request's access key, for queues that keys share.
 
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 tokio::task_local! {
     static CURRENT_REQUEST: RequestTiming;
 }
 
-/// The time that one request waited for queues, the journal and peers. Cheap to clone.
+/// Names the access key that signed the current request.
+pub fn set_current_key(key: [u8; 12]) {
+    let _ = CURRENT_REQUEST.try_with(|timing| timing.0.key.set(key));
+}
+
+/// The access key that signed the current request; `None` outside a client's request.
+pub fn current_key() -> Option<[u8; 12]> {
+    CURRENT_REQUEST.try_with(|timing| timing.0.key.get().copied()).ok().flatten()
+}
+
+/// The time that one request waited for queues, the disk, the journal and peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RequestTiming(Arc<Times>);
 
 #[derive(Debug, Default)]
 struct Times {
+    key: OnceLock<[u8; 12]>,
     queue_us: AtomicU64,
+    disk_us: AtomicU64,
     journal_us: AtomicU64,
     peers: Mutex<PeerWaits>,
 }
@@ -63,6 +75,17 @@ impl RequestTiming {
     /// The longest time that one of the request's writes took to commit on this node.
     pub fn journal(&self) -> Duration {
         Duration::from_micros(self.0.journal_us.load(Ordering::Relaxed))
+    }
+
+    /// The time spent waiting for rows that were not in this node's memory.
+    pub fn disk(&self) -> Duration {
+        Duration::from_micros(self.0.disk_us.load(Ordering::Relaxed))
+    }
+
+    /// Adds to [`RequestTiming::disk`] of the current request, if there is one.
+    pub fn waited_for_disk(time: Duration) {
+        let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let _ = CURRENT_REQUEST.try_with(|timing| timing.0.disk_us.fetch_add(us, Ordering::Relaxed));
     }
 
     /// The time spent waiting for peers.

@@ -1,5 +1,7 @@
-//! Reads of this node's own replica. The shells of this node call these functions directly; `actor.rs` calls the same ones
+//! Reads of this node's own replica. The shells of this node call these functions directly; `service.rs` calls the same ones
 //! for other nodes and encodes the result.
+//!
+//! Each read first has its rows fetched, so that the calling thread does not wait for the disk.
 
 use super::error::ReadError;
 use super::index::core::{CountedPartition, PartitionsPage};
@@ -17,7 +19,8 @@ use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
 use troupe_store::range::KeyRange;
-use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoredItem};
+use troupe_store::readers::Fetch;
+use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapshot, StoredItem};
 
 /// One replica's reply to a read.
 pub(super) struct Vote<T> {
@@ -91,20 +94,69 @@ pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
     reply.inspect_err(log).ok()
 }
 
+/// Brings an item into memory.
+pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
+    shards.fetch(key.partition.shard(), || key.clone(), |key, snapshot| _ = snapshot.stored_item(key))
+}
+
+/// Brings into memory what [`read_items`] reads for each of `readers`, until the budget is spent.
+pub(super) fn fetch_items(
+    shards: &Shards,
+    partition: PartitionHash,
+    readers: &[ItemsReader],
+    budget: &PageBudget,
+) -> Fetch {
+    let request = || (partition, readers.to_vec(), budget.clone());
+    shards.fetch(partition.shard(), request, |(partition, readers, budget), snapshot| {
+        let mut budget = budget.clone();
+        for mut reader in readers.iter().cloned() {
+            if !budget.is_spent() {
+                let _ = read_items(snapshot, *partition, &mut reader, &mut budget, &mut |_, _| ());
+            }
+        }
+    })
+}
+
+/// Brings into memory what [`scan_page`] reads for each of `queries`, until the budget is spent.
+fn fetch_pages(
+    shards: &Shards,
+    partition: PartitionHash,
+    queries: &[PageQuery<'_>],
+    budget: &PageBudget,
+) -> Fetch {
+    let owned = |query: &PageQuery<'_>| {
+        (query.selection.clone(), query.items_max, query.unseen, query.with_tombstones)
+    };
+    let request = || (partition, queries.iter().map(owned).collect::<Vec<_>>(), budget.clone());
+    shards.fetch(partition.shard(), request, |(partition, queries, budget), snapshot| {
+        let mut budget = budget.clone();
+        for &(ref selection, items_max, unseen, with_tombstones) in queries {
+            let query = PageQuery { selection, items_max, unseen, with_tombstones };
+            if !budget.is_spent()
+                && let Ok(page) = items_page(snapshot, *partition, query, &mut budget)
+            {
+                page.items.iter().for_each(|(key, item)| budget.take_item(key, item));
+            }
+        }
+    })
+}
+
 /// The state hash of an item; `None` if it has no row.
-pub(super) fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+pub(super) async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
+    fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
     let hash = shards.rows(shard)?.item(key)?.map(|item| item.state_hash());
     Ok(Vote::of(shards, shard, hash))
 }
 
 /// Passes an item's stripped state and the shard clock to `take`, as [`item_within`] returns the state.
-pub(super) fn item_state<T>(
+pub(super) async fn item_state<T>(
     shards: &Shards,
     key: &ItemKey,
     bytes_max: usize,
     take: impl FnOnce(Vote<(Result<Item<'_>, usize>, Context)>) -> T,
 ) -> Result<T, StoreError> {
+    fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
     let View { snapshot, clock, .. } = shards.view(shard)?;
     let item = item_within(&snapshot, key, bytes_max)?;
@@ -123,16 +175,17 @@ pub(super) fn item_within<'s>(
 }
 
 /// Passes the pages of one snapshot to `take`. States borrow from the snapshot.
-pub(super) fn pages<T>(
+pub(super) async fn pages<T>(
     shards: &Shards,
     request: PageRequest<'_>,
     form: PageForm,
     take: impl FnOnce(Vote<PageReply<'_>>) -> T,
 ) -> Result<T, StoreError> {
     let PageRequest { partition, queries, limits } = request;
-    let View { snapshot, clock, .. } = shards.view(partition.shard())?;
     // A query limits the items that are listed. Omitted tombstones count only against a full page.
     let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
+    fetch_pages(shards, partition, queries, &budget).done().await?;
+    let View { snapshot, clock, .. } = shards.view(partition.shard())?;
     let (mut pages, mut omitted) = (Vec::new(), 0_u64);
     for query in queries {
         let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
@@ -182,15 +235,17 @@ pub(super) async fn changed_keys(
         unseen = shards.changes(partition, range, SeenMarker { seen }).await?.unseen;
     }
     // Scan the rows instead of using the shard's list of recent commits: there may be newer commits by now.
-    let snapshot = shards.rows(partition.shard())?;
     let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
-    let page = items_page(&snapshot, partition, query, &mut PageBudget::new(limits))?;
+    let mut budget = PageBudget::new(limits);
+    fetch_pages(shards, partition, &[query], &budget).done().await?;
+    let snapshot = shards.rows(partition.shard())?;
+    let page = items_page(&snapshot, partition, query, &mut budget)?;
     let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
     Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
 }
 
 /// At most `rows_max` partitions of a bucket, from all lanes.
-pub(super) fn partitions(
+pub(super) async fn partitions(
     shards: &Shards,
     bucket: BucketId,
     range: &KeyRange,
@@ -202,7 +257,7 @@ pub(super) fn partitions(
     loop {
         match reader.proceed() {
             LaneStep::Ask { source, range } => {
-                reader.page(source, lane_page(shards, source, bucket, &range, rows_max)?);
+                reader.page(source, lane_page(shards, source, bucket, &range, rows_max).await?);
             }
             LaneStep::Emit(key, state) => {
                 page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
@@ -216,18 +271,25 @@ pub(super) fn partitions(
 }
 
 /// At most `rows_max` partitions of a bucket, from a new snapshot of one lane.
-pub(super) fn lane_page(
+pub(super) async fn lane_page(
     shards: &Shards,
     lane: usize,
     bucket: BucketId,
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
-    let snapshot = shards.stores()[lane].snapshot()?;
-    let mut page =
-        index_page(&snapshot, bucket, range, rows_max, &mut PageBudget::new(PageLimits::default()))?;
-    page.expire(&snapshot, bucket, shards.time().now().hides_upto)?;
-    Ok(page)
+    let (store, now) = (&shards.stores()[lane], shards.time().now().hides_upto);
+    let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange| {
+        let budget = &mut PageBudget::new(PageLimits::default());
+        let mut page = index_page(snapshot, bucket, range, rows_max, budget)?;
+        page.expire(snapshot, bucket, now).map(|()| page)
+    };
+    let rehearsal = || {
+        let range = range.clone();
+        move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range)
+    };
+    shards.readers().fetch(store, ShardIndex::FIRST, rehearsal).done().await?;
+    read(&store.snapshot()?, range)
 }
 
 /// Advances a reader over one snapshot, until the budget is spent or the selection ends.

@@ -133,7 +133,7 @@ impl Inner {
             }
             Message::ItemDigest { partition, sort_key } => {
                 let key = item_key(partition, sort_key).map_err(malformed)?;
-                let vote = local_replica::item_hash(shards, &key).map_err(failed)?;
+                let vote = local_replica::item_hash(shards, &key).await.map_err(failed)?;
                 Ok(DigestAnswer { may_vote: vote.counts, hash: vote.reply.map(WireHash) }.encode())
             }
             Message::ItemState { partition, sort_key, bytes_max } => {
@@ -142,7 +142,7 @@ impl Inner {
                     let (item, clock) = (WireState::of(&vote.reply.0), WireClock::of(&vote.reply.1));
                     StateAnswer { may_vote: vote.counts, clock, item }.encode()
                 });
-                answer.map_err(failed)
+                answer.await.map_err(failed)
             }
             Message::ItemsPage { partition, queries, bytes_max, item_bytes_max, form } => {
                 let (bytes_max, item_bytes_max) = (bytes_max as usize, saturated(item_bytes_max));
@@ -154,12 +154,12 @@ impl Inner {
                 });
                 let (partition, queries) = (PartitionHash(partition), &queries.collect::<Vec<_>>());
                 let request = PageRequest { partition, queries, limits };
-                local_replica::pages(shards, request, form, |vote| encode_pages(&vote)).map_err(failed)
+                local_replica::pages(shards, request, form, |vote| encode_pages(&vote)).await.map_err(failed)
             }
             Message::PartitionsPage { bucket, range, rows_max } => {
                 let range = range.open().map_err(malformed)?;
                 let page = local_replica::partitions(shards, bucket, &range, rows_max as usize);
-                page.map(encode_partitions).map_err(failed)
+                page.await.map(encode_partitions).map_err(failed)
             }
             Message::Subscribe { poll, watched } => {
                 self.subscribe(from, poll, watched).await.map_err(malformed)

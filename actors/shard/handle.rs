@@ -9,9 +9,9 @@ use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::request::ShardRequest;
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BatchPart, BucketQuota, Changes, Event, ItemWrite, Moment, PollError, PollId, QuotaLookup, Receipt,
-    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
-    ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
+    BatchPart, BucketQuota, Changes, Event, ItemState, ItemWrite, Moment, PollError, PollId, QuotaLookup,
+    Receipt, Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd,
+    ShardCore, ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
 };
@@ -36,10 +36,13 @@ use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_store::lane::LaneHandle;
 use troupe_store::range::KeyRange;
+use troupe_store::readers::{Fetch, Readers};
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::set::lane_of;
 use troupe_store::totals::Growth;
-use troupe_store::{FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot};
+use troupe_store::{
+    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, rehearse_writes,
+};
 use troupe_transport::Peers;
 
 /// The shards of this node. Cheap to clone, and usable from any thread.
@@ -64,6 +67,7 @@ struct ShardsInner {
     may_vote: Votes,
     quotas: QuotaLookup,
     row_checker: Arc<RowChecker>,
+    readers: Readers,
     time: ClusterClock,
     limits: ShardLimits,
     proposal_accepted: Arc<Notify>,
@@ -122,6 +126,7 @@ impl Shards {
             may_vote,
             quotas,
             row_checker: Arc::new(RowChecker::new(has_peers)),
+            readers: Readers::default(),
             time: clock,
             limits,
             proposal_accepted: Arc::default(),
@@ -188,6 +193,7 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
         self.admit_write(shard).await?;
+        in_memory(self.fetch_writes(shard, &writes)).await?;
         let expiry_time = self.time().now();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
         let timing = TimedWrite::begin();
@@ -206,6 +212,10 @@ impl Shards {
         parts: &[BatchPart],
         plan: WritePlan,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        let fetches = parts.iter().map(|part| self.fetch_writes(part.shard, &part.writes)).collect();
+        if let Err(error) = all_in_memory(fetches).await {
+            return parts.iter().map(|_| Err(error.clone())).collect();
+        }
         let quota = parts.first().and_then(|part| self.quota_of(&part.writes));
         let plan = WritePlan { quota, expiry_time: self.time().now(), ..plan };
         let (tally, answers) = Tally::new(parts.len());
@@ -239,18 +249,21 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
         self.admit_write(shard).await?;
+        in_memory(self.fetch_writes(shard, &writes)).await?;
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
         self.reserve(shard)?.send(Box::new(ShardRequest::Check { writes, plan, answer }));
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
 
-    /// For each write of one client's batch, whether a dry run could find no reason to refuse it: the item has no row,
+    /// For each part of one client's batch, whether a dry run could find no reason to refuse it: its items have no rows,
     /// its shard's queue is not full, and its bucket has no quota.
-    pub fn can_skip_check<'w>(&self, writes: impl IntoIterator<Item = &'w ItemWrite>) -> Vec<bool> {
-        let mut writes = writes.into_iter().peekable();
-        let has_quota =
-            writes.peek().is_some_and(|write| self.quota_of(std::slice::from_ref(write)).is_some());
+    pub async fn can_skip_check(&self, parts: &[&BatchPart]) -> Vec<bool> {
+        let fetches = parts.iter().map(|part| self.fetch_writes(part.shard, &part.writes)).collect();
+        if all_in_memory(fetches).await.is_err() {
+            return vec![false; parts.len()];
+        }
+        let has_quota = parts.first().is_some_and(|part| self.quota_of(&part.writes).is_some());
         // One snapshot for each lane, so that the batch is read as of one moment.
         let mut snapshots: Vec<Option<StoreSnapshot<'_>>> = self.stores().iter().map(|_| None).collect();
         let mut is_new = |write: &ItemWrite| {
@@ -262,11 +275,11 @@ impl Shards {
             let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
             Some(item.is_none())
         };
-        let can_skip = |write: &ItemWrite| {
-            let has_capacity = self.queue(write.partition.shard()).capacity() > 0;
-            !has_quota && has_capacity && is_new(write).unwrap_or(false)
+        let can_skip = |part: &&BatchPart| {
+            let has_capacity = self.queue(part.shard).capacity() > 0;
+            !has_quota && has_capacity && part.writes.iter().all(|write| is_new(write).unwrap_or(false))
         };
-        writes.map(can_skip).collect()
+        parts.iter().map(can_skip).collect()
     }
 
     /// The quota of the one bucket that a request writes to, if it has one.
@@ -279,12 +292,17 @@ impl Shards {
     /// # Errors
     /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
     pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        in_memory(self.fetch_states(shard, &states)).await?;
         self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await.map(drop)
     }
 
     /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
     /// the merges.
     pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
+        let fetches = merges.iter().map(|(shard, states)| self.fetch_states(*shard, states)).collect();
+        if let Err(error) = all_in_memory(fetches).await {
+            return merges.iter().map(|_| Err(error.clone())).collect();
+        }
         let (tally, answers) = Tally::new(merges.len());
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
             self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge { states, answer });
@@ -298,6 +316,7 @@ impl Shards {
     /// # Errors
     /// As [`Shards::merge`].
     pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
+        in_memory(self.fetch_states(shard, &states)).await?;
         self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await.map(drop)
     }
 
@@ -311,6 +330,10 @@ impl Shards {
         why: Removal,
         rows: Vec<(Partition, SortKey)>,
     ) -> Result<(), WriteError> {
+        let rehearsal = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
+            rehearse_writes(snapshot, rows.iter().map(|(partition, sort_key)| (partition, sort_key)));
+        };
+        in_memory(self.fetch(shard, || rows.clone(), rehearsal)).await?;
         self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
     }
 
@@ -324,6 +347,13 @@ impl Shards {
         upto: WallMs,
         rows: Vec<ScheduleKey>,
     ) -> Result<(), WriteError> {
+        let rehearsal = |rows: &Vec<ScheduleKey>, snapshot: &StoreSnapshot<'_>| {
+            for row in rows {
+                let _ = snapshot.is_scheduled(row);
+                let _ = (snapshot.partition(row.item.partition), snapshot.stored_item(&row.item));
+            }
+        };
+        in_memory(self.fetch(shard, || rows.clone(), rehearsal)).await?;
         self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer }).await.map(drop)
     }
 
@@ -391,6 +421,12 @@ impl Shards {
         request: RegisterRequest,
     ) -> Result<RegisterReply, WriteError> {
         self.admit_write(shard).await?;
+        if let RegisterRequest::Prepare { items, .. } = &request {
+            let rehearsal = |items: &Vec<(ItemKey, Option<u64>)>, snapshot: &StoreSnapshot<'_>| {
+                items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
+            };
+            in_memory(self.fetch(shard, || items.clone(), rehearsal)).await?;
+        }
         if self.is_held_back(shard) {
             return Err(WriteError::NoCoordinator);
         }
@@ -437,6 +473,7 @@ impl Shards {
         states: States,
         layout: Layout,
     ) -> Result<(), WriteError> {
+        in_memory(self.fetch_states(shard, &states)).await?;
         self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
     }
 
@@ -590,6 +627,57 @@ impl Shards {
     fn published(&self, shard: ShardIndex) -> &PublishedShard {
         &self.inner.published[shard.index()]
     }
+}
+
+// Rows that are not in memory. They are fetched before a request reaches a thread that serves others.
+impl Shards {
+    /// The threads that wait for the disk.
+    pub fn readers(&self) -> &Readers {
+        &self.inner.readers
+    }
+
+    /// Brings the rows of a shard's store that `rehearsal` reads into memory ([`Readers::fetch`]). `request` is called only
+    /// if that may be needed.
+    pub fn fetch<R: Send + 'static>(
+        &self,
+        shard: ShardIndex,
+        request: impl FnOnce() -> R,
+        rehearsal: fn(&R, &StoreSnapshot<'_>),
+    ) -> Fetch {
+        self.readers().fetch(self.store(shard), shard, || {
+            let request = request();
+            move |snapshot: &StoreSnapshot<'_>| rehearsal(&request, snapshot)
+        })
+    }
+
+    fn fetch_writes(&self, shard: ShardIndex, writes: &Arc<Vec<ItemWrite>>) -> Fetch {
+        let rehearsal = |writes: &Arc<Vec<ItemWrite>>, snapshot: &StoreSnapshot<'_>| {
+            rehearse_writes(snapshot, writes.iter().map(|write| (&write.partition, &write.sort_key)));
+        };
+        self.fetch(shard, || Arc::clone(writes), rehearsal)
+    }
+
+    fn fetch_states(&self, shard: ShardIndex, states: &States) -> Fetch {
+        let rehearsal = |items: &Vec<ItemState>, snapshot: &StoreSnapshot<'_>| {
+            rehearse_writes(snapshot, items.iter().map(|state| (&state.partition, &state.sort_key)));
+        };
+        self.fetch(shard, || states.items.clone(), rehearsal)
+    }
+}
+
+/// A write whose rows the disk does not deliver is not applied, so another replica may take it.
+async fn in_memory(fetch: Fetch) -> Result<(), WriteError> {
+    fetch.done().await.map_err(|error| {
+        log::warn!("a write was refused: {error}");
+        WriteError::Overloaded
+    })
+}
+
+async fn all_in_memory(fetches: Vec<Fetch>) -> Result<(), WriteError> {
+    for fetch in fetches {
+        in_memory(fetch).await?;
+    }
+    Ok(())
 }
 
 // Row checks.

@@ -4,6 +4,7 @@ use super::group::DeltaOverflow;
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
 /// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -107,6 +108,15 @@ pub enum FailureCause {
     /// The shard's rows have not been verified yet.
     #[error("its rows have not been verified since the start")]
     RowsNotVerified,
+    /// A probe would have had to wait for the disk.
+    #[error("a page is not in memory")]
+    NotInMemory,
+    /// A read has waited too long.
+    #[error("the disk has not answered for {DISK_READ_TIMEOUT_S} s: check it, or its load")]
+    DiskSilent,
+    /// A job of the pool of readers panicked.
+    #[error("a read panicked: see the log")]
+    ReaderPanicked,
     /// A row that the transaction depends on cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {

@@ -30,6 +30,7 @@ mod memtable;
 mod out_of_line;
 pub mod partition;
 pub mod range;
+pub mod readers;
 pub mod rows;
 pub mod schedule;
 pub mod segments;
@@ -51,6 +52,7 @@ use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
 use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
+use std::sync::atomic::AtomicBool;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
@@ -262,6 +264,12 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::Unreadable`].
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError>;
 
+    /// A view whose reads never wait for the disk: one that would fails, and sets `has_missed`. Its rows may be
+    /// inconsistent. `None` if the store expects the next read to find its pages in memory. See [`readers`].
+    fn probe<'s>(&'s self, _has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
+        None
+    }
+
     /// Applies the writes in order and atomically. Blocks until they are as durable as configured.
     ///
     /// # Errors
@@ -283,6 +291,20 @@ pub trait Store: Send + Sync + 'static {
     /// Makes the next opening begin a new epoch, even after a clean close. Needed once a batch is refused: its dots
     /// were minted and perhaps sent to other replicas, but are not stored here.
     fn end_epoch(&self);
+}
+
+/// Reads the rows that staging and committing a write of these items reads. A rehearsal for [`readers`].
+pub fn rehearse_writes<'w>(
+    snapshot: &StoreSnapshot<'_>,
+    items: impl Iterator<Item = (&'w Partition, &'w SortKey)>,
+) {
+    let mut last = None;
+    for (partition, sort_key) in items {
+        let _ = snapshot.stored_item(&ItemKey { partition: partition.hash, sort_key: sort_key.clone() });
+        if last.replace(partition.hash) != Some(partition.hash) {
+            let _ = keys::names::read_state(snapshot, partition);
+        }
+    }
 }
 
 /// Keys and values of the control plane, ascending by key.

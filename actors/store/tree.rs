@@ -2,6 +2,7 @@
 
 use super::rows::{RowChange, RowView};
 use super::{CommitError, Epoch, StoreError};
+use std::sync::atomic::AtomicBool;
 
 /// A durable tree of rows with one writer at a time.
 pub trait Tree: Send + Sync + 'static {
@@ -15,6 +16,11 @@ pub trait Tree: Send + Sync + 'static {
     /// # Errors
     /// [`StoreError::Unreadable`].
     fn view(&self) -> Result<Self::View<'_>, StoreError>;
+
+    /// See [`Store::probe`](crate::Store::probe).
+    fn probe<'t>(&'t self, _has_missed: &'t AtomicBool) -> Option<Self::View<'t>> {
+        None
+    }
 
     /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
     ///

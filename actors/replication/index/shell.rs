@@ -70,7 +70,8 @@ impl IndexPages {
                         let layout = router.layout();
                         if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
                             let (shards, rows_max) = (router.shards(), INDEX_PAGE_ROWS_MAX);
-                            let page = local_replica::lane_page(shards, source, *bucket, &range, rows_max)?;
+                            let page =
+                                local_replica::lane_page(shards, source, *bucket, &range, rows_max).await?;
                             reader.page(source, page);
                         } else {
                             let (sets, nodes) = read_sets(router, &layout);
@@ -147,7 +148,7 @@ async fn partitions_at(
     range: &KeyRange,
 ) -> Option<PartitionsPage> {
     if node == router.node() {
-        let page = local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX);
+        let page = local_replica::partitions(router.shards(), bucket, range, INDEX_PAGE_ROWS_MAX).await;
         return local_replica::or_log(page);
     }
     let rows_max = u32::try_from(INDEX_PAGE_ROWS_MAX).unwrap_or(u32::MAX);

@@ -27,6 +27,7 @@ pub(crate) async fn read<T>(
 ) -> Result<(T, Vec<NodeId>), ReadError> {
     let (layout, shard) = (router.layout(), partition.shard());
     if router.is_sole(&layout, shard) {
+        local_replica::fetch_item(router.shards(), key).done().await?;
         let snapshot = router.shards().store(shard).snapshot()?;
         let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
         hide_expired(router, &mut item);
@@ -67,8 +68,7 @@ async fn read_quorum(
             Vec::new(),
         ),
     };
-    let mut pending: FuturesUnordered<BoxFuture<'static, Reply>> = FuturesUnordered::new();
-    let mut ready = Vec::new();
+    let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
     let repair = |node, item: &Item<'_>| {
         router.counts().repaired(1);
         router.spawn(read_repair(router, node, partition, [(&key.sort_key, item)]))
@@ -76,8 +76,10 @@ async fn read_quorum(
     loop {
         for effect in effects {
             match effect {
-                Effect::AskState(node) if node == own => ready.push(local_state(router, key, bytes_max)),
-                Effect::AskHash(node) if node == own => ready.push(local_hash(router, key)),
+                Effect::AskState(node) if node == own => {
+                    pending.push(Box::pin(local_state(router, key, bytes_max)))
+                }
+                Effect::AskHash(node) if node == own => pending.push(Box::pin(local_hash(router, key))),
                 Effect::AskState(node) => {
                     let vote = remote_state(router, node, key, bytes_max);
                     pending.push(Box::pin(async move { state_event(node, vote.await) }));
@@ -108,10 +110,7 @@ async fn read_quorum(
                 }
             }
         }
-        let reply = match ready.pop() {
-            Some(reply) => reply,
-            None => pending.next().await.ok_or(ReadError::Unavailable)?,
-        };
+        let reply = pending.next().await.ok_or(ReadError::Unavailable)?;
         effects = step(router, &mut read, reply.map_err(ReadError::TooLarge)?);
     }
 }
@@ -126,16 +125,16 @@ fn step(router: &Router, read: &mut ItemRead, event: Event) -> Vec<Effect> {
     effects
 }
 
-fn local_state(router: &Router, key: &ItemKey, bytes_max: usize) -> Reply {
+async fn local_state(router: &Router, key: &ItemKey, bytes_max: usize) -> Reply {
     let vote = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
         let (item, clock) = vote.reply;
         Vote { counts: vote.counts, reply: item.map(|item| ReplicaItem { item: item.into_owned(), clock }) }
     });
-    state_event(router.node(), local_replica::or_log(vote))
+    state_event(router.node(), local_replica::or_log(vote.await))
 }
 
-fn local_hash(router: &Router, key: &ItemKey) -> Reply {
-    let vote = local_replica::item_hash(router.shards(), key);
+async fn local_hash(router: &Router, key: &ItemKey) -> Reply {
+    let vote = local_replica::item_hash(router.shards(), key).await;
     Ok(hash_event(router.node(), local_replica::or_log(vote)))
 }
 

@@ -118,7 +118,10 @@ impl RangeChanges {
         loop {
             match state {
                 State::Sole { reader, rest, .. } if router.is_sole(&layout, partition.shard()) => {
-                    let snapshot = router.shards().store(partition.shard()).snapshot()?;
+                    let (shards, budget) = (router.shards(), &mut PageBudget::new(PageLimits::default()));
+                    let readers = std::slice::from_ref(&reader.items);
+                    local_replica::fetch_items(shards, partition.hash, readers, budget).done().await?;
+                    let snapshot = shards.store(partition.shard()).snapshot()?;
                     if !std::mem::replace(has_emitted_marker, true) {
                         emit(RangeChange::Marker(&reader.marker));
                     }
@@ -126,8 +129,8 @@ impl RangeChanges {
                         rest.pass(key);
                         emit(RangeChange::Item(key, item));
                     };
-                    let (items, budget) = (&mut reader.items, &mut PageBudget::new(PageLimits::default()));
-                    items.set_time(router.shards().time().now());
+                    let items = &mut reader.items;
+                    items.set_time(shards.time().now());
                     let progress =
                         local_replica::read_items(&snapshot, partition.hash, items, budget, &mut emit)?;
                     return Ok(progress != ReadProgress::More);

@@ -207,10 +207,12 @@ async fn ask_all(
     let remote = asked.iter().filter(|(node, _)| *node != router.node());
     let remote: Vec<_> = remote.map(|(node, form)| remote_pages(router, *node, *form, request)).collect();
     router.await_row_check(nodes, request.partition.shard()).await;
-    let mut local = asked.iter().find(|(node, _)| *node == router.node()).and_then(|(_, form)| {
+    let mut local = None;
+    if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
         let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);
-        local_replica::or_log(local_replica::pages(router.shards(), request, *form, own))?
-    });
+        local =
+            local_replica::or_log(local_replica::pages(router.shards(), request, *form, own).await).flatten();
+    }
     let mut remote = join_all(remote).await.into_iter();
     let reply = |node: &NodeId| {
         let reply = if *node == router.node() { local.take() } else { remote.next().flatten() };

@@ -25,6 +25,7 @@ pub(crate) async fn read(
 ) -> Result<Vec<ReadProgress>, ReadError> {
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
+        local_replica::fetch_items(router.shards(), partition.hash, readers, budget).done().await?;
         return read_snapshot(router, partition, readers, budget, emit);
     }
     let mut results = Vec::new();

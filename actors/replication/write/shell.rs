@@ -115,7 +115,7 @@ impl<'r> Writer<'r> {
             part.writes.len() == 1 && layout.replicas(part.shard).contains(&self.router.node())
         };
         let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
-        let skips = shards.can_skip_check(single.iter().map(|part| &part.writes[0]));
+        let skips = shards.can_skip_check(&single).await;
         checked.extend(single.into_iter().zip(skips).filter(|(_, skips)| !skips).map(|(part, _)| part));
         let checks =
             checked.into_iter().map(|part| self.coordinate(layout, part.clone(), WriteMode::DryRun, None));

@@ -289,13 +289,17 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
         let write = write_to("p", "k", b"v");
         let _answered = enqueue(&shards, write.clone());
         let batch = batches.recv().await.unwrap();
-        assert_eq!(shards.can_skip_check([&write]), [true]);
+        let part = |write: &ItemWrite| BatchPart {
+            shard: write.partition.shard(),
+            writes: Arc::new(vec![write.clone()]),
+        };
+        assert_eq!(shards.can_skip_check(&[&part(&write)]).await, [true]);
         shards.store(write.partition.shard()).commit(&mut batch.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
-        assert_eq!(shards.can_skip_check([&write, &other]), [false, true]);
+        assert_eq!(shards.can_skip_check(&[&part(&write), &part(&other)]).await, [false, true]);
         let quotas = Arc::new(|_| Some(BucketQuota::default()));
         let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { quotas, ..parts });
-        assert_eq!(shards.can_skip_check([&other]), [false], "the bucket has a quota");
+        assert_eq!(shards.can_skip_check(&[&part(&other)]).await, [false], "the bucket has a quota");
     });
 }
 

@@ -27,6 +27,15 @@ pub struct JournalledSnapshot<V> {
 }
 
 impl<V: RowView> JournalledSnapshot<V> {
+    /// Consistent only if no memtable was frozen or dropped since `tables` was loaded.
+    pub(super) fn over(
+        tables: Arc<Memtables>,
+        tree: V,
+        deleted_run_rows_min: usize,
+    ) -> JournalledSnapshot<V> {
+        JournalledSnapshot { tables, tree, deleted_run_rows_min }
+    }
+
     pub(super) fn take<'t, T: Tree<View<'t> = V>>(
         tables: &ArcSwap<Memtables>,
         tree: &'t T,
@@ -37,7 +46,7 @@ impl<V: RowView> JournalledSnapshot<V> {
             let view = tree.view()?;
             let now = tables.load();
             if now.generation == taken.generation || is_on(Mutation::OldTableHidesNewerTree) {
-                return Ok(JournalledSnapshot { tables: taken, tree: view, deleted_run_rows_min });
+                return Ok(JournalledSnapshot::over(taken, view, deleted_run_rows_min));
             }
             coverage::reach(Situation::SnapshotRacesCheckpoint);
             taken = Arc::clone(&now);

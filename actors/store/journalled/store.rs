@@ -21,6 +21,7 @@ use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, 
 use arc_swap::ArcSwap;
 use std::io;
 use std::ops::Bound;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
@@ -248,6 +249,11 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
     fn snapshot(&self) -> Result<StoreSnapshot<'_>, StoreError> {
         Ok(Box::new(JournalledStore::snapshot(self)?))
+    }
+
+    fn probe<'s>(&'s self, has_missed: &'s AtomicBool) -> Option<StoreSnapshot<'s>> {
+        let tree = self.tree.probe(has_missed)?;
+        Some(Box::new(JournalledSnapshot::over(self.tables.load_full(), tree, self.deleted_run_rows_min)))
     }
 
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {

@@ -20,18 +20,11 @@ impl Databases {
         prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
     ) -> Result<Databases, OpenAbort> {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
-            let mut table = |name| opener.create_database::<Bytes, Bytes>(txn, Some(name));
-            let tables = [
-                table(items::NAME)?,
-                table(partitions::NAME)?,
-                table(shards::NAME)?,
-                table(environment::CONTROL)?,
-                table(environment::NAME)?,
-                table(names::NAME)?,
-                table(values::NAME)?,
-                table(deleted_runs::NAME)?,
-                table(expiries::NAME)?,
-            ];
+            let mut tables = [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
+            for keyspace in Keyspace::ALL {
+                tables[keyspace.index()] =
+                    opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
+            }
             prepare(txn, tables[Keyspace::Environment.index()])?;
             Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))
         })?;
@@ -54,5 +47,20 @@ impl Databases {
             table.delete(txn, row.key)?;
         }
         table.put(txn, row.key, value)
+    }
+}
+
+/// The name of a keyspace's database.
+pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
+    match keyspace {
+        Keyspace::Items => items::NAME,
+        Keyspace::Partitions => partitions::NAME,
+        Keyspace::Shards => shards::NAME,
+        Keyspace::Control => environment::CONTROL,
+        Keyspace::Environment => environment::NAME,
+        Keyspace::Names => names::NAME,
+        Keyspace::Values => values::NAME,
+        Keyspace::DeletedRuns => deleted_runs::NAME,
+        Keyspace::Expiries => expiries::NAME,
     }
 }

@@ -4,7 +4,7 @@ use super::error::{OpenAbort, OpenError};
 use crate::Epoch;
 use crate::keys::environment::LaneId;
 use crate::rows::Keyspace;
-use heed::{Env, EnvOpenOptions, WithoutTls};
+use heed::{Env, EnvFlags, EnvOpenOptions, WithoutTls};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -54,8 +54,8 @@ pub(super) fn open_environment(dir: &Path, map_size: usize) -> Result<Env<Withou
     // SAFETY: A memory map is sound as long as no other process changes the file behind it. This process holds the folder's lock
     // (`lock`, taken before), so that no other Troupe maps or writes `data.mdb`, and LMDB itself writes only pages that
     // no reader's root reaches, ordered by its own lock file, which is in use (`NO_LOCK` is never set). Within this
-    // process heed refuses a second opening of the same folder.
-    let opened = unsafe { open.open(dir) };
+    // process heed refuses a second opening of the same folder. The one flag only advises the kernel.
+    let opened = unsafe { open.flags(EnvFlags::NO_READ_AHEAD).open(dir) };
     opened.map_err(|error| match error {
         heed::Error::Io(cause) if cause.kind() == ErrorKind::OutOfMemory => {
             OpenAbort::Known(OpenError::AddressSpace { dir: dir.to_path_buf(), map_size })

@@ -6,6 +6,7 @@ use super::data_file::{DataFile, Reservation};
 use super::databases::Databases;
 use super::env::{FolderLock, LmdbOptions, clear_stale_readers, lock, open_environment};
 use super::error::{OpenAbort, OpenError};
+use super::page_cache::PageCache;
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use super::stats::{PageUse, StoreStats};
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use troupe_base::limits::STORE_HEADROOM_BYTES;
+use troupe_base::machine;
 use troupe_base::whole_file::sync_dir;
 
 /// An open environment.
@@ -37,6 +39,7 @@ pub struct LmdbTree {
     dir: PathBuf,
     reserve: DiskReserve,
     file: DataFile,
+    cache: PageCache,
     /// Locked during every [`Tree::apply`], so that a compaction misses no change.
     compactor: Mutex<Compactor>,
     damage: DamagedRows,
@@ -79,7 +82,9 @@ impl LmdbTree {
         if !reserve.take() {
             log::warn!("{}: the disk is almost full: writes that grow may be refused", dir.display());
         }
+        let page_bytes = env.unnamed_database_stat().page_size as usize;
         let tree = LmdbTree {
+            cache: PageCache::open(dir, page_bytes, machine::memory_limit_bytes()).map_err(io)?,
             env,
             tables,
             epoch,
@@ -165,8 +170,7 @@ impl LmdbTree {
     /// Writes `rows` in one transaction.
     fn write<'r>(&self, rows: impl Iterator<Item = RowChange<'r>>) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
-        let page_bytes = self.env.unnamed_database_stat().page_size as usize;
-        packing::apply(&self.tables, &mut txn, &*self.env.read_txn()?, page_bytes, rows)?;
+        packing::apply(&self.tables, &mut txn, &*self.env.read_txn()?, self.cache.page_bytes(), rows)?;
         if self.reserve.take() {
             let pages = PageUse::of(&self.env);
             if let Err(error) = self.file.grow_ahead(pages.file_bytes, pages.map_bytes) {
@@ -174,8 +178,17 @@ impl LmdbTree {
             }
         }
         txn.commit().map_err(|error| self.classify_failed_commit(error))?;
+        self.cache.committed();
         self.extend_to_root();
         Ok(())
+    }
+
+    /// Has the disk read the pages that `rows` will change all at once, instead of one fault after the other.
+    fn fetch_leaves(&self, rows: &[RowChange<'_>]) {
+        for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
+            let keys: Vec<&[u8]> = rows.iter().map(|row| row.key).collect();
+            self.cache.fetch_leaves(self.cache.root(rows[0].keyspace), &keys);
+        }
     }
 
     /// Keeps the file as long as its root page states, which [`loss`] checks at the next opening.
@@ -204,13 +217,21 @@ impl Tree for LmdbTree {
     type View<'t> = LmdbSnapshot<'t>;
 
     fn view(&self) -> Result<LmdbSnapshot<'_>, StoreError> {
-        Ok(LmdbSnapshot::new(self.env.read_txn()?, self.tables, &self.damage))
+        Ok(LmdbSnapshot::new(self.env.read_txn()?, self.tables, &self.damage, &self.cache))
+    }
+
+    fn probe<'t>(&'t self, has_missed: &'t AtomicBool) -> Option<LmdbSnapshot<'t>> {
+        self.cache.is_check_due().then(|| Some(self.view().ok()?.into_probe(has_missed))).flatten()
     }
 
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
+        let rows: Vec<RowChange<'_>> = rows.collect();
+        if self.cache.is_cold() {
+            self.fetch_leaves(&rows);
+        }
         let mut compactor = self.compactor();
         let mut to_mirror = Vec::new();
-        let written = self.write(rows.inspect(|row| {
+        let written = self.write(rows.into_iter().inspect(|row| {
             if compactor.has_passed(row) {
                 to_mirror.push(*row);
             }

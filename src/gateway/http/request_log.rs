@@ -68,10 +68,15 @@ impl SlowLog {
             target: "troupe::http",
             call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key),
             partition:% = OrDash(partition.as_ref()), status, ms = ms(took), queue_ms = ms(timing.queue()),
-            journal_ms = ms(timing.journal()), peers_ms = ms(timing.peers()), peer:% = OrDash(timing.slowest_peer());
+            disk_ms = ms(timing.disk()), journal_ms = ms(timing.journal()), peers_ms = ms(timing.peers()), peer:% = OrDash(timing.slowest_peer());
             "slow request"
         );
-        let waits = [("queue", timing.queue()), ("journal", timing.journal()), ("peers", timing.peers())];
+        let waits = [
+            ("queue", timing.queue()),
+            ("disk", timing.disk()),
+            ("journal", timing.journal()),
+            ("peers", timing.peers()),
+        ];
         let longest = waits.iter().max_by_key(|(_, wait)| *wait).filter(|(_, wait)| *wait > took / 4);
         let waits = waits.map(|(name, wait)| format!("{name} {} ms", ms(wait))).join(", ");
         let peer = timing.slowest_peer().map(|peer| format!("; slowest peer {peer}")).unwrap_or_default();

@@ -23,6 +23,8 @@ const ADDITIONS: &[(&str, &str)] = &[
         "the task that collects tombstones, on the same thread",
     ),
     ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
+    ("actors/store/readers.rs", "threads that wait for the disk"),
+    ("actors/base/machine.rs", "the limits of the process's control groups"),
     ("actors/base/job.rs", "the pauses of background jobs"),
     ("actors/base/whole_file.rs", "small files, replaced as a whole, for several shells"),
 ];

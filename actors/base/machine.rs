@@ -1,0 +1,60 @@
+//! What the machine, or the container, gives this process.
+
+use std::path::Path;
+
+/// The machine's memory, or the limit of the process's cgroup if that is lower. The page cache counts towards it.
+pub fn memory_limit_bytes() -> u64 {
+    // The systemd unit hides `/proc/meminfo`.
+    let system = rustix::system::sysinfo();
+    #[allow(clippy::useless_conversion, reason = "the field has 32 bits on some targets")]
+    let ram = u64::from(system.totalram).saturating_mul(system.mem_unit.into());
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    cgroup_limit_bytes(&groups, Path::new("/sys/fs/cgroup")).map_or(ram, |limit| limit.min(ram))
+}
+
+/// The lowest limit of the `groups` and of their ancestors, in cgroup v1 or v2. In a container the named folder may not
+/// exist, and the root of the mount is the container's group.
+fn cgroup_limit_bytes(groups: &str, mount: &Path) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (root, files) = match controllers {
+            // Above `memory.high` the kernel evicts pages too.
+            "" => (mount.to_owned(), &["memory.max", "memory.high"][..]),
+            "memory" => (mount.join("memory"), &["memory.limit_in_bytes"][..]),
+            _ => return None,
+        };
+        let folders = Path::new(group).ancestors().map(|group| root.join(group));
+        let paths = folders.flat_map(|folder| files.iter().map(move |file| folder.join(file)));
+        // Without a limit, v2 has the word `max` and v1 a huge number.
+        paths.filter_map(|path| read(&path)?.trim().parse::<u64>().ok()).min()
+    };
+    groups.lines().filter_map(of_line).min()
+}
+
+fn read(path: &Path) -> Option<String> {
+    std::fs::read_to_string(path).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_parents_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        let files = [
+            ("a/memory.max", "500\n"),
+            ("a/b/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "700\n"),
+        ];
+        for (file, limit) in files {
+            let path = mount.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, limit).unwrap();
+        }
+        assert_eq!(cgroup_limit_bytes("0::/a/b\n", mount.path()), Some(500));
+        assert_eq!(cgroup_limit_bytes("3:cpu:/a\n4:memory:/docker/f00\n0::/\n", mount.path()), Some(700));
+        assert_eq!(cgroup_limit_bytes("0::/other\n", mount.path()), None);
+    }
+}

@@ -1,0 +1,205 @@
+//! Asks the kernel which pages of the data file are in memory, and has it fetch others.
+//!
+//! The map is read without the kernel's read-ahead, so a fault fetches one page. A fault cannot be predicted or
+//! interrupted, but a read of the file can be told not to wait (`RWF_NOWAIT`). It then fails if the page is absent, and
+//! starts to fetch it. Such reads follow the tree from its root to the pages that a lookup would touch.
+//!
+//! That costs a system call for each level, so a store that finds its pages in memory checks only a sample of its reads.
+
+use super::databases::name_of;
+use super::page::{Page, Root};
+use crate::rows::Keyspace;
+use arc_swap::ArcSwap;
+use rustix::fs::{Advice, fadvise};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use troupe_base::limits::{CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, READ_AHEAD_CALL_BYTES};
+
+thread_local! {
+    static UNCHECKED_READS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// The data file as the page cache holds it.
+#[derive(Debug)]
+pub(super) struct PageCache {
+    file: File,
+    page_bytes: usize,
+    /// By keyspace, as of the last transaction.
+    roots: ArcSwap<[Root; Keyspace::ALL.len()]>,
+    /// How many more reads are all checked.
+    checks_left: AtomicU32,
+    /// Set if the file system cannot tell what is in memory, as ZFS, FUSE and tmpfs. A file of more bytes than this then
+    /// counts as absent, and a smaller one as present.
+    present_bytes_max: Option<u64>,
+}
+
+/// What a read of a page does if the page is not in memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OnMiss {
+    Wait,
+    Fail,
+}
+
+/// The leaf that holds a key, and every key from `low` up to `high`.
+pub(super) struct Leaf {
+    pub(super) page: u64,
+    pub(super) low: Vec<u8>,
+    pub(super) high: Option<Vec<u8>>,
+}
+
+impl PageCache {
+    /// For `dir/data.mdb`. The process may use `memory_bytes`.
+    pub(super) fn open(dir: &Path, page_bytes: usize, memory_bytes: u64) -> io::Result<PageCache> {
+        let file = File::open(dir.join("data.mdb"))?;
+        // Only a hint.
+        let _ = fadvise(&file, 0, None, Advice::Random);
+        let tried = preadv2(&file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+        let can_tell = matches!(tried, Ok(_) | Err(Errno::AGAIN));
+        let cache = PageCache {
+            file,
+            page_bytes,
+            roots: ArcSwap::from_pointee([Root::default(); Keyspace::ALL.len()]),
+            checks_left: AtomicU32::new(0),
+            present_bytes_max: (!can_tell).then_some(memory_bytes / 2),
+        };
+        if can_tell {
+            cache.missed();
+        }
+        cache.committed();
+        Ok(cache)
+    }
+
+    /// Finds the roots. Call it after each transaction.
+    pub(super) fn committed(&self) {
+        let meta = |page| Root::of_meta(&self.read_bytes(page, OnMiss::Wait)?);
+        let newest = (0..2).filter_map(meta).max_by_key(|(transaction, _)| *transaction);
+        // The few names fit on one page.
+        let Some(names) = newest.and_then(|(_, main)| self.read(main, OnMiss::Wait)) else { return };
+        let root = |keyspace| {
+            let node = (0..names.nodes()).find(|node| names.key(*node) == name_of(keyspace).as_bytes())?;
+            Root::decode(names.value(node)?)
+        };
+        self.roots.store(Arc::new(Keyspace::ALL.map(|keyspace| root(keyspace).unwrap_or_default())));
+        if self.present_bytes_max.is_some_and(|most| self.file.metadata().is_ok_and(|it| it.len() > most)) {
+            self.missed();
+        }
+    }
+
+    pub(super) fn root(&self, keyspace: Keyspace) -> Root {
+        self.roots.load()[keyspace.index()]
+    }
+
+    pub(super) fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    /// Whether a page was absent lately.
+    pub(super) fn is_cold(&self) -> bool {
+        self.checks_left.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether the pages of the next read are to be checked first.
+    pub(super) fn is_check_due(&self) -> bool {
+        if self.present_bytes_max.is_some() {
+            return self.is_cold();
+        }
+        let one_less = |left: u32| left.checked_sub(1);
+        self.checks_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+            || UNCHECKED_READS.replace((UNCHECKED_READS.get() + 1) % CHECKED_READS_ONE_IN) == 0
+    }
+
+    /// Whether all of these pages are in memory. The kernel starts to fetch the first absent ones.
+    pub(super) fn holds(&self, pages: Range<u64>) -> bool {
+        if pages.end - pages.start == 1 {
+            return self.read_if_present(&mut [0], self.offset(pages.start));
+        }
+        let end = self.offset(pages.end);
+        let mut buffer = vec![0; (end - self.offset(pages.start)).min(READ_AHEAD_CALL_BYTES) as usize];
+        (self.offset(pages.start)..end).step_by(READ_AHEAD_CALL_BYTES as usize).all(|at| {
+            let bytes = buffer.len().min((end - at) as usize);
+            self.read_if_present(&mut buffer[..bytes], at)
+        })
+    }
+
+    /// Has the kernel fetch these pages, and does not wait for them.
+    pub(super) fn fetch(&self, pages: Range<u64>) {
+        let end = self.offset(pages.end);
+        for at in (self.offset(pages.start)..end).step_by(READ_AHEAD_CALL_BYTES as usize) {
+            let bytes = NonZeroU64::new((end - at).min(READ_AHEAD_CALL_BYTES));
+            // Only a hint.
+            let _ = fadvise(&self.file, at, bytes, Advice::WillNeed);
+        }
+    }
+
+    /// `None` if the page is absent or unreadable, or a later transaction has reused it.
+    pub(super) fn read(&self, at: Root, on_miss: OnMiss) -> Option<Page> {
+        Page::decode(self.read_bytes(at.page, on_miss)?, at)
+    }
+
+    /// The leaf of `key` in a tree that is not empty; `None` if a branch on the way is not in memory.
+    pub(super) fn leaf_of(&self, mut at: Root, key: &[u8]) -> Option<Leaf> {
+        let (mut low, mut high) = (Vec::new(), None);
+        while at.depth > 1 {
+            let branch = self.read(at, OnMiss::Fail)?;
+            let node = branch.node_of(key);
+            if node > 0 {
+                branch.key(node).clone_into(&mut low);
+            }
+            if node + 1 < branch.nodes() {
+                branch.key(node + 1).clone_into(high.get_or_insert_default());
+            }
+            at = branch.child(at, node);
+        }
+        Some(Leaf { page: at.page, low, high })
+    }
+
+    /// Has the kernel fetch the leaves of ascending keys all at once. Waits for the branches above them.
+    pub(super) fn fetch_leaves(&self, at: Root, keys: &[&[u8]]) {
+        let Some(branch) = (at.depth > 1).then(|| self.read(at, OnMiss::Wait)).flatten() else { return };
+        let nodes: Vec<(usize, &[u8])> = keys.iter().map(|key| (branch.node_of(key), *key)).collect();
+        let groups = || nodes.chunk_by(|a, b| a.0 == b.0).map(|group| (branch.child(at, group[0].0), group));
+        groups().for_each(|(child, _)| self.fetch(child.page..child.page + 1));
+        for (child, group) in groups().filter(|(child, _)| child.depth > 1) {
+            self.fetch_leaves(child, &group.iter().map(|(_, key)| *key).collect::<Vec<_>>());
+        }
+    }
+
+    fn read_bytes(&self, page: u64, on_miss: OnMiss) -> Option<Vec<u8>> {
+        let (mut bytes, at) = (vec![0; self.page_bytes], self.offset(page));
+        let is_read = match on_miss {
+            OnMiss::Wait => self.file.read_exact_at(&mut bytes, at).is_ok(),
+            OnMiss::Fail => self.read_if_present(&mut bytes, at),
+        };
+        is_read.then_some(bytes)
+    }
+
+    fn read_if_present(&self, bytes: &mut [u8], at: u64) -> bool {
+        if self.present_bytes_max.is_some() {
+            return !self.is_cold();
+        }
+        let wanted = bytes.len();
+        let is_present =
+            preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT) == Ok(wanted);
+        if !is_present {
+            self.missed();
+        }
+        is_present
+    }
+
+    fn missed(&self) {
+        self.checks_left.store(CHECKED_READS_AFTER_MISS, Ordering::Relaxed);
+    }
+
+    fn offset(&self, page: u64) -> u64 {
+        // The largest offset has a meaning of its own.
+        page.saturating_mul(self.page_bytes as u64).min(u64::MAX >> 1)
+    }
+}

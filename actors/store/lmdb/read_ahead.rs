@@ -1,0 +1,244 @@
+//! Keeps the pages of a scan ahead of its cursor.
+//!
+//! The leaves of a range lie anywhere in the file, so the kernel cannot read ahead for a scan. Their numbers are in the
+//! branches. A scan takes a *window* of them at a time, and the next, larger one when it enters the last leaf.
+
+use super::page::{Page, Root, may_have_own_pages};
+use super::page_cache::{OnMiss, PageCache};
+use crate::rows::{Keyspace, RawRow, RowBounds};
+use std::ops::{Bound, ControlFlow, Range};
+use troupe_base::limits::{READ_AHEAD_AFTER_BYTES, READ_AHEAD_PAGES};
+
+/// A page that the scan needs is not in memory.
+#[derive(Debug)]
+pub(super) struct Absent;
+
+/// The state of one scan. With [`OnMiss::Wait`] it fetches each window. With [`OnMiss::Fail`] it checks that the window
+/// is in memory.
+pub(super) struct ReadAhead<'c> {
+    cache: &'c PageCache,
+    keyspace: Keyspace,
+    on_miss: OnMiss,
+    is_descending: bool,
+    /// Where the scan ends. Whether that key belongs to it makes no difference to the pages.
+    end: Option<Vec<u8>>,
+    window_pages: u64,
+    /// Whether the scan has met a value with pages of its own. Only then are leaves read to find more of them.
+    has_large_values: bool,
+    next: NextWindow,
+}
+
+enum NextWindow {
+    /// The store is probably in memory, so a short scan takes no window.
+    AfterBytes(usize),
+    AtKey(Vec<u8>),
+    Never,
+}
+
+/// The search for the pages of one window.
+struct Window<'w> {
+    scan: &'w ReadAhead<'w>,
+    from: Option<&'w [u8]>,
+    with_values: bool,
+    pages_left: u64,
+    is_first_leaf: bool,
+    /// Whether the cursor would step to the next leaf to find that the range has ended.
+    may_overrun: bool,
+    /// Adjacent pages that are yet to be fetched.
+    run: Range<u64>,
+    is_present: bool,
+}
+
+impl<'c> ReadAhead<'c> {
+    /// Takes the first window, unless the store is probably in memory.
+    pub(super) fn begin(
+        cache: &'c PageCache,
+        keyspace: Keyspace,
+        bounds: &RowBounds,
+        is_descending: bool,
+        on_miss: OnMiss,
+    ) -> Result<ReadAhead<'c>, Absent> {
+        let (from, end) = if is_descending { (&bounds.1, &bounds.0) } else { (&bounds.0, &bounds.1) };
+        let (from, end) = (key_of(from), key_of(end));
+        if let Some(high) = from.filter(|_| is_descending && on_miss == OnMiss::Fail) {
+            // The cursor begins at the first row behind the range.
+            ReadAhead::upto(cache, keyspace, Some(high), on_miss).advance(Some(high))?;
+        }
+        let mut scan = ReadAhead { is_descending, ..ReadAhead::upto(cache, keyspace, end, on_miss) };
+        if on_miss == OnMiss::Fail || cache.is_check_due() {
+            scan.advance(from)?;
+        }
+        Ok(scan)
+    }
+
+    /// Fetches or checks the pages of one value, if it has its own.
+    pub(super) fn value(
+        cache: &PageCache,
+        keyspace: Keyspace,
+        (key, value): RawRow<'_>,
+        on_miss: OnMiss,
+    ) -> Result<(), Absent> {
+        let is_due = || on_miss == OnMiss::Fail || value.len() >= READ_AHEAD_AFTER_BYTES || cache.is_cold();
+        if may_have_own_pages(key, value, cache.page_bytes()) && is_due() {
+            let scan = ReadAhead::upto(cache, keyspace, Some(key), on_miss);
+            scan.window(Some(key), true)?;
+        }
+        Ok(())
+    }
+
+    /// Call it with each row, before its value is read.
+    pub(super) fn reached(&mut self, (key, value): RawRow<'_>) -> Result<(), Absent> {
+        let is_large = may_have_own_pages(key, value, self.cache.page_bytes());
+        let is_first_large = is_large && !std::mem::replace(&mut self.has_large_values, true);
+        let is_due = match &mut self.next {
+            NextWindow::AfterBytes(bytes) => {
+                *bytes = bytes.saturating_sub(key.len() + value.len());
+                *bytes == 0
+            }
+            NextWindow::AtKey(at) => is_first_large || key == at || (key > &at[..]) != self.is_descending,
+            NextWindow::Never => is_first_large,
+        };
+        if is_due { self.advance(Some(key)) } else { Ok(()) }
+    }
+
+    fn upto(cache: &'c PageCache, keyspace: Keyspace, end: Option<&[u8]>, on_miss: OnMiss) -> ReadAhead<'c> {
+        ReadAhead {
+            cache,
+            keyspace,
+            on_miss,
+            is_descending: false,
+            end: end.map(<[u8]>::to_vec),
+            window_pages: *READ_AHEAD_PAGES.start(),
+            has_large_values: false,
+            next: NextWindow::AfterBytes(READ_AHEAD_AFTER_BYTES),
+        }
+    }
+
+    fn advance(&mut self, from: Option<&[u8]>) -> Result<(), Absent> {
+        if self.has_large_values && self.on_miss == OnMiss::Wait {
+            // The leaves name the pages of the values, so they come first.
+            self.window(from, false)?;
+        }
+        self.next = self.window(from, self.has_large_values)?;
+        self.window_pages = (4 * self.window_pages).min(*READ_AHEAD_PAGES.end());
+        Ok(())
+    }
+
+    fn window(&self, from: Option<&[u8]>, with_values: bool) -> Result<NextWindow, Absent> {
+        let mut window = Window {
+            scan: self,
+            from,
+            with_values,
+            pages_left: self.window_pages,
+            is_first_leaf: true,
+            may_overrun: false,
+            run: 0..0,
+            is_present: true,
+        };
+        let next = window.visit(self.cache.root(self.keyspace), from.unwrap_or_default());
+        self.cache.fetch(window.run);
+        if window.is_present || self.on_miss == OnMiss::Wait {
+            Ok(next.break_value().unwrap_or(NextWindow::Never))
+        } else {
+            Err(Absent)
+        }
+    }
+
+    /// Whether the scan comes to `key` only after `other`.
+    fn is_later(&self, key: &[u8], other: &[u8]) -> bool {
+        if self.is_descending { key < other } else { key > other }
+    }
+
+    fn is_past_end(&self, key: &[u8]) -> bool {
+        self.end.as_ref().is_some_and(|end| self.is_later(key, end))
+    }
+
+    /// The nodes of a page in the order of the scan, beginning with `first`.
+    fn nodes(&self, page: &Page, first: Option<usize>) -> impl Iterator<Item = usize> + use<> {
+        let (last, is_descending) = (page.nodes() - 1, self.is_descending);
+        let turn = move |node| if is_descending { last - node } else { node };
+        (first.map_or(0, turn)..=last).map(turn)
+    }
+}
+
+impl Window<'_> {
+    /// Visits the pages under `at`, which the scan enters at the key `edge`.
+    fn visit(&mut self, at: Root, edge: &[u8]) -> ControlFlow<NextWindow> {
+        let scan = self.scan;
+        match at.depth {
+            0 => return ControlFlow::Continue(()),
+            1 => return self.visit_leaf(at, edge),
+            _ => {}
+        }
+        let Some(branch) = scan.cache.read(at, scan.on_miss) else {
+            self.is_present = false;
+            return ControlFlow::Break(NextWindow::AfterBytes(scan.cache.page_bytes()));
+        };
+        let first = self.from.map(|from| branch.node_of(from));
+        for (visited, node) in scan.nodes(&branch, first).enumerate() {
+            let edge = if visited == 0 { edge } else { branch.key(node + usize::from(scan.is_descending)) };
+            if visited > 0 && scan.is_past_end(edge) && !self.may_overrun {
+                return ControlFlow::Break(NextWindow::Never);
+            }
+            self.visit(branch.child(at, node), edge)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn visit_leaf(&mut self, at: Root, edge: &[u8]) -> ControlFlow<NextWindow> {
+        let (scan, pages) = (self.scan, at.page..at.page + 1);
+        let is_first = std::mem::take(&mut self.is_first_leaf);
+        let is_read = self.with_values || scan.on_miss == OnMiss::Fail;
+        let leaf = is_read.then(|| scan.cache.read(at, scan.on_miss)).flatten();
+        if is_read {
+            self.is_present &= leaf.is_some();
+        } else if !is_first || !scan.cache.holds(pages.clone()) {
+            // The check tells the cache whether the store is cold.
+            self.fetch(pages);
+        }
+        self.pages_left = self.pages_left.saturating_sub(1);
+        if self.pages_left == 0 && !is_first {
+            return ControlFlow::Break(NextWindow::AtKey(edge.to_vec()));
+        }
+        self.may_overrun = leaf.is_some() && scan.on_miss == OnMiss::Fail;
+        let Some(leaf) = leaf else { return ControlFlow::Continue(()) };
+        for node in scan.nodes(&leaf, None) {
+            let key = leaf.key(node);
+            if scan.is_past_end(key) {
+                return ControlFlow::Break(NextWindow::Never);
+            }
+            let is_ahead = self.from.is_none_or(|from| !scan.is_later(from, key));
+            let Some(pages) = leaf.own_pages(node).filter(|_| self.with_values && is_ahead) else { continue };
+            if self.pages_left == 0 {
+                return ControlFlow::Break(NextWindow::AtKey(key.to_vec()));
+            }
+            self.pages_left = self.pages_left.saturating_sub(pages.end - pages.start);
+            match scan.on_miss {
+                OnMiss::Wait => self.fetch(pages),
+                OnMiss::Fail => self.is_present &= scan.cache.holds(pages),
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Adjacent pages are fetched by one request to the disk.
+    fn fetch(&mut self, pages: Range<u64>) {
+        if pages.start == self.run.end {
+            self.run.end = pages.end;
+        } else if pages.end == self.run.start {
+            self.run.start = pages.start;
+        } else {
+            self.scan.cache.fetch(std::mem::replace(&mut self.run, pages));
+        }
+    }
+}
+
+fn key_of(bound: &Bound<Vec<u8>>) -> Option<&[u8]> {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) => Some(key),
+        Bound::Unbounded => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! A real store whose file is not in the page cache. The kernel counts what the test's thread reads from the disk.
+
+use crate::lmdb::{LmdbOptions, LmdbTree};
+use crate::rows::{Keyspace, RowChange, RowView};
+use crate::tree::Tree;
+use crate::{Epoch, LaneId};
+use rustix::fs::{Advice, fadvise};
+use std::fs::{self, File};
+use std::ops::Bound;
+use std::sync::atomic::AtomicBool;
+use tempfile::TempDir;
+use troupe_base::limits::{CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN};
+
+const ROWS: u32 = 12_000;
+const PAGE_BYTES: u64 = 4096;
+
+/// Long, so that the tree has four levels.
+fn key(row: u32) -> Vec<u8> {
+    [&row.to_be_bytes()[..], &[0; 150]].concat()
+}
+
+/// Visits every row once, out of order.
+fn scattered(turn: u32) -> u32 {
+    turn * 7919 % ROWS
+}
+
+/// Rows written in random order, so that adjacent leaves lie apart. `None` on a file system without a page cache of its
+/// own, such as tmpfs.
+fn cold_tree(value_bytes: fn(u32) -> usize) -> Option<(LmdbTree, TempDir)> {
+    let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+    let options =
+        LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+    let tree = LmdbTree::open(dir.path(), &options).unwrap();
+    let rows: Vec<_> = (0..ROWS).map(scattered).map(|row| (key(row), vec![7; value_bytes(row)])).collect();
+    let change = |(key, value)| RowChange { keyspace: Keyspace::Items, key, value: Some(value) };
+    tree.apply(&mut rows.iter().map(|(key, value)| change((&key[..], &value[..])))).unwrap();
+    drop(tree);
+    fadvise(File::open(dir.path().join("data.mdb")).unwrap(), 0, None, Advice::DontNeed).unwrap();
+    let before = pages_read();
+    let tree = LmdbTree::open(dir.path(), &options).unwrap();
+    if pages_read() == before || tree.probe(&AtomicBool::new(false)).is_none() {
+        eprintln!("skipped: the file system cannot tell which pages are in memory");
+        return None;
+    }
+    Some((tree, dir))
+}
+
+fn pages_read() -> u64 {
+    let io = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    io.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok()).unwrap_or(0)
+        / PAGE_BYTES
+}
+
+fn major_faults() -> u64 {
+    let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
+    stat.rsplit_once(") ").unwrap().1.split(' ').nth(9).unwrap().parse().unwrap()
+}
+
+/// Touches every page of a value.
+fn check(value: &[u8]) {
+    assert!(value.iter().step_by(512).chain(value.last()).all(|byte| *byte == 7));
+}
+
+/// Reads up to `rows` rows from `low` to `high`. Returns how many it got.
+fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows: usize) -> usize {
+    let bounds = (Bound::Included(key(low)), Bound::Excluded(key(high)));
+    let Ok(found) = view.range(Keyspace::Items, bounds, is_descending) else { return 0 };
+    found.take(rows).flatten().inspect(|(_, value)| check(value)).count()
+}
+
+#[test]
+fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
+    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let (view, before) = (tree.view().unwrap(), pages_read());
+    assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
+    assert!((1..=4).contains(&(pages_read() - before)), "{} pages", pages_read() - before);
+    let before = pages_read();
+    assert_eq!(scan(&view, (9000, 9003), false, usize::MAX), 3);
+    assert!(pages_read() - before <= 6, "{} pages", pages_read() - before);
+}
+
+#[test]
+fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large_values() {
+    for value_bytes in [(|_| 200) as fn(u32) -> usize, |_| 3000] {
+        let Some((tree, _dir)) = cold_tree(value_bytes) else { return };
+        let view = tree.view().unwrap();
+        for (is_descending, next) in [(false, 400..420), (true, ROWS - 420..ROWS - 400)] {
+            assert_eq!(scan(&view, (0, ROWS), is_descending, 400), 400);
+            let before = pages_read();
+            next.for_each(|row| check(view.row(Keyspace::Items, &key(row)).unwrap().unwrap()));
+            assert_eq!(pages_read() - before, 0, "descending: {is_descending}");
+        }
+    }
+}
+
+#[test]
+fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
+    let Some((tree, _dir)) = cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8])
+    else {
+        return;
+    };
+    let (faults, mut misses) = (major_faults(), 0);
+    for turn in 0..300 {
+        let low = scattered(turn);
+        let read = |view: &crate::lmdb::LmdbSnapshot<'_>| match turn % 3 {
+            0 => view.row(Keyspace::Items, &key(low)).ok().flatten().map(check).iter().count(),
+            kind => scan(view, (low, low + 1 + turn % 29), kind == 2, 1 + turn as usize % 20),
+        };
+        loop {
+            let has_missed = AtomicBool::new(false);
+            let Some(probe) = tree.probe(&has_missed) else { continue };
+            let rows = read(&probe);
+            drop(probe);
+            if has_missed.into_inner() {
+                misses += 1;
+                std::thread::yield_now();
+                continue;
+            }
+            assert_eq!((read(&tree.view().unwrap()), rows > 0), (rows, true));
+            break;
+        }
+    }
+    assert!(misses >= 200, "{misses}");
+    assert_eq!(major_faults() - faults, 0);
+}
+
+#[test]
+fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
+    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let has_missed = AtomicBool::new(false);
+    let probes = |reads| (0..reads).filter_map(|_| tree.probe(&has_missed)).count();
+    probes(CHECKED_READS_AFTER_MISS);
+    assert_eq!(probes(10 * CHECKED_READS_ONE_IN), 10);
+    // A disk may be quick enough to deliver a page at once.
+    let sampled = (0..ROWS).filter_map(|turn| {
+        Some(tree.probe(&has_missed)?.row(Keyspace::Items, &key(scattered(turn))).is_err())
+    });
+    assert!(sampled.take(100).any(|has_missed| has_missed));
+    assert_eq!(probes(1000), 1000);
+}

@@ -1,0 +1,286 @@
+//! A bounded pool of threads that wait for the disk, so that no thread that serves others has to.
+//!
+//! Rows are borrowed from a memory map, and a page that is not in memory stops the thread that touches it. So a caller
+//! first passes a rehearsal of its read to [`Readers::fetch`]. That runs it on a [probe](Store::probe), and once more on
+//! the pool if a page was absent. The real read then finds its pages in memory.
+//!
+//! Jobs wait in one queue for each access key, and the queues take turns. A job without a key, such as a peer's, waits in
+//! the queue of its shard.
+
+use crate::{FailureCause, Store, StoreError, StoreSnapshot};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::ShardIndex;
+use troupe_base::limits::{DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX};
+use troupe_base::request_timing::{RequestTiming, current_key};
+
+/// The pool of a node. Cheap to clone. Its threads start on demand, and end when they are idle.
+#[derive(Clone)]
+pub struct Readers(Arc<Pool>);
+
+/// What the pool has done since the node started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReaderStats {
+    /// Jobs that have run.
+    pub reads: u64,
+    /// Their time in the queue and on a thread.
+    pub waited: Duration,
+    /// Jobs that are queued or running now.
+    pub in_flight: usize,
+}
+
+/// Rows on their way into memory. The job is queued already, and dropping this withdraws it.
+#[must_use]
+pub struct Fetch(Option<oneshot::Receiver<()>>);
+
+struct Pool {
+    state: Mutex<PoolState>,
+    to_reader: Condvar,
+    threads_max: usize,
+}
+
+#[derive(Default)]
+struct PoolState {
+    /// None is empty.
+    queues: BTreeMap<QueueOwner, VecDeque<Job>>,
+    last_served: Option<QueueOwner>,
+    threads: usize,
+    stats: ReaderStats,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum QueueOwner {
+    Key([u8; 12]),
+    Shard(ShardIndex),
+}
+
+/// Returns how long ago it was queued.
+type Job = Box<dyn FnOnce() -> Duration + Send>;
+
+impl Default for Readers {
+    fn default() -> Readers {
+        Readers::with_threads(READER_THREADS_MAX)
+    }
+}
+
+impl Readers {
+    fn with_threads(threads_max: usize) -> Readers {
+        Readers(Arc::new(Pool { state: Mutex::default(), to_reader: Condvar::new(), threads_max }))
+    }
+
+    /// Brings the rows that a rehearsal reads into memory. `rehearsal` is called only if the store may lack pages. The
+    /// function that it returns should go on after an error, so that the disk gets all of its requests at once.
+    pub fn fetch<R: Fn(&StoreSnapshot<'_>) + Send + 'static>(
+        &self,
+        store: &Arc<dyn Store>,
+        shard: ShardIndex,
+        rehearsal: impl FnOnce() -> R,
+    ) -> Fetch {
+        let has_missed = AtomicBool::new(false);
+        let Some(probe) = store.probe(&has_missed) else { return Fetch(None) };
+        let (read, owner) = (rehearsal(), QueueOwner::current(shard));
+        // A probe that misses starts a read of the disk, which would overtake the queues of other keys.
+        if !self.0.is_backlogged(owner) {
+            read(&probe);
+            if !has_missed.load(Ordering::Relaxed) {
+                return Fetch(None);
+            }
+        }
+        drop(probe);
+        let store = Arc::clone(store);
+        // The real read reports the error.
+        Fetch(Some(self.queue(owner, move || store.snapshot().iter().for_each(&read))))
+    }
+
+    /// Runs `work`, which reads rows of `shard`, on the pool. It is skipped if the future is dropped before its turn.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`] if it panics.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        shard: ShardIndex,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let done = self.queue(QueueOwner::current(shard), work);
+        done.await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
+    }
+
+    /// What the pool has done.
+    pub fn stats(&self) -> ReaderStats {
+        self.0.state().stats
+    }
+
+    fn queue<T: Send + 'static>(
+        &self,
+        owner: QueueOwner,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let ((answer, done), queued) = (oneshot::channel(), monotonic_now());
+        let job = move || {
+            if !answer.is_closed() {
+                let _ = answer.send(work());
+            }
+            queued.elapsed()
+        };
+        let mut state = self.0.state();
+        state.queues.entry(owner).or_default().push_back(Box::new(job));
+        state.stats.in_flight += 1;
+        let needs_thread = state.stats.in_flight > state.threads && state.threads < self.0.threads_max;
+        state.threads += usize::from(needs_thread);
+        drop(state);
+        if needs_thread {
+            self.add_thread()
+        } else {
+            self.0.to_reader.notify_one()
+        }
+        done
+    }
+
+    fn add_thread(&self) {
+        let pool = Arc::clone(&self.0);
+        let thread = thread::Builder::new().name("reader".to_owned()).stack_size(READER_STACK_BYTES);
+        if let Err(error) = thread.spawn(move || pool.serve(Duration::from_secs(READER_IDLE_S))) {
+            log::warn!("the system refuses a thread that waits for the disk: {error}");
+            // Waiting here is better than not reading at all.
+            self.0.serve(Duration::ZERO);
+        }
+    }
+}
+
+impl Fetch {
+    /// Waits until the rows are in memory.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`] after [`DISK_READ_TIMEOUT_S`].
+    pub async fn done(self) -> Result<(), StoreError> {
+        let Some(done) = self.0 else { return Ok(()) };
+        let began = monotonic_now();
+        // Boxed, so that a read that need not wait carries no timer.
+        let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), done)).await;
+        RequestTiming::waited_for_disk(began.elapsed());
+        waited.map(drop).map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
+    }
+}
+
+impl QueueOwner {
+    fn current(shard: ShardIndex) -> QueueOwner {
+        current_key().map_or(QueueOwner::Shard(shard), QueueOwner::Key)
+    }
+}
+
+impl Pool {
+    /// Whether all threads are taken, and `owner` has a job that waits for one.
+    fn is_backlogged(&self, owner: QueueOwner) -> bool {
+        let state = self.state();
+        state.stats.in_flight > self.threads_max && state.queues.contains_key(&owner)
+    }
+
+    /// Runs jobs until there has been none for `patience`. The caller was counted as a thread.
+    fn serve(&self, patience: Duration) {
+        let mut state = self.state();
+        loop {
+            let woken = self.to_reader.wait_timeout_while(state, patience, |state| state.queues.is_empty());
+            (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            let Some(job) = state.next_job() else {
+                state.threads -= 1;
+                return;
+            };
+            drop(state);
+            let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or_default();
+            state = self.state();
+            state.stats.in_flight -= 1;
+            state.stats.reads += 1;
+            state.stats.waited += waited;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, PoolState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PoolState {
+    fn next_job(&mut self) -> Option<Job> {
+        let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
+        let owner = *self.queues.range((after, Bound::Unbounded)).chain(&self.queues).next()?.0;
+        let queue = self.queues.get_mut(&owner)?;
+        let job = queue.pop_front();
+        if queue.is_empty() {
+            self.queues.remove(&owner);
+        }
+        self.last_served = Some(owner);
+        job
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::{Barrier, mpsc};
+
+    /// A pool of one thread, which is busy until the sender is dropped.
+    fn busy_pool() -> (Readers, mpsc::Sender<()>, oneshot::Receiver<()>) {
+        let (readers, (release, released), (start, started)) =
+            (Readers::with_threads(1), mpsc::channel::<()>(), mpsc::channel());
+        let done = readers.queue(QueueOwner::Key([0; 12]), move || {
+            start.send(()).unwrap();
+            let _ = released.recv();
+        });
+        started.recv().unwrap();
+        (readers, release, done)
+    }
+
+    #[tokio::test]
+    async fn as_many_reads_wait_at_once_as_the_pool_has_threads() {
+        let (readers, all) = (Readers::default(), Arc::new(Barrier::new(READER_THREADS_MAX)));
+        let wait = |_| {
+            let all = Arc::clone(&all);
+            readers.queue(QueueOwner::Key([1; 12]), move || _ = all.wait())
+        };
+        for done in (0..2 * READER_THREADS_MAX).map(wait).collect::<Vec<_>>() {
+            done.await.unwrap();
+        }
+        assert_eq!(readers.0.state().threads, READER_THREADS_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_key_with_a_long_queue_delays_another_by_one_read() {
+        let ((readers, release, _busy), (note, order)) = (busy_pool(), mpsc::channel());
+        let queue = |key: u8| {
+            let note = note.clone();
+            readers.queue(QueueOwner::Key([key; 12]), move || note.send(key).unwrap())
+        };
+        let jobs = [1, 1, 1, 1, 2, 2].map(queue);
+        assert!(readers.0.is_backlogged(QueueOwner::Key([1; 12])));
+        assert!(!readers.0.is_backlogged(QueueOwner::Key([3; 12])));
+        drop(release);
+        for job in jobs {
+            job.await.unwrap();
+        }
+        assert_eq!(order.try_iter().collect::<Vec<_>>(), [1, 2, 1, 2, 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn the_read_of_a_client_that_hung_up_is_skipped_and_a_panic_costs_no_thread() {
+        let ((readers, release, _busy), (note, ran)) = (busy_pool(), mpsc::channel());
+        drop(readers.queue(QueueOwner::Shard(ShardIndex::FIRST), move || note.send(())));
+        drop(release);
+        assert!(readers.run(ShardIndex::FIRST, || panic!("on purpose")).await.is_err());
+        assert_eq!(readers.run(ShardIndex::FIRST, || 7).await, Ok(7));
+        assert!(ran.try_recv().is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_never_answers_is_an_error() {
+        let (_readers, _release, done) = busy_pool();
+        let error = Fetch(Some(done)).done().await.unwrap_err();
+        assert!(error.to_string().contains("the disk has not answered"), "{error}");
+    }
+}
