@@ -24,7 +24,7 @@ pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage
 /// A call that can be signed and sent any number of times.
 ///
 /// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs that send the signed
-/// request by other means, such as a load generator that signs in advance, or a server test.
+/// request by other means, such as a test of a server.
 ///
 /// ```
 /// use k2v_client::{Call, K2vClient};

@@ -180,7 +180,7 @@ fn a_list_of_endpoints_is_as_good_as_its_best() {
 }
 
 #[test]
-fn the_doctor_looks_at_each_of_them_and_bench_wants_one() {
+fn the_doctor_looks_at_each_of_them() {
     let node = shared_node();
     let program = Program::at(&node, &unique("endpoints-doctor"));
     let here = format!("http://{}", node.addr);
@@ -190,5 +190,4 @@ fn the_doctor_looks_at_each_of_them_and_bench_wants_one() {
     let dead = program.with("K2V_ENDPOINT", &format!("{here},http://{}", free_address()));
     let found = dead.run("doctor");
     assert_eq!(found.code, 6, "{found:?}");
-    assert_eq!(dead.run("bench --duration 1").code, 2);
 }

@@ -7,7 +7,6 @@ mod program;
 
 mod arguments;
 mod behaviours;
-mod benchmark;
 mod conditions;
 mod conflicts;
 mod editor;

@@ -3,7 +3,7 @@
 use crate::program::Program;
 use troupe_harness::{Home, Node};
 
-const COMMANDS: [&str; 26] = [
+const COMMANDS: [&str; 25] = [
     "get",
     "put",
     "rm",
@@ -18,7 +18,6 @@ const COMMANDS: [&str; 26] = [
     "copy",
     "doctor",
     "profile",
-    "bench",
     "insert",
     "read",
     "list",
@@ -68,8 +67,6 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
     const IN_TURN: &str = "put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
         delete-range,rm,take";
-    /// These commands run for long or for ever. It is enough that they parse.
-    const ENDLESS: [&str; 2] = ["watch", "bench"];
     let (node, home) = (Node::dev(), Home::new());
     Program::at(&node, "archive");
     let program = Program::at(&node, "examples").with("HOME", home.path().to_str().unwrap());
@@ -89,7 +86,8 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         }
         script += &format!("echo '# {command}'\n{}\n", examples.join("\n"));
     }
-    for example in ENDLESS.iter().flat_map(|command| examples(&program, command)) {
+    // `watch` runs for ever. It is enough that its examples parse.
+    for example in examples(&program, "watch") {
         script += &format!("{example} --help | grep -q Usage\n");
     }
     let ran = program.shell(&script);
@@ -157,7 +155,6 @@ fn bash_completes_commands_options_and_values_after_a_command() {
     check(&["k2v-cli", "get", "pk", "sk", "-o", ""], &["table", "json", "jsonl", "raw"], &[]);
     check(&["k2v-cli", "conflicts", ""], &["ls"], &[]);
     check(&["k2v-cli", "delete-range", "--"], &["--prefix"], &["--blind"]);
-    check(&["k2v-cli", "bench", "r"], &["read", "range"], &["insert"]);
 }
 
 #[test]

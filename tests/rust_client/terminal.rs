@@ -117,10 +117,6 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
         rows.iter().any(|row| row.contains("-1 ")) && rows.iter().any(|row| row.contains("-2 ")),
         "{screen}"
     );
-    terminal.enter("clear; k2v-cli bench insert -c 2 -d 1 -w 1 -n 100; echo mea\"\"sured");
-    terminal.wait_for("measured");
-    let screen = terminal.unwrapped();
-    assert!(screen.contains("P99.9") && screen.lines().all(|row| row.chars().count() <= 80), "{screen}");
     terminal.enter("clear; k2v-cli --help; k2v-cli rm --help; echo hel\"\"ped");
     terminal.wait_for("helped");
     let screen = terminal.unwrapped();

@@ -8,7 +8,6 @@ use std::ffi::OsString;
 
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::bench;
 use crate::globals::Globals;
 use crate::help;
 use crate::interactive;
@@ -60,7 +59,6 @@ pub(crate) enum Command {
     Copy(interactive::copy::Copy),
     Doctor(interactive::doctor::Doctor),
     Profile(interactive::profile::Profiles),
-    Bench(bench::Bench),
 
     Insert(scripting::insert::Insert),
     Read(scripting::read::Read),
@@ -97,8 +95,6 @@ pub(crate) fn command() -> clap::Command {
     };
     command.mut_subcommands(|subcommand| match subcommand.get_name() {
         "completions" | "man" => hide(subcommand, &CONNECTION),
-        // `bench` supports only plain HTTP.
-        "bench" => hide(subcommand, &["ca_file"]),
         "profile" => subcommand.mut_subcommands(|subcommand| match subcommand.get_name() {
             "add" => hide(subcommand, &["profile"]),
             _ => hide(subcommand, &CONNECTION),
@@ -167,7 +163,6 @@ mod tests {
         for (name, option) in [
             ("man", "--endpoint"),
             ("completions", "--bucket"),
-            ("bench", "--ca-file"),
             ("read-index", "--tombstones"),
             ("poll-range", "--limit"),
             ("delete-range", "--conflicts-only"),
@@ -176,7 +171,6 @@ mod tests {
             assert!(!help(name).contains(option), "{}", help(name));
         }
         assert!(help("read-range").contains("--tombstones") && help("get").contains("--endpoint"));
-        assert!(help("bench").contains("--endpoint"));
         let globals = check("k2v-cli --bucket b man --endpoint http://h:1 --request-timeout 5 directory");
         assert_eq!(globals.options.bucket.as_deref(), Some("b"));
         assert_eq!(

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Items", &["get", "put", "rm", "take", "ls", "du", "watch"]),
     ("Concurrent values", &["conflicts", "resolve"]),
     ("Whole buckets", &["export", "import", "copy"]),
-    ("This program and its server", &["doctor", "profile", "bench", "completions", "man", "help"]),
+    ("This program and its server", &["doctor", "profile", "completions", "man", "help"]),
     (
         "Scripts, with the output of Garage's k2v-cli",
         &[
@@ -28,7 +28,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Two examples for each command. A test runs them one after the other.
-const EXAMPLES: [(&str, [&str; 2]); 30] = [
+const EXAMPLES: [(&str, [&str; 2]); 29] = [
     (
         "put",
         ["k2v-cli put carts ann '3 apples'", "k2v-cli put photos ann --file ann.jpg --if-absent --ttl 7d"],
@@ -57,7 +57,6 @@ const EXAMPLES: [(&str, [&str; 2]); 30] = [
     ("profile use", ["k2v-cli profile use work", "k2v-cli profile use home"]),
     ("copy", ["k2v-cli copy --to-bucket archive", "k2v-cli copy --to-profile old --prefix cart --dry-run"]),
     ("doctor", ["k2v-cli doctor", "k2v-cli --profile home doctor --read-only"]),
-    ("bench", ["k2v-cli bench read insert --duration 30", "k2v-cli bench poll --connections 500"]),
     (
         "completions",
         [

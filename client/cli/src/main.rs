@@ -5,7 +5,6 @@
 
 mod address;
 mod args;
-mod bench;
 mod connection;
 mod encoding;
 mod failure;
@@ -85,7 +84,6 @@ async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {
         Command::Copy(copy) => copy.run(session).await,
         Command::Doctor(doctor) => doctor.run(session).await,
         Command::Profile(profile) => profile.run(session),
-        Command::Bench(bench) => bench.run(session).await,
         Command::Insert(insert) => insert.run(session).await,
         Command::Read(read) => read.run(session).await,
         Command::List(list) => list.run(session).await,

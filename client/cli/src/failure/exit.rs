@@ -16,8 +16,6 @@ pub(crate) enum Exit {
     Unavailable = 6,
     Timeout = 7,
     PreconditionFailed = 8,
-    /// SIGINT, as shells report it.
-    Interrupted = 130,
 }
 
 impl From<Exit> for ExitCode {
@@ -61,7 +59,6 @@ impl Exit {
             Self::Unavailable => "Unavailable",
             Self::Timeout => "Timeout",
             Self::PreconditionFailed => "PreconditionFailed",
-            Self::Interrupted => "Interrupted",
         }
     }
 }

@@ -93,11 +93,6 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
     })
 }
 
-/// The next step when a server cannot be reached at all.
-pub(crate) fn unreachable() -> &'static str {
-    CHECK_ENDPOINT
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

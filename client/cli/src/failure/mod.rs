@@ -30,9 +30,6 @@ pub(crate) enum Failure {
     /// The item has concurrent values, but the command needs a single one.
     #[error("{message}")]
     Conflict { message: String, hint: String },
-    /// The server cannot be reached.
-    #[error("{0}")]
-    Unavailable(String),
     /// An I/O error of a file, a pipe or a child process.
     #[error("cannot {doing}: {source}")]
     Io {
@@ -43,9 +40,6 @@ pub(crate) enum Failure {
     /// The reader of the output has closed it, as `head` does.
     #[error("the output is closed")]
     OutputClosed,
-    /// A signal ended the work early.
-    #[error("{0}")]
-    Interrupted(String),
     /// Any other failure, with exit code 1.
     #[error("{0}")]
     Other(String),
@@ -114,9 +108,7 @@ impl Failure {
             Self::Usage(_) | Self::Settings(_) => Exit::Usage,
             Self::NotFound(_) => Exit::NotFound,
             Self::Conflict { .. } => Exit::Conflict,
-            Self::Unavailable(_) => Exit::Unavailable,
             Self::Io { .. } | Self::OutputClosed | Self::Other(_) => Exit::Other,
-            Self::Interrupted(_) => Exit::Interrupted,
             Self::Advised(failure, _) => failure.exit(),
             Self::Explained(explained) => explained.0,
         }
@@ -138,11 +130,9 @@ impl Failure {
                     .into(),
             ),
             Self::Conflict { hint, .. } | Self::Advised(_, hint) => Some(hint.clone()),
-            Self::Unavailable(_) => Some(hint::unreachable().into()),
             Self::NotFound(_)
             | Self::Io { .. }
             | Self::OutputClosed
-            | Self::Interrupted(_)
             | Self::Other(_)
             | Self::Explained(_) => None,
         }
@@ -169,10 +159,8 @@ impl Failure {
             | Self::Settings(_)
             | Self::NotFound(_)
             | Self::Conflict { .. }
-            | Self::Unavailable(_)
             | Self::Io { .. }
             | Self::OutputClosed
-            | Self::Interrupted(_)
             | Self::Other(_)
             | Self::Explained(_) => self.exit().name(),
         }
