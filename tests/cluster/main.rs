@@ -9,6 +9,7 @@ mod replicas;
 
 mod catch_up;
 mod clocks;
+mod cold;
 mod collected_tombstones;
 mod control;
 mod copies;

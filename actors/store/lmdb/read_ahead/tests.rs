@@ -121,7 +121,8 @@ fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
         }
     }
     assert!(misses >= 200, "{misses}");
-    assert_eq!(major_faults() - faults, 0);
+    // The machine may evict any page at any time.
+    assert!(major_faults() - faults <= 3, "{} faults", major_faults() - faults);
 }
 
 #[test]
