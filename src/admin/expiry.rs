@@ -4,7 +4,7 @@ use super::Admin;
 use super::limits::EXPIRING_KEYS_MAX;
 use troupe_base::clock::WallMs;
 use troupe_control::{ControlSnapshot, FreeText};
-use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_gateway::metrics::Exposition;
 
 /// An access key or an admin token with an expiration.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,17 +17,20 @@ pub(crate) struct ExpiringKey {
 }
 
 pub(super) fn write(admin: &Admin, now: WallMs, out: &mut Exposition) {
-    let name = "troupe_certificate_expiry_timestamp_seconds";
-    out.family(name, "When the certificate that a port uses expires.", Kind::Gauge);
-    for (port, WallMs(expires_ms)) in admin.view.certificates() {
-        out.sample(name, &[("port", port)], (expires_ms / 1000) as f64);
-    }
+    let ports =
+        admin.view.certificates().into_iter().map(|(port, at)| ([("port", port.to_owned())], at.0 / 1000));
+    out.gauges(
+        "troupe_certificate_expiry_timestamp_seconds",
+        "When the certificate that a port uses expires.",
+        ports,
+    );
     // Without ids: metrics are often open to the whole network.
-    let name = "troupe_key_expiry_timestamp_seconds";
-    out.family(name, "When the next access key or admin token expires.", Kind::Gauge);
-    if let Some(key) = next_keys(&admin.control.snapshot(), now).first() {
-        out.sample(name, &[], (key.expires_ms / 1000) as f64);
-    }
+    let next = next_keys(&admin.control.snapshot(), now).first().map(|key| ([], key.expires_ms / 1000));
+    out.gauges(
+        "troupe_key_expiry_timestamp_seconds",
+        "When the next access key or admin token expires.",
+        next,
+    );
 }
 
 /// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is also the way to disable a key.

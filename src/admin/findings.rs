@@ -18,7 +18,7 @@ use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_config::duration::duration;
 use troupe_control::{ControlSnapshot, Readiness};
-use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Duplicate, Goodbye};
 
 /// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead win over later writes
@@ -508,14 +508,10 @@ fn of_expiry(admin: &Admin, now: WallMs) -> Vec<Finding> {
 
 /// Writes one series for each kind, with the number of its findings.
 pub(super) fn write(findings: &[Finding], out: &mut Exposition) {
-    let name = "troupe_findings";
-    out.family(
-        name,
-        "Conditions that need an operator, by kind: `troupe status` gives the next step.",
-        Kind::Gauge,
-    );
-    for (kind, severity) in KINDS {
+    let samples = KINDS.into_iter().map(|(kind, severity)| {
         let count = findings.iter().filter(|finding| finding.kind().0 == kind).count();
-        out.sample(name, &[("finding", kind), ("severity", severity.word())], count as f64);
-    }
+        ([("finding", kind.to_owned()), ("severity", severity.word().to_owned())], count as u64)
+    });
+    let help = "Conditions that need an operator, by kind: `troupe status` gives the next step.";
+    out.gauges("troupe_findings", help, samples);
 }

@@ -3,9 +3,10 @@
 use super::view::StoreView;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use troupe_base::ids::BucketId;
 use troupe_control::Bucket;
-use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_gateway::metrics::Exposition;
 use troupe_replication::ReplicaCounts;
 use troupe_store::Store;
 use troupe_store::journalled::Commits;
@@ -20,44 +21,37 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     queues(view, out);
     held(view, out);
     let commits: Vec<Commits> = view.stores.iter().map(|store| store.journal_stats().commits).collect();
-    let sum = |of: fn(&Commits) -> f64| commits.iter().map(of).sum::<f64>();
-    let mut counter = |name, help, value| out.single(name, help, Kind::Counter, value);
-    counter("troupe_commit_groups_total", "Groups of writes that became durable.", sum(|c| c.groups as f64));
-    counter("troupe_commit_rows_total", "Rows in these groups.", sum(|c| c.rows as f64));
-    counter(
+    let seconds = commits.iter().map(|commits| commits.took).sum::<Duration>().as_secs_f64();
+    out.counter(
         "troupe_commit_seconds_total",
-        "Seconds that lanes spent on these groups, syncs included.",
-        sum(|commits| commits.took.as_secs_f64()),
+        "Seconds that lanes spent on groups of writes, syncs included.",
+        seconds,
     );
+    let sum = |of: fn(&Commits) -> u64| commits.iter().map(of).sum();
+    let mut counter = |name, help, value: u64| out.counter(name, help, value);
+    counter("troupe_commit_groups_total", "Groups of writes that became durable.", sum(|c| c.groups));
+    counter("troupe_commit_rows_total", "Rows in these groups.", sum(|c| c.rows));
     let ReplicaCounts { hedges, repairs, quorum_failures, conditional_writes, conditions_failed } =
         view.replicas.counts();
-    counter(
-        "troupe_hedges_total",
-        "Reads that asked one more replica because others were slow.",
-        hedges as f64,
-    );
-    counter("troupe_read_repairs_total", "Replicas that a read found behind.", repairs as f64);
+    counter("troupe_hedges_total", "Reads that asked one more replica because others were slow.", hedges);
+    counter("troupe_read_repairs_total", "Replicas that a read found behind.", repairs);
     counter(
         "troupe_quorum_failures_total",
         "Reads and writes of items that too few replicas answered.",
-        quorum_failures as f64,
+        quorum_failures,
     );
-    counter(
-        "troupe_conditional_writes_total",
-        "Writes and batches with a condition.",
-        conditional_writes as f64,
-    );
+    counter("troupe_conditional_writes_total", "Writes and batches with a condition.", conditional_writes);
     counter(
         "troupe_conditions_failed_total",
         "Conditional writes that were refused with 412.",
-        conditions_failed as f64,
+        conditions_failed,
     );
 }
 
 /// Writes the queue lengths of the shards and lanes.
 fn queues(view: &StoreView, out: &mut Exposition) {
     let (waiting, most) = view.shards.waiting();
-    let mut gauge = |name, help, value: usize| out.single(name, help, Kind::Gauge, value as f64);
+    let mut gauge = |name, help, value: usize| out.gauge(name, help, value as f64);
     gauge("troupe_shard_queue", "Requests that are queued in a shard.", waiting);
     gauge("troupe_shard_queue_longest", "Requests in the longest shard queue.", most);
     gauge(
@@ -76,7 +70,7 @@ fn held(view: &StoreView, out: &mut Exposition) {
     }
     let all = buckets.values().copied().fold(BucketTotal::default(), BucketTotal::and);
     let rows: u64 = view.trees.latest().iter().flatten().map(|tree| tree.items).sum();
-    let mut gauge = |name, help, value: u64| out.single(name, help, Kind::Gauge, value as f64);
+    let mut gauge = |name, help, value: u64| out.gauge(name, help, value as f64);
     gauge(
         "troupe_tombstones",
         "Items of which only tombstones are left.",
@@ -96,21 +90,19 @@ fn held(view: &StoreView, out: &mut Exposition) {
     ];
     let control = view.control.snapshot();
     for (name, help, of) in families {
-        out.family(name, help, Kind::Gauge);
-        for (bucket, total) in &largest {
-            let id = bucket.to_string();
-            let alias = control.bucket(*bucket).map_or_else(|| id.clone(), Bucket::name);
-            out.sample(name, &[("bucket", &alias), ("bucket_id", &id)], of(total) as f64);
-        }
+        let samples = largest.iter().map(|(bucket, total)| {
+            let alias = control.bucket(*bucket).map_or_else(|| bucket.to_string(), Bucket::name);
+            ([("bucket", alias), ("bucket_id", bucket.to_string())], of(total))
+        });
+        out.gauges(name, help, samples);
     }
 
-    out.family(
+    let epochs = view.stores.iter().enumerate().map(|(lane, store)| {
+        ([("lane", lane.to_string()), ("epoch", format!("{:016x}", store.epoch().0))], 1)
+    });
+    out.gauges(
         "troupe_store_epoch",
         "The epoch of each store: a crash or a restored copy begins another one.",
-        Kind::Gauge,
+        epochs,
     );
-    for (lane, store) in view.stores.iter().enumerate() {
-        let epoch = format!("{:016x}", store.epoch().0);
-        out.sample("troupe_store_epoch", &[("lane", &lane.to_string()), ("epoch", &epoch)], 1.0);
-    }
 }

@@ -9,7 +9,7 @@ use actix_web::http::header::ContentType;
 use serde_json::Value;
 use troupe_base::clock::wall_now;
 use troupe_gateway::http::k2v;
-use troupe_gateway::metrics::{Exposition, Kind};
+use troupe_gateway::metrics::Exposition;
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -74,7 +74,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         tokio::join!(findings::all(admin), admin.view.free_space(), admin.view.measure_stores());
     let snapshot = admin.control.snapshot();
     let mut out = Exposition::default();
-    let mut cluster = |name, help, value: usize| out.single(name, help, Kind::Gauge, value as f64);
+    let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);
     let is_available = health.partitions_quorum == health.partitions;
     cluster(
         "cluster_healthy",
@@ -89,9 +89,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     cluster("cluster_partitions", "Shards.", health.partitions);
     cluster("cluster_partitions_quorum", "Shards with a quorum of replicas.", health.partitions_quorum);
     cluster("cluster_partitions_all_ok", "Shards with all replicas.", health.partitions_all_ok);
-    let mut gauge = |name: &str, help: &str, value: f64| {
-        out.single(&format!("troupe_{name}"), help, Kind::Gauge, value);
-    };
+    let mut gauge = |name: &str, help: &str, value: f64| out.gauge(&format!("troupe_{name}"), help, value);
     gauge("shards_ok", "Shards that can be read and written.", health.partitions_quorum as f64);
     gauge("layout_version", "Number of the layout in force.", snapshot.layout.version().number as f64);
     gauge("buckets", "Buckets that exist.", snapshot.buckets().len() as f64);

@@ -125,7 +125,7 @@ impl NodeView for FixedView {
     }
 
     fn write_metrics(&self, out: &mut troupe_gateway::metrics::Exposition) {
-        out.single("counted", "A count.", troupe_gateway::metrics::Kind::Counter, 7.0);
+        out.counter("counted", "A count.", 7_u64);
     }
 
     fn peers(&self) -> BTreeMap<NodeId, PeerInfo> {

@@ -3,8 +3,9 @@
 
 use super::error::ApiError;
 use super::limits::DENIAL_KEY_CHARS;
-use super::route::{Access, Target};
+use super::route::Target;
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
+use crate::call::Access;
 use crate::metrics::Denials;
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;

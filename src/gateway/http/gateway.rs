@@ -25,7 +25,7 @@ use super::preconditions;
 use super::query::Query;
 use super::request_log::{self, RequestInfo};
 use super::response_budget::hold;
-use super::route::{Call, Target, route};
+use super::route::{Target, route};
 use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, VerifierConfig,
     authenticate, diagnose,
@@ -33,6 +33,7 @@ use super::sigv4::{
 use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Owner, Share};
+use crate::call::Call;
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use crate::metrics::{Activity, CallKind, Denials, Top};
 use actix_http::{Request, Response};

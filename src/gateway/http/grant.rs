@@ -7,8 +7,8 @@
 use super::delegation::Policy;
 use super::error::ApiError;
 use super::k2v::listing::Listing;
-use super::route::Access;
 use super::sigv4::{Authenticated, SigV4Error};
+use crate::call::Access;
 use crate::edge::Principal;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};

@@ -16,9 +16,6 @@ pub(super) const OPERATOR_BYTES_MAX: usize = 64 << 20;
 /// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
 pub(super) const OPERATOR_PAGES_MAX: usize = 16;
 
-/// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by reason alone.
-pub(crate) const DENIAL_SERIES_MAX: usize = 500;
-
 /// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
 

@@ -17,7 +17,7 @@ mod preconditions;
 mod query;
 mod request_log;
 mod response_budget;
-pub(crate) mod route;
+mod route;
 pub mod server;
 pub mod sigv4;
 mod stop;

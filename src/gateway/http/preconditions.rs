@@ -2,7 +2,7 @@
 //! `If-None-Match: *` takes a 204 as proof that it has created the item.
 
 use super::error::ApiError;
-use super::route::{Access, Call};
+use crate::call::{Access, Call};
 use actix_web::http::header::{
     CONTENT_ENCODING, CONTENT_RANGE, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
     IF_UNMODIFIED_SINCE,

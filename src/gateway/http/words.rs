@@ -6,7 +6,7 @@ use super::error::ApiError;
 use super::k2v::expiry::EXPIRES_HEADER;
 use super::k2v::item_version::{ETAG_COPY, TOKEN_HEADER};
 use super::query::Query;
-use super::route::{Access, Call};
+use crate::call::{Access, Call};
 use actix_web::http::header::{ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 /// The header by which an `EventSource` resumes.

@@ -1,6 +1,7 @@
-use super::histogram::Histogram;
-use super::{Activity, Denials, Exposition, Kind};
-use crate::http::route::Call;
+use super::{Activity, Denials, Exposition, histogram};
+use crate::call::Call;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
+use prometheus_client::metrics::histogram::Histogram;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,7 +63,7 @@ impl CallKind {
 const ERROR_FIRST: u16 = 400;
 const ERROR_STATUSES: usize = 200;
 
-/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers; only a refusal takes a lock.
+/// Requests to the K2V API: how many, how they failed, how long they took. Shared by all workers.
 #[derive(Debug, Default)]
 pub struct CallMetrics {
     /// The 403s among them.
@@ -75,7 +76,7 @@ pub struct CallMetrics {
 
 #[derive(Debug)]
 struct OfKind {
-    requests: AtomicU64,
+    requests: Counter,
     /// By status.
     errors: [AtomicU64; ERROR_STATUSES],
     took: Histogram,
@@ -84,9 +85,9 @@ struct OfKind {
 impl Default for OfKind {
     fn default() -> OfKind {
         OfKind {
-            requests: AtomicU64::default(),
+            requests: Counter::default(),
             errors: std::array::from_fn(|_| AtomicU64::default()),
-            took: Histogram::default(),
+            took: histogram::of_seconds(),
         }
     }
 }
@@ -110,8 +111,8 @@ impl CallMetrics {
     /// Records the status and duration of a request.
     pub(crate) fn answered(&self, kind: CallKind, status: u16, took: Duration) {
         let of_kind = &self.kinds[kind.index()];
-        of_kind.requests.fetch_add(1, Ordering::Relaxed);
-        of_kind.took.record(took);
+        of_kind.requests.inc();
+        of_kind.took.observe(took.as_secs_f64());
         if let Some(errors) =
             status.checked_sub(ERROR_FIRST).and_then(|at| of_kind.errors.get(usize::from(at)))
         {
@@ -121,33 +122,22 @@ impl CallMetrics {
 
     /// Writes the metrics under Garage's names.
     pub fn write(&self, out: &mut Exposition) {
-        let kinds = || NAMES.iter().zip(&self.kinds);
-        let requests = "api_k2v_request_counter";
-        out.family(requests, "Requests to the K2V API, by call.", Kind::Counter);
-        for (name, kind) in kinds() {
-            out.sample(requests, &[("api_endpoint", name)], kind.requests.load(Ordering::Relaxed) as f64);
-        }
-        let errors = "api_k2v_error_counter";
-        out.family(errors, "Requests to the K2V API that were refused or failed.", Kind::Counter);
-        for (name, kind) in kinds() {
-            for (status, count) in (ERROR_FIRST..).zip(&kind.errors) {
-                let count = count.load(Ordering::Relaxed);
-                if count > 0 {
-                    let labels = [("api_endpoint", *name), ("status_code", &status.to_string())];
-                    out.sample(errors, &labels, count as f64);
-                }
-            }
-        }
+        let kinds = || NAMES.iter().map(|name| ("api_endpoint", (*name).to_owned())).zip(&self.kinds);
+        let requests = kinds().map(|(call, kind)| ([call], kind.requests.clone()));
+        out.family("api_k2v_request_counter", "Requests to the K2V API, by call.", requests);
+        let errors = kinds().flat_map(|(call, kind)| {
+            let counts = (ERROR_FIRST..).zip(kind.errors.iter().map(|count| count.load(Ordering::Relaxed)));
+            counts.filter(|(_, count)| *count > 0).map(move |(status, count)| {
+                ([call.clone(), ("status_code", status.to_string())], ConstCounter::new(count))
+            })
+        });
+        out.family("api_k2v_error_counter", "Requests to the K2V API that were refused or failed.", errors);
         self.denials.write(out);
-        let took = "api_k2v_request_duration";
-        out.family(took, "Seconds until the head of the answer.", Kind::Histogram);
-        for (name, kind) in kinds() {
-            kind.took.write(out, took, &[("api_endpoint", name)]);
-        }
-        out.single(
+        let took = kinds().map(|(call, kind)| ([call], kind.took.clone()));
+        out.family("api_k2v_request_duration", "Seconds until the head of the answer.", took);
+        out.gauge(
             "troupe_requests_in_flight",
             "Requests to the K2V API that are not answered yet, polls included.",
-            Kind::Gauge,
             self.in_flight.load(Ordering::Relaxed) as f64,
         );
     }
@@ -175,6 +165,9 @@ mod tests {
             "api_k2v_request_counter{api_endpoint=\"ReadItem\"} 2\n",
             "api_k2v_error_counter{api_endpoint=\"ReadItem\",status_code=\"404\"} 1\n",
             "api_k2v_error_counter{api_endpoint=\"Unknown\",status_code=\"599\"} 1\n",
+            "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"0.0005\"} 0\n",
+            "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"0.001\"} 2\n",
+            "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"10\"} 2\n",
             "api_k2v_request_duration_count{api_endpoint=\"ReadItem\"} 2\n",
             "troupe_requests_in_flight 1\n",
         ] {

@@ -1,7 +1,8 @@
 //! Requests to the K2V API that were answered with 403.
 
-use super::{Exposition, Kind};
-use crate::http::limits::DENIAL_SERIES_MAX;
+use super::Exposition;
+use super::limits::DENIAL_SERIES_MAX;
+use prometheus_client::metrics::counter::ConstCounter;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
@@ -21,11 +22,15 @@ impl Denials {
     }
 
     pub(super) fn write(&self, out: &mut Exposition) {
-        let name = "troupe_denied_requests_total";
-        out.family(name, "Requests to the K2V API that were answered with 403.", Kind::Counter);
-        for ((reason, key, bucket), count) in &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            out.sample(name, &[("reason", reason), ("key", key), ("bucket", bucket)], *count as f64);
-        }
+        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let samples = counts.into_iter().map(|((reason, key, bucket), count)| {
+            ([("reason", reason.to_owned()), ("key", key), ("bucket", bucket)], ConstCounter::new(count))
+        });
+        out.family(
+            "troupe_denied_requests_total",
+            "Requests to the K2V API that were answered with 403.",
+            samples,
+        );
     }
 }
 

@@ -1,57 +1,85 @@
-use std::fmt::Write;
+//! Hands the metrics of one scrape to `prometheus-client`, under exactly the given names.
 
-/// The type of a metric.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// It only grows, until the process ends.
-    Counter,
-    /// It goes up and down.
-    Gauge,
-    /// Samples sorted by size.
-    Histogram,
-}
+use prometheus_client::encoding::{EncodeCounterValue, EncodeMetric, MetricEncoder, prometheus_text};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::{MetricType, TypedMetric};
+use prometheus_client::registry::{Metric, Registry};
+use std::fmt::{self, Debug};
 
-/// Prometheus' text format, version 0.0.4.
+/// The names and values of a sample's labels.
+type Labels<const N: usize> = [(&'static str, String); N];
+
+/// The metrics of one scrape.
 #[derive(Debug, Default)]
-pub struct Exposition {
-    text: String,
-}
+pub struct Exposition(Registry);
 
 impl Exposition {
-    /// Begins a metric: its samples follow.
-    pub fn family(&mut self, name: &str, help: &str, kind: Kind) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
+    /// A gauge without labels. A whole number is written without a fraction.
+    pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
+        if value.fract() == 0.0 {
+            self.family(name, help, [([], ConstGauge::new(value as i64))]);
+        } else {
+            self.family(name, help, [([], ConstGauge::new(value))]);
+        }
+    }
+
+    /// A gauge with labels.
+    pub fn gauges<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<N>, u64)>,
+    ) {
+        self.family(name, help, samples.into_iter().map(|(labels, value)| (labels, ConstGauge::new(value))));
+    }
+
+    /// A counter without labels.
+    pub fn counter(
+        &mut self,
+        name: &str,
+        help: &str,
+        value: impl EncodeCounterValue + Debug + Send + Sync + 'static,
+    ) {
+        self.family(name, help, [([], ConstCounter::new(value))]);
+    }
+
+    pub(super) fn family<M: Metric + TypedMetric, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<N>, M)>,
+    ) {
+        // The library appends a full stop to the help, and `_total` to a counter. Garage's counters have no such suffix, so
+        // they are registered without a type, and `into_text` restores it.
+        let (name, kind) = match (M::TYPE, name.strip_suffix("_total")) {
+            (MetricType::Counter, Some(stem)) => (stem, MetricType::Counter),
+            (MetricType::Counter, None) => (name, MetricType::Unknown),
+            (kind, _) => (name, kind),
         };
-        // Writing into a string cannot fail.
-        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        self.0.register(name, help.trim_end_matches('.'), Samples(kind, samples.into_iter().collect()));
     }
 
-    /// A sample of the metric that was begun last.
-    pub fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
-        self.text.push_str(name);
-        for (at, (label, text)) in labels.iter().enumerate() {
-            self.text.push(if at == 0 { '{' } else { ',' });
-            let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.text, "{label}=\"{escaped}\"");
-        }
-        if !labels.is_empty() {
-            self.text.push('}');
-        }
-        let _ = writeln!(self.text, " {value}");
-    }
-
-    /// A metric of one sample.
-    pub fn single(&mut self, name: &str, help: &str, kind: Kind, value: f64) {
-        self.family(name, help, kind);
-        self.sample(name, &[], value);
-    }
-
-    /// The whole text.
+    /// Prometheus' text format, version 0.0.4. OpenMetrics would not allow the names of Garage's counters.
     pub fn into_text(self) -> String {
-        self.text
+        let mut text = String::new();
+        // Writing into a string cannot fail.
+        let _ = prometheus_text::encode(&mut text, &self.0);
+        text.replace(" untyped\n", " counter\n")
+    }
+}
+
+/// Unlike the library's `Family`, it keeps its order and is described even while it is empty.
+#[derive(Debug)]
+struct Samples<M, const N: usize>(MetricType, Vec<(Labels<N>, M)>);
+
+impl<M: EncodeMetric, const N: usize> EncodeMetric for Samples<M, N> {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        self.1.iter().try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))
+    }
+
+    fn metric_type(&self) -> MetricType {
+        self.0
     }
 }
 
@@ -60,13 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_has_a_head_and_samples_whose_labels_are_escaped() {
-        let mut exposition = Exposition::default();
-        exposition.family("calls", "Calls.", Kind::Counter);
-        exposition.sample("calls", &[("a", "x\"y\\z\n"), ("b", "2")], 3.0);
-        exposition.single("up", "Up.", Kind::Gauge, 0.5);
-        let expected = "# HELP calls Calls.\n# TYPE calls counter\ncalls{a=\"x\\\"y\\\\z\\n\",b=\"2\"} 3\n\
-                        # HELP up Up.\n# TYPE up gauge\nup 0.5\n";
-        assert_eq!(exposition.into_text(), expected);
+    fn counters_keep_their_names_and_their_type_with_or_without_the_suffix() {
+        let mut out = Exposition::default();
+        out.family("calls", "Calls.", [([("a", "\" untyped\n".to_owned())], ConstCounter::new(3_u64))]);
+        out.counter("rows_total", "Rows.", 4_u64);
+        out.gauge("up", "Up.", 1.0);
+        let expected = "# HELP calls Calls.\n# TYPE calls counter\ncalls{a=\"\\\" untyped\\n\"} 3\n\
+                        # HELP rows_total Rows.\n# TYPE rows_total counter\nrows_total 4\n\
+                        # HELP up Up.\n# TYPE up gauge\nup 1\n";
+        assert_eq!(out.into_text(), expected);
     }
 }

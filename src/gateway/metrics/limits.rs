@@ -1,4 +1,4 @@
-//! The bounds of what `troupe top` and `troupe activity` count.
+//! The bounds of what the metrics, `troupe top` and `troupe activity` count.
 
 /// Rows of each table of a sample. When a table is full, its less busy half is dropped: a count is then too low by at most one
 /// in 512 of all operations. A table of the longest partition keys takes a little over 1 MiB.
@@ -21,3 +21,6 @@ pub const TRAFFIC_MINUTES: u64 = 60;
 
 /// Slow requests that a node keeps, and kinds of refusals. The oldest is dropped for a new one.
 pub(super) const RECENT_REQUESTS_MAX: usize = 100;
+
+/// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by reason alone.
+pub(super) const DENIAL_SERIES_MAX: usize = 500;

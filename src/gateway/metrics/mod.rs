@@ -13,7 +13,7 @@ pub use activity::Activity;
 pub use activity::{MinuteCounts, NotedRequest};
 pub use calls::{CallKind, CallMetrics};
 pub(crate) use denials::Denials;
-pub use exposition::{Exposition, Kind};
+pub use exposition::Exposition;
 pub use histogram::BOUNDS_US;
 pub use rpc::CountedPeers;
 pub use top::Top;

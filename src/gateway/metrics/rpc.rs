@@ -1,9 +1,9 @@
-use super::histogram::Histogram;
-use super::{Exposition, Kind};
+use super::{Exposition, histogram};
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::histogram::Histogram;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::NodeId;
@@ -18,15 +18,14 @@ pub struct CountedPeers {
     counts: Arc<[RpcCounts; Subsystem::ALL.len()]>,
 }
 
-#[derive(Debug, Default)]
 struct RpcCounts {
-    requests: AtomicU64,
-    errors: AtomicU64,
-    timeouts: AtomicU64,
+    requests: Counter,
+    errors: Counter,
+    timeouts: Counter,
     took: Histogram,
 }
 
-type Count = fn(&RpcCounts) -> &AtomicU64;
+type Count = fn(&RpcCounts) -> &Counter;
 
 fn name(subsystem: Subsystem) -> &'static str {
     match subsystem {
@@ -42,12 +41,21 @@ fn name(subsystem: Subsystem) -> &'static str {
 impl CountedPeers {
     /// Counts what is sent through `peers`.
     pub fn new(peers: Peers) -> Arc<CountedPeers> {
-        Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(|_| RpcCounts::default())) })
+        let counts = |_| {
+            let (requests, errors, timeouts) = Default::default();
+            RpcCounts { requests, errors, timeouts, took: histogram::of_seconds() }
+        };
+        Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(counts)) })
     }
 
     /// Writes the metrics under Garage's names. `rpc_endpoint` is the subsystem that receives the request.
     pub fn write(&self, out: &mut Exposition) {
-        let counts = || Subsystem::ALL.into_iter().map(name).zip(self.counts.iter());
+        let counts = || {
+            Subsystem::ALL
+                .into_iter()
+                .map(|to| [("rpc_endpoint", name(to).to_owned())])
+                .zip(self.counts.iter())
+        };
         let counters: [(&str, &str, Count); 3] = [
             ("rpc_request_counter", "Requests to other nodes, and messages without an answer.", |counts| {
                 &counts.requests
@@ -62,15 +70,10 @@ impl CountedPeers {
             }),
         ];
         for (metric, help, of) in counters {
-            out.family(metric, help, Kind::Counter);
-            for (endpoint, counts) in counts() {
-                out.sample(metric, &[("rpc_endpoint", endpoint)], of(counts).load(Ordering::Relaxed) as f64);
-            }
+            out.family(metric, help, counts().map(|(labels, counts)| (labels, of(counts).clone())));
         }
-        out.family("rpc_duration", "Seconds until another node answered.", Kind::Histogram);
-        for (endpoint, counts) in counts() {
-            counts.took.write(out, "rpc_duration", &[("rpc_endpoint", endpoint)]);
-        }
+        let took = counts().map(|(labels, counts)| (labels, counts.took.clone()));
+        out.family("rpc_duration", "Seconds until another node answered.", took);
     }
 }
 
@@ -92,29 +95,27 @@ impl Transport for CountedPeers {
         let (counts, began) = (Arc::clone(&self.counts), monotonic_now());
         let counted: OnOutcome = Box::new(move |outcome| {
             let of_subsystem = of(&counts, subsystem);
-            of_subsystem.requests.fetch_add(1, Ordering::Relaxed);
+            of_subsystem.requests.inc();
             match &outcome {
-                Ok(_) => of_subsystem.took.record(began.elapsed()),
+                Ok(_) => of_subsystem.took.observe(began.elapsed().as_secs_f64()),
                 Err(RequestError::Unknown(UnknownOutcome::Deadline)) => {
-                    of_subsystem.timeouts.fetch_add(1, Ordering::Relaxed);
+                    of_subsystem.timeouts.inc();
                 }
-                Err(_) => _ = of_subsystem.errors.fetch_add(1, Ordering::Relaxed),
+                Err(_) => _ = of_subsystem.errors.inc(),
             }
             on_outcome(outcome);
         });
         self.peers.ask(to, link, subsystem, body, deadline, counted).inspect_err(|_| {
             let of_subsystem = of(&self.counts, subsystem);
-            of_subsystem.requests.fetch_add(1, Ordering::Relaxed);
-            of_subsystem.errors.fetch_add(1, Ordering::Relaxed);
+            of_subsystem.requests.inc();
+            of_subsystem.errors.inc();
         })
     }
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
         let of_subsystem = of(&self.counts, subsystem);
-        of_subsystem.requests.fetch_add(1, Ordering::Relaxed);
-        self.peers
-            .tell(to, subsystem, body)
-            .inspect_err(|_| _ = of_subsystem.errors.fetch_add(1, Ordering::Relaxed))
+        of_subsystem.requests.inc();
+        self.peers.tell(to, subsystem, body).inspect_err(|_| _ = of_subsystem.errors.inc())
     }
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {

@@ -3,7 +3,7 @@
 //! Operations are counted only while an operator takes a sample. At other times an operation costs one atomic load.
 
 use super::limits::{TOP_COUNTED_MAX, TOP_REPORTED_MAX, TOP_SAMPLES_MAX};
-use crate::http::route::Access;
+use crate::call::Access;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -31,7 +31,7 @@ mod watch;
 pub(crate) use service::{Admitted, Outcome, Service};
 
 use super::error::ApiError;
-use super::route::Call;
+use crate::call::Call;
 use troupe_shard::WriteError;
 
 /// Serves a request, or begins to.

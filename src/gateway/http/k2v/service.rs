@@ -2,12 +2,13 @@
 
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use crate::budget::Budget;
+use crate::call::Call;
 use crate::http::body::process;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
-use crate::http::route::{Call, Target};
+use crate::http::route::Target;
 use crate::http::stop::Stopping;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;

@@ -1,8 +1,9 @@
+use crate::call::Access;
 use crate::http::k2v::request::parse;
 use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take, watch};
 use crate::http::limits::*;
 use crate::http::query::Query;
-use crate::http::route::{Access, Target, route};
+use crate::http::route::{Target, route};
 use crate::http::words::is_word;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -54,7 +55,7 @@ fn fields_of<T: Deserialize<'static>>() -> BTreeSet<String> {
 
 #[test]
 fn the_operations_are_routed_to_every_call_and_state_its_permission() {
-    let (_, variants) = include_str!("../../route.rs").split_once("enum Call {").unwrap();
+    let (_, variants) = include_str!("../../../call.rs").split_once("enum Call {").unwrap();
     let variants = variants.lines().take_while(|line| *line != "}").filter(|line| !line.contains("///"));
     let calls: BTreeSet<String> =
         variants.filter_map(|line| line.trim().strip_suffix(',')).map(Into::into).collect();
