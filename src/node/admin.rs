@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use troupe_admin::console::Console;
+use troupe_admin::console::{Console, ConsoleItems};
 use troupe_admin::limits::LINK_LIFETIME;
 use troupe_admin::tickets::Tickets;
 use troupe_admin::{
@@ -21,7 +21,6 @@ use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
 use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
-use troupe_gateway::http::operator::OperatorItems;
 use troupe_gateway::watchdog::Beats;
 use troupe_replication::Replicas;
 
@@ -68,11 +67,8 @@ impl AdminServers {
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
         let certificate = parts.certificate.clone();
-        let items = OperatorItems::new(
-            parts.replicas.clone(),
-            parts.control.clone(),
-            config.requests.value_bytes_max,
-        );
+        let items =
+            ConsoleItems::new(parts.replicas.clone(), parts.control.clone(), config.requests.value_bytes_max);
         let bind = |addr| BoundSocket::bind(addr).map(|bound| (addr, bound)).map_err(cannot_listen(addr));
         let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
         let console = port.as_ref().map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));

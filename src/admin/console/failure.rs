@@ -2,7 +2,7 @@
 
 use crate::CallFailure;
 use actix_web::http::StatusCode;
-use troupe_gateway::http::operator::ApiError;
+use troupe_gateway::http::ApiError;
 
 pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
     CallFailure { status, message: message.into() }

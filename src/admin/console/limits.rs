@@ -62,3 +62,9 @@ pub(super) const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often a waiting page checks whether the node is stopping.
 pub(super) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Bytes of large items that the console may hold at once: five items of the default maximum. At the limit, a page waits.
+pub(super) const ITEMS_BYTES_MAX: usize = 64 << 20;
+
+/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
+pub(super) const SCANNED_PAGES_MAX: usize = 16;

@@ -12,6 +12,7 @@ mod failure;
 mod fields;
 mod format;
 mod frame;
+mod items;
 mod limits;
 mod pages;
 mod plot;
@@ -21,6 +22,7 @@ mod stored_text;
 mod visit;
 mod widgets;
 
+pub use items::ConsoleItems;
 pub use state::Console;
 
 use crate::CallFailure;

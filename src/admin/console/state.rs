@@ -1,21 +1,21 @@
 //! What every request of the console receives.
 
+use super::items::ConsoleItems;
 use super::session::Sessions;
 use crate::Admin;
 use std::sync::Arc;
-use troupe_gateway::http::operator::OperatorItems;
 
 /// The console of one node.
 #[derive(Clone)]
 pub struct Console {
     pub(super) admin: Admin,
-    pub(super) items: OperatorItems,
+    pub(super) items: ConsoleItems,
     pub(super) sessions: Arc<Sessions>,
 }
 
 impl Console {
     /// A console without sessions. `is_tls` says whether its listener uses TLS.
-    pub fn new(admin: Admin, items: OperatorItems, is_tls: bool) -> Console {
+    pub fn new(admin: Admin, items: ConsoleItems, is_tls: bool) -> Console {
         let sessions = Arc::new(Sessions::new(admin.identity.node, is_tls));
         Console { admin, items, sessions }
     }

@@ -2,6 +2,7 @@
 
 use super::failure::failure;
 use super::fields::Fields;
+use super::items::ConsoleItems;
 use super::session::Notice;
 use super::state::Console;
 use crate::model::GetAdminTokenInfoResponse;
@@ -10,7 +11,6 @@ use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
 use subtle::ConstantTimeEq;
 use troupe_base::clock::monotonic_now;
-use troupe_gateway::http::operator::OperatorItems;
 
 /// The script sends this header with its requests.
 pub(super) const SCRIPT_HEADER: &str = "x-console-script";
@@ -67,7 +67,7 @@ impl<'r> Visit<'r> {
     }
 
     /// The items of all buckets, if the scope has this name.
-    pub(super) fn items(&self, scope: &str) -> Result<&OperatorItems, CallFailure> {
+    pub(super) fn items(&self, scope: &str) -> Result<&ConsoleItems, CallFailure> {
         self.api.require(scope).map(|()| &self.console.items)
     }
 

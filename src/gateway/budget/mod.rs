@@ -67,7 +67,7 @@ pub(crate) struct BudgetExhausted;
 
 /// A part of a budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub struct Share {
     owner: Owner,
     bytes: usize,
     is_estimate: bool,

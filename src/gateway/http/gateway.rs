@@ -15,7 +15,8 @@ use super::body::{Body, UnreadBody, announced_length, process};
 use super::cors;
 use super::denial;
 use super::error::ApiError;
-use super::grant::{Grant, Requester, check_serving, live_key};
+use super::grant::{Grant, Requester, live_key};
+use super::k2v::rules::check_serving;
 use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{
     BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX,

@@ -7,6 +7,7 @@
 use super::delegation::Policy;
 use super::error::ApiError;
 use super::k2v::listing::Listing;
+use super::k2v::rules::{check_serving, check_still_open};
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::call::Access;
 use crate::edge::Principal;
@@ -254,11 +255,7 @@ impl Grant {
             if answer.as_ref().is_err_and(|error| error.status() == StatusCode::PRECONDITION_FAILED) {
                 self.check(control)?;
             }
-            // DeleteBucket closes the bucket and then searches for items. It finds this write only if the bucket is
-            // still open.
-            let is_open =
-                control.snapshot().bucket(self.bucket()).is_some_and(|bucket| bucket.closed.is_none());
-            return if is_open { answer } else { answer.and(Err(ApiError::BucketClosedMeanwhile)) };
+            return answer.and_then(|response| check_still_open(control, self.bucket()).map(|()| response));
         }
         self.check(control)?;
         let response = answer?;
@@ -277,11 +274,6 @@ impl Grant {
 /// The key with this id, unless it has expired.
 pub(crate) fn live_key(control: &ControlSnapshot, id: KeyId, now: WallMs) -> Option<&AccessKey> {
     control.key_by_id(id).filter(|key| !key.is_expired(now.0))
-}
-
-/// A node that is cut off from the control plane serves no request: a key may have been deleted.
-pub(crate) fn check_serving(control: &Control) -> Result<(), ApiError> {
-    if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
 }
 
 /// The prefix of the keys that begin with both; `None` if no key does.

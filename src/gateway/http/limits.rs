@@ -10,12 +10,6 @@ pub(crate) const UNUSED_BODY_BYTES_MAX: usize = 64 << 10;
 /// Characters of the explanation that is kept for a refused request. The rest is cut off.
 pub(super) const REFUSAL_DETAIL_CHARS: usize = 240;
 
-/// Bytes of large items that the console may hold at once: five items of the default maximum. At the limit, a page waits.
-pub(super) const OPERATOR_BYTES_MAX: usize = 64 << 20;
-
-/// Pages of the store that one listing of the console scans. At the limit, it ends with a link to the rest.
-pub(super) const OPERATOR_PAGES_MAX: usize = 16;
-
 /// Characters of a key id in the log and the metrics of 403s: enough for `troupe key info`, too few to sign with.
 pub(crate) const DENIAL_KEY_CHARS: usize = 10;
 

@@ -11,7 +11,6 @@ mod grant;
 mod json;
 pub mod k2v;
 pub mod limits;
-pub mod operator;
 mod percent;
 mod preconditions;
 mod query;
@@ -22,3 +21,6 @@ pub mod server;
 pub mod sigv4;
 mod stop;
 mod words;
+
+pub use error::ApiError;
+pub use response_budget::{ResponseBudget, settle_any};

@@ -1,7 +1,7 @@
 //! Counts the memory of a response until the client has received its last byte.
 
 use super::error::ApiError;
-use crate::budget::limits::COPIES_OF_AN_ITEM;
+use crate::budget::limits::{COPIES_OF_AN_ITEM, UNCOUNTED_BYTES_MAX};
 use crate::budget::{Budget, Owner, Share};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -9,12 +9,14 @@ use bytes::Bytes;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_causality::Item;
 use troupe_control::KeyId;
-use troupe_replication::ReadError;
+use troupe_replication::{ReadError, Replicas};
 
 /// One access key's view of the memory budget for responses.
 #[derive(Debug, Clone)]
-pub(crate) struct ResponseBudget {
+pub struct ResponseBudget {
     answers: Arc<Budget>,
     owner: Owner,
 }
@@ -24,9 +26,9 @@ impl ResponseBudget {
         ResponseBudget { answers: Arc::clone(answers), owner: Owner::Key(key) }
     }
 
-    /// For a budget that has one owner.
-    pub(crate) fn of_operators(answers: &Arc<Budget>) -> ResponseBudget {
-        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Anonymous }
+    /// A budget of `bytes_max` with one owner, apart from the clients' budget.
+    pub fn separate(bytes_max: usize) -> ResponseBudget {
+        ResponseBudget { answers: Budget::new(2 * bytes_max, bytes_max), owner: Owner::Anonymous }
     }
 
     /// Waits for a share of about `bytes`. The caller must build the response at once.
@@ -47,12 +49,27 @@ impl ResponseBudget {
         Ok(share)
     }
 
+    /// The read of ReadItem. Returns what `render` made of the item, the replicas that answered, and the share of a large item.
+    ///
+    /// # Errors
+    /// As [`ResponseBudget::read`].
+    pub async fn read_item<T>(
+        &self,
+        replicas: &Replicas,
+        partition: &Partition,
+        key: &ItemKey,
+        render: impl Fn(&Item<'_>) -> T,
+    ) -> Result<((T, Vec<NodeId>), Option<Share>), ApiError> {
+        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
+        self.read(UNCOUNTED_BYTES_MAX, read).await
+    }
+
     /// Runs `read` with a limit of `small_bytes` per item. If an item is larger, reserves memory for it and runs `read`
     /// again. Returns that share with the result.
     ///
     /// # Errors
     /// [`ApiError::AnswersBusy`], or the error of the read.
-    pub(crate) async fn read<T>(
+    pub async fn read<T>(
         &self,
         small_bytes: usize,
         mut read: impl AsyncFnMut(usize) -> Result<T, ReadError>,
@@ -82,8 +99,8 @@ pub(crate) fn settle(response: HttpResponse, mut share: Share) -> HttpResponse {
     hold(response, share)
 }
 
-/// Like [`settle`], for a response that may be too small to be counted.
-pub(crate) fn settle_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
+/// Counts a response until it is sent, unless it is too small to have a share.
+pub fn settle_any(response: HttpResponse, share: Option<Share>) -> HttpResponse {
     match share {
         Some(share) => settle(response, share),
         None => response,

@@ -7,6 +7,7 @@ use crate::CallFailure;
 use crate::console::fields::url;
 use crate::console::format::{count, date, size, when};
 use crate::console::frame::{Page, Updates};
+use crate::console::items::ListingPage;
 use crate::console::limits::{CELL_BYTES_MAX, LIST_BYTES_MAX, ROWS_MAX};
 use crate::console::stored_text::{cell, preview};
 use crate::console::visit::Visit;
@@ -15,7 +16,8 @@ use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use maud::{Markup, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_causality::Item;
-use troupe_gateway::http::operator::{ApiError, Listing, ListingPage, expiry_of};
+use troupe_gateway::http::ApiError;
+use troupe_gateway::http::k2v::Listing;
 
 /// The fields of the query that select rows, besides `start`.
 const SELECTION: &[&str] = &["bucket", "pk", "prefix", "end", "reverse", "conflicts", "deleted"];
@@ -136,7 +138,7 @@ fn summarise(item: &Item<'_>) -> ItemSummary {
         beginning: live().next().map(|bytes| bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec()),
         siblings: values.len(),
         bytes: live().map(<[u8]>::len).sum(),
-        expires: values.iter().filter_map(|value| expiry_of(value)).min(),
+        expires: values.iter().filter_map(|value| Some(value.expiry()?.unix_seconds())).min(),
     }
 }
 

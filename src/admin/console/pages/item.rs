@@ -11,6 +11,7 @@ use crate::console::failure::{failure, invalid};
 use crate::console::fields::{Fields, url};
 use crate::console::format::{count, date, size, when};
 use crate::console::frame::{Page, Updates};
+use crate::console::items::{ItemView, ValueView};
 use crate::console::limits::{
     CELL_BYTES_MAX, EDITING_BYTES_MAX, LIST_BYTES_MAX, SIBLINGS_MAX, VALUES_BYTES_MAX,
 };
@@ -24,7 +25,7 @@ use actix_web::http::header::{CONTENT_DISPOSITION, CONTENT_SECURITY_POLICY};
 use maud::{Markup, Render, html};
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::ETag;
-use troupe_gateway::http::operator::{ApiError, ItemView, ValueView};
+use troupe_gateway::http::ApiError;
 
 /// The fields of the query that name an item.
 const ITEM: &[&str] = &["bucket", "pk", "sk"];

@@ -8,7 +8,7 @@ use crate::console::widgets::copyable;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::fmt::Write;
-use troupe_gateway::http::operator::Listing;
+use troupe_gateway::http::k2v::Listing;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 

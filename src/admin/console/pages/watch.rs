@@ -7,7 +7,7 @@ use crate::endpoint::READ_ITEMS;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::{sleep, timeout};
 use troupe_base::ids::Partition;
-use troupe_gateway::http::operator::Listing;
+use troupe_gateway::http::k2v::Listing;
 
 /// Identifies what a page shows. It is compared only by the process that computed it.
 pub(super) fn fingerprint(content: &impl Hash) -> u64 {

@@ -14,7 +14,7 @@ const EXPIRES_RULE: &str =
     "must be a whole number of seconds since 1970 (not milliseconds), before the year 10000";
 
 /// The expiry that `ttl` or `expires` asks for. `ttl_start` is called only for a `ttl`.
-pub(super) fn requested_expiry(
+pub fn requested_expiry(
     ttl: Option<u64>,
     expires: Option<u64>,
     ttl_start: impl FnOnce() -> TtlStart,

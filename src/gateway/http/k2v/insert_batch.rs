@@ -4,6 +4,7 @@
 use super::expiry::requested_expiry;
 use super::item_version::ItemVersion;
 use super::request::{Nullable, Text, parse_list};
+use super::rules::checked_value;
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
@@ -15,7 +16,6 @@ use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
 use base64::Engine;
 use serde::Deserialize;
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::cluster_time::TtlStart;
@@ -235,10 +235,7 @@ fn value(
         return Err(ApiError::ValueTooLarge { bytes_max });
     }
     let bytes = BASE64.decode(base64.0.as_bytes()).map_err(|_| ApiError::Base64)?;
-    if bytes.len() > bytes_max {
-        return Err(ApiError::ValueTooLarge { bytes_max });
-    }
-    Ok(Value::until(Cow::Owned(bytes), expiry))
+    checked_value(bytes, expiry, bytes_max)
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ pub enum ListingError {
 
 impl Listing {
     /// The keys that the parameters select.
-    pub(crate) fn range(&self) -> Result<KeyRange, ListingError> {
+    pub fn range(&self) -> Result<KeyRange, ListingError> {
         let mut range = KeyRange::prefix(self.prefix.as_deref().unwrap_or_default());
         range.descending = self.reverse;
         if let Some(start) = &self.start {

@@ -22,23 +22,23 @@ mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
+pub mod rules;
 mod service;
 mod take;
 #[cfg(test)]
 mod tests;
 mod watch;
 
+pub use expiry::requested_expiry;
+pub use listing::Listing;
 pub(crate) use service::{Admitted, Outcome, Service};
 
 use super::error::ApiError;
 use crate::call::Call;
-use troupe_shard::WriteError;
 
 /// Serves a request, or begins to.
 pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
-    if !request.control.layout.is_assigned() {
-        return Err(WriteError::NoLayout.into());
-    }
+    rules::check_layout(request.control)?;
     match request.call {
         Call::ReadItem => read_item::serve(service, request),
         Call::PollItem => poll_item::serve(service, request),

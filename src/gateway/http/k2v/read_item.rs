@@ -6,15 +6,13 @@ use super::item_json::push_values;
 use super::item_version::ItemVersion;
 use super::poll::PollRead;
 use super::service::{Admitted, JSON, Outcome, Service};
-use crate::budget::Share;
-use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
 use crate::http::preconditions::{Preconditions, ReadVerdict};
 use crate::http::response_budget::{ResponseBudget, settle_any};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use actix_web::{HttpResponse, HttpResponseBuilder};
-use troupe_base::ids::{ItemKey, NodeId, Partition};
+use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
 use troupe_replication::Replicas;
 
@@ -26,7 +24,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let preconditions = Preconditions::of(request.head.headers())?;
     Outcome::later(async move {
         let respond = |state: &Item<'_>| item.respond_on(&preconditions, state);
-        let ((response, _), share) = item.read(respond).await?;
+        let ((response, _), share) =
+            item.memory.read_item(&item.replicas, &item.partition, &item.key, respond).await?;
         Ok(settle_any(response?, share))
     })
 }
@@ -62,20 +61,12 @@ impl RequestedItem {
             let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
             (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), next)
         };
-        let (((response, expiry), readers), share) = self.read(render).await?;
+        let (((response, expiry), readers), share) =
+            self.memory.read_item(&self.replicas, &self.partition, &self.key, render).await?;
         Ok(match response {
             Some(response) => PollRead::Changed(settle_any(response, share)),
             None => PollRead::Unchanged { readers, expiry },
         })
-    }
-
-    async fn read<T>(
-        &self,
-        render: impl Fn(&Item<'_>) -> T,
-    ) -> Result<((T, Vec<NodeId>), Option<Share>), ApiError> {
-        let RequestedItem { key, partition, replicas, memory, .. } = self;
-        let read = async |bytes_max| replicas.read_item(partition, key, bytes_max, &render).await;
-        memory.read(UNCOUNTED_BYTES_MAX, read).await
     }
 
     /// The answer to a ReadItem. Preconditions apply only to a response that would otherwise be a success.

@@ -6,8 +6,9 @@
 use super::events::{push_comment, push_error};
 use crate::budget::Share;
 use crate::http::error::ApiError;
-use crate::http::grant::{Grant, check_serving};
+use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
+use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::response_budget::ResponseBudget;

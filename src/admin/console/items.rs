@@ -1,33 +1,29 @@
-//! K2V reads and writes without an access key, for the console. The caller has checked the permission. The ranges, the
-//! conditions, the limits and the errors are those of the K2V calls.
+//! The console's reads and writes of items. They follow the rules of the K2V calls, but a session takes the place of the
+//! access key, and a listing scans a bounded part of the store. The caller has checked the permission.
 
-use super::grant::check_serving;
-use super::limits::{OPERATOR_BYTES_MAX, OPERATOR_PAGES_MAX};
-use super::response_budget::{ResponseBudget, settle_any};
-use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, Share};
+use super::limits::{ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
-use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use troupe_base::ids::{BucketId, ItemKey, Partition, SortKey};
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::{Context, ETag, Expiry, Item, Value};
 use troupe_control::Control;
+use troupe_gateway::budget::Share;
+use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_open, checked_value};
+use troupe_gateway::http::k2v::{Listing, requested_expiry};
+use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
 use troupe_replication::Replicas;
 use troupe_replication::index::shell::IndexEntry;
 use troupe_replication::poll::shell::QuorumSubscription;
 use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_shard::{Condition, ItemWrite, Watched, WriteError};
+use troupe_shard::{Condition, ItemWrite, Watched};
 use troupe_store::counters::PartitionCounters;
-
-pub use super::error::ApiError;
-pub use super::k2v::listing::Listing;
 
 /// The items of all buckets.
 #[derive(Clone)]
-pub struct OperatorItems {
+pub struct ConsoleItems {
     replicas: Replicas,
     control: Control,
     value_bytes_max: usize,
@@ -37,28 +33,28 @@ pub struct OperatorItems {
 
 /// The beginning of a listing.
 #[derive(Hash)]
-pub struct ListingPage<T> {
+pub(super) struct ListingPage<T> {
     /// Keys in order, each with what the caller made of its row.
-    pub rows: Vec<(String, T)>,
+    pub(super) rows: Vec<(String, T)>,
     /// The `start` that continues the listing; `None` at its end.
-    pub next: Option<String>,
+    pub(super) next: Option<String>,
 }
 
 /// An item as a reader sees it.
-pub struct ItemView {
+pub(super) struct ItemView {
     /// Its distinct values. Empty if it was never written.
-    pub values: Vec<ValueView>,
+    pub(super) values: Vec<ValueView>,
     /// Names this state in a condition.
-    pub etag: ETag,
+    pub(super) etag: ETag,
     share: Option<Share>,
 }
 
 /// One value of an item.
-pub struct ValueView {
+pub(super) struct ValueView {
     /// `None` for a tombstone.
-    pub bytes: Option<Vec<u8>>,
+    pub(super) bytes: Option<Vec<u8>>,
     /// In seconds since 1970.
-    pub expires: Option<u64>,
+    pub(super) expires: Option<u64>,
 }
 
 /// Every write of a value changes the ETag.
@@ -71,30 +67,25 @@ impl Hash for ItemView {
 
 impl ItemView {
     /// Counts a response that was made of this item until it is sent.
-    pub fn settle(self, response: HttpResponse) -> HttpResponse {
+    pub(super) fn settle(self, response: HttpResponse) -> HttpResponse {
         settle_any(response, self.share)
     }
 }
 
-/// When a live value expires, in seconds since 1970.
-pub fn expiry_of(value: &Value<'_>) -> Option<u64> {
-    value.bytes().and(value.expiry()).map(Expiry::unix_seconds)
-}
-
-impl OperatorItems {
-    /// Has its own memory budget, apart from the clients'.
-    pub fn new(replicas: Replicas, control: Control, value_bytes_max: usize) -> OperatorItems {
-        let memory = ResponseBudget::of_operators(&Budget::new(2 * OPERATOR_BYTES_MAX, OPERATOR_BYTES_MAX));
-        OperatorItems { replicas, control, value_bytes_max, memory }
+impl ConsoleItems {
+    /// Values may have up to `value_bytes_max` bytes.
+    pub fn new(replicas: Replicas, control: Control, value_bytes_max: usize) -> ConsoleItems {
+        let memory = ResponseBudget::separate(ITEMS_BYTES_MAX);
+        ConsoleItems { replicas, control, value_bytes_max, memory }
     }
 
     /// The bucket with this global alias or id.
-    pub fn bucket(&self, name: &str) -> Result<BucketId, ApiError> {
+    pub(super) fn bucket(&self, name: &str) -> Result<BucketId, ApiError> {
         self.control.snapshot().resolve_global(name).map(|bucket| bucket.id).ok_or(ApiError::NoSuchBucket)
     }
 
     /// ReadIndex. `listing` must have a limit.
-    pub async fn partitions(
+    pub(super) async fn partitions(
         &self,
         bucket: BucketId,
         listing: &Listing,
@@ -112,7 +103,7 @@ impl OperatorItems {
 
     /// One query of a ReadBatch, of which only the summary of each item is kept. `listing` must have a limit. The page
     /// ends early, and may be empty, if `summary` accepts few items or they are large.
-    pub async fn items<T: Send>(
+    pub(super) async fn items<T: Send>(
         &self,
         partition: &Partition,
         listing: &Listing,
@@ -128,7 +119,7 @@ impl OperatorItems {
             pages += 1;
             let read = async |item_bytes_max| {
                 let mut emit = |sort_key: &str, item: &Item<'_>| {
-                    if Some(page.rows.len() as u64) == listing.limit || pages > OPERATOR_PAGES_MAX {
+                    if Some(page.rows.len() as u64) == listing.limit || pages > SCANNED_PAGES_MAX {
                         page.next.get_or_insert_with(|| sort_key.to_owned());
                     } else {
                         page.rows.extend(summary(item).map(|row| (sort_key.to_owned(), row)));
@@ -148,23 +139,23 @@ impl OperatorItems {
     }
 
     /// ReadItem.
-    pub async fn read(&self, partition: &Partition, sort_key: &SortKey) -> Result<ItemView, ApiError> {
+    pub(super) async fn read(&self, partition: &Partition, sort_key: &SortKey) -> Result<ItemView, ApiError> {
         self.admit(partition.bucket)?;
         let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
         let render = |item: &Item<'_>| {
             let view = |value: &Value<'_>| ValueView {
                 bytes: value.bytes().map(<[u8]>::to_vec),
-                expires: expiry_of(value),
+                expires: value.expiry().map(Expiry::unix_seconds),
             };
             (item.values().into_iter().map(view).collect(), item.etag())
         };
-        let read = async |bytes_max| self.replicas.read_item(partition, &key, bytes_max, &render).await;
-        let (((values, etag), _), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
+        let (((values, etag), _), share) =
+            self.memory.read_item(&self.replicas, partition, &key, render).await?;
         Ok(ItemView { values, etag, share })
     }
 
     /// InsertItem, or DeleteItem if the value is a tombstone. It takes effect only if the item still has `etag`.
-    pub async fn write(
+    pub(super) async fn write(
         &self,
         partition: &Partition,
         sort_key: &SortKey,
@@ -172,20 +163,11 @@ impl OperatorItems {
         value: ValueView,
     ) -> Result<(), ApiError> {
         self.admit(partition.bucket)?;
-        if value.bytes.as_ref().is_some_and(|bytes| bytes.len() > self.value_bytes_max) {
-            return Err(ApiError::ValueTooLarge { bytes_max: self.value_bytes_max });
-        }
-        let is_open = || self.control.snapshot().bucket(partition.bucket).is_some_and(|b| b.closed.is_none());
-        if !is_open() {
-            return Err(ApiError::BucketClosing);
-        }
-        let too_late = || ApiError::Parameter { name: "expires", rule: "must be before the year 10000" };
-        let expiry = value.expires.map(|seconds| Expiry::at(seconds).ok_or_else(too_late)).transpose()?;
-        let value = match (value.bytes, expiry) {
-            (None, _) => Value::Tombstone,
-            (Some(bytes), None) => Value::Bytes(Cow::Owned(bytes)),
-            (Some(bytes), Some(expiry)) => Value::Expiring(Cow::Owned(bytes), expiry),
-        };
+        let expiry = requested_expiry(None, value.expires, Default::default)?;
+        let value = value
+            .bytes
+            .map_or(Ok(Value::Tombstone), |bytes| checked_value(bytes, expiry, self.value_bytes_max))?;
+        check_still_open(&self.control, partition.bucket).map_err(|_| ApiError::BucketClosing)?;
         let write = ItemWrite {
             partition: partition.clone(),
             sort_key: sort_key.clone(),
@@ -194,11 +176,11 @@ impl OperatorItems {
             condition: Some(Condition::Matches(etag)),
         };
         self.replicas.write(&self.replicas.layout(), partition.shard(), Arc::new(vec![write])).await?;
-        if is_open() { Ok(()) } else { Err(ApiError::BucketClosedMeanwhile) }
+        check_still_open(&self.control, partition.bucket)
     }
 
     /// Subscribes to the changes of a range.
-    pub async fn subscribe(
+    pub(super) async fn subscribe(
         &self,
         partition: &Partition,
         listing: &Listing,
@@ -211,6 +193,6 @@ impl OperatorItems {
         check_serving(&self.control)?;
         let control = self.control.snapshot();
         control.bucket(bucket).ok_or(ApiError::NoSuchBucket)?;
-        if control.layout.is_assigned() { Ok(()) } else { Err(WriteError::NoLayout.into()) }
+        check_layout(&control)
     }
 }
