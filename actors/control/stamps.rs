@@ -1,6 +1,6 @@
 //! A hybrid logical clock that follows the cluster time, so that every stamp can be exceeded by a later one.
 //!
-//! The *cluster time* is the latest time that the clocks of a majority of the voters have reached. Three rules use it:
+//! The cluster time is the [`majority_time`] of the voters' clocks, as their messages report them. Three rules use it:
 //!
 //! 1. A node whose clock is far from it stamps by the cluster time.
 //! 2. Voters refuse a proposal that is stamped far ahead of it.
@@ -12,6 +12,7 @@ use super::merge::Stamp;
 use super::state::ControlState;
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::majority_time;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
     CLOCK_OFF_MS, CLOCK_PULL_MAX_MS, STAMP_AHEAD_MS_MAX, STAMP_CEILING_MS, WALL_MS_MAX,
@@ -90,12 +91,11 @@ impl HybridClock {
     /// This node's clock, or the cluster time if that is known and far from it. At most [`WALL_MS_MAX`].
     fn time_ms(&self, now: WallMs, state: &ControlState) -> u64 {
         let voters = state.voters();
-        let clock =
-            |voter: &NodeId| if *voter == self.node { Some(&now.0) } else { self.peer_clocks_ms.get(voter) };
-        let mut clocks_ms: Vec<u64> = voters.iter().filter_map(clock).copied().collect();
-        clocks_ms.sort_unstable();
-        let cluster_ms = clocks_ms.into_iter().nth_back(voters.len() / 2);
-        cluster_ms
+        let peers = voters.iter().filter(|voter| **voter != self.node);
+        let mut peers_ms: Vec<u64> =
+            peers.filter_map(|peer| self.peer_clocks_ms.get(peer)).copied().collect();
+        peers_ms.sort_unstable();
+        majority_time(voters.len(), &peers_ms, voters.contains(&self.node).then_some(now.0))
             .filter(|cluster_ms| cluster_ms.abs_diff(now.0) > CLOCK_OFF_MS)
             .unwrap_or(now.0)
             .min(WALL_MS_MAX)

@@ -3,6 +3,7 @@
 //! Every wall clock is kept as its *offset* from this node's monotonic clock. So what is known of a peer stays true when
 //! this node's wall clock jumps, and when the peer falls silent.
 
+use super::majority::{majority_of, majority_time, ranked};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
@@ -24,7 +25,7 @@ pub struct ClockReading {
 /// The cluster's time. Where clocks disagree, each field errs to the side on which a value lasts longer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterTime {
-    /// Values are hidden by this time: the median of the known clocks, or the earlier of the two in the middle.
+    /// Values are hidden by this time: the latest that a majority of the *known* clocks have reached.
     pub now: WallMs,
     /// Where a time to live begins.
     pub ttl_start: TtlStart,
@@ -142,8 +143,8 @@ pub struct ClockEstimate {
     peers: Vec<i64>,
     /// The same without the jumps ahead that the peers distrust, ascending.
     peers_trusted: Vec<i64>,
-    /// How many clocks are a majority of all nodes, this one included.
-    majority: usize,
+    /// The number of nodes whose clocks count, this one included.
+    nodes: usize,
 }
 
 impl ClockCore {
@@ -215,12 +216,7 @@ impl ClockCore {
     /// Whether the trusted clocks of a majority have reached `own` without this node's, or that of its only peer.
     fn is_confirmed(&self, own: i64) -> bool {
         let confirming = self.peers.values().flatten().filter(|peer| !is_ahead(own, peer.trusted()));
-        confirming.count() >= self.majority().min(self.peers.len()).max(1)
-    }
-
-    fn majority(&self) -> usize {
-        let nodes = self.peers.len() + 1;
-        nodes / 2 + 1
+        confirming.count() >= majority_of(self.peers.len() + 1).min(self.peers.len()).max(1)
     }
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
@@ -255,7 +251,7 @@ impl ClockCore {
         peers.sort_unstable();
         peers_trusted.sort_unstable();
         let resumed = self.resumed.map(|resumed| resumed.offset);
-        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, majority: self.majority() }
+        ClockEstimate { trusted: self.trusted, resumed, peers, peers_trusted, nodes: self.peers.len() + 1 }
     }
 }
 
@@ -277,13 +273,14 @@ impl ClockEstimate {
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
         let resumed = self.resumed.filter(|resumed| *resumed < early);
-        let trusted_at = |rank, own| ranked(&self.peers_trusted, rank, resumed.unwrap_or(own));
-        let agreed = known.checked_sub(self.majority).map(|rank| trusted_at(rank, early));
-        let (start, trusted_start) = (ranked(&self.peers, known / 2, late), trusted_at(known / 2, other));
+        let agreed = majority_time(self.nodes, &self.peers_trusted, Some(resumed.unwrap_or(early)));
+        let of_known = majority_time(known, &self.peers, Some(early)).unwrap_or(early);
+        let start = ranked(&self.peers, known / 2, late);
+        let trusted_start = ranked(&self.peers_trusted, known / 2, resumed.unwrap_or(other));
         let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
         let deletes_upto = agreed.map_or(WallMs(0), |agreed| time(agreed.min(early)));
         ClusterTime {
-            now: unless(Mutation::HiddenByOwnClock, time(ranked(&self.peers, (known - 1) / 2, early))),
+            now: unless(Mutation::HiddenByOwnClock, time(of_known)),
             ttl_start: TtlStart {
                 at: unless(Mutation::TtlFromOwnClock, time(start)),
                 distrusted_ms: if is_ahead(start, trusted_start) { start.abs_diff(trusted_start) } else { 0 },
@@ -301,12 +298,6 @@ impl ClockEstimate {
         let jump_ms = jump_ms.map_or(0, |jump_ms| jump_ms.max(0).cast_unsigned());
         ClockReport { wall: now.wall, distrusted_ms: jump_ms.saturating_add(start_gap_ms.unwrap_or(0)) }
     }
-}
-
-/// The offset at `rank`, counted from the earliest, among `own` and the ascending `peers`.
-fn ranked(peers: &[i64], rank: usize, own: i64) -> i64 {
-    let below = rank.checked_sub(1).map_or(i64::MIN, |below| peers[below]);
-    own.clamp(below, peers.get(rank).copied().unwrap_or(i64::MAX))
 }
 
 fn offset(wall: WallMs, now: ClockReading) -> i64 {

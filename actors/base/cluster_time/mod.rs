@@ -1,9 +1,10 @@
 //! The cluster's time, by which values expire. One wrong clock neither hides nor deletes a value early.
 //!
-//! [`ClockCore`] decides, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
+//! [`majority_time`] defines it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
 
 mod core;
 mod handle;
+mod majority;
 #[cfg(test)]
 mod tests;
 
@@ -11,3 +12,4 @@ pub use self::core::{
     ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, ExpiryTime, SavedTime, TtlStart,
 };
 pub use handle::ClusterClock;
+pub use majority::majority_time;
