@@ -112,3 +112,41 @@ impl Pace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_pauses_as_long_as_each_pass_asks_and_ends_when_one_asks_for_nothing() {
+        let (began, mut pauses_s, mut ran_at_s) =
+            (tokio::time::Instant::now(), [5, 2].into_iter(), Vec::new());
+        repeat(async || {
+            ran_at_s.push(began.elapsed().as_secs());
+            pauses_s.next().map(Duration::from_secs)
+        })
+        .await;
+        assert_eq!(ran_at_s, [0, 5, 7]);
+    }
+
+    #[test]
+    fn a_job_that_owes_a_long_pause_notices_a_stop() {
+        let stop = Stop::default();
+        let is_wanted = || {
+            let is_wanted = !stop.has_begun();
+            stop.clone().begin();
+            is_wanted
+        };
+        assert_eq!(Pace::default().spend(1 << 30, || 0, is_wanted), ControlFlow::Break(()));
+    }
+
+    #[test]
+    fn a_higher_rate_ends_the_pause_that_is_under_way() {
+        let rate = Cell::new(1);
+        assert_eq!(
+            Pace::default().spend(1 << 30, || rate.replace(u64::MAX), || true),
+            ControlFlow::Continue(())
+        );
+    }
+}
