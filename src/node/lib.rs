@@ -31,6 +31,7 @@ mod rpc;
 mod sample;
 mod servers;
 mod stop_signals;
+mod threads;
 mod upkeep;
 mod variables;
 mod view;
@@ -57,6 +58,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use stop_signals::StopSignals;
+use threads::ThreadCounts;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -85,10 +87,6 @@ use view::StoreView;
 pub use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
-
-/// The default number of threads for shard actors. Shards do little work per write, so one thread leaves the cores to
-/// HTTP and the lanes.
-const SHARD_WORKERS_DEFAULT: usize = 1;
 
 /// A running node.
 pub struct Node {
@@ -385,15 +383,13 @@ impl Node {
 
 /// Workers and lanes beyond the first of each kind.
 fn more_threads(config: &Config) -> usize {
-    let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
-    let (http, shards) = (config.http_workers.unwrap_or(cores).get(), config.shard_workers);
-    let (shards, lanes) = (shards.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get), config.store.lanes);
-    http + shards + lanes.map_or(1, NonZeroUsize::get) - 3
+    let ThreadCounts { http, shards } = ThreadCounts::of(config);
+    http + shards + config.store.lanes.map_or(1, NonZeroUsize::get) - 3
 }
 
 impl EngineThreads {
     fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
-        let workers = config.shard_workers.map_or(SHARD_WORKERS_DEFAULT, NonZeroUsize::get);
+        let workers = ThreadCounts::of(config).shards;
         let shards = (0..workers).map(|_| vital::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
         shards.iter().for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
         Ok(EngineThreads { shards, anti_entropy: vital::arbiter(beats, "anti-entropy")? })

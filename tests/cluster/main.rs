@@ -37,6 +37,7 @@ mod replacement;
 mod slow_clients;
 mod snapshots;
 mod stalled_disk;
+mod threads;
 mod top;
 mod trust;
 mod watch;

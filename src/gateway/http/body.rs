@@ -2,7 +2,7 @@
 
 use super::error::ApiError;
 use super::limits::{
-    BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MAX, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
+    BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MIN, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, BudgetExhausted, Owner, Share};
@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -47,7 +48,9 @@ pub(crate) async fn process<T: Send + 'static>(
     body: &Bytes,
     work: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    static THREADS: Semaphore = Semaphore::const_new(BODY_THREADS_MAX);
+    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
+        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(BODY_THREADS_MIN))
+    });
     if body.len() <= INLINE_BODY_BYTES_MAX {
         return work(body);
     }

@@ -29,8 +29,9 @@ pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 64 << 10;
 /// thread of its own.
 pub(super) const INLINE_BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Longer bodies that are hashed or parsed at once: twice the cores of a small machine. Others wait for their turn.
-pub(super) const BODY_THREADS_MAX: usize = 4;
+/// Longer bodies that are hashed or parsed at once: one for each core, but at least this many, so that one slow body
+/// does not hold up all others on a small machine. Further ones wait for their turn.
+pub(super) const BODY_THREADS_MIN: usize = 4;
 
 /// The longest `x-troupe-echo`, in bytes. A longer one is not sent back.
 pub(super) const ECHO_BYTES_MAX: usize = 64;
