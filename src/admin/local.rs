@@ -2,7 +2,7 @@
 
 use super::health::version;
 use super::model::{
-    FindingResp, FreeSpaceResp, LocalAnswer, LocalCall, LocalGetNodeInfoResponse,
+    DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall, LocalGetNodeInfoResponse,
     LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest,
     LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp,
     WorkerVariable,
@@ -33,6 +33,14 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             let space = admin.view.free_space().await.map(|space| json!(space));
             space.ok_or_else(|| "the free space of its disk cannot be determined".to_owned())
         }
+        LocalCall::GetMemory => {
+            admin.view.measure_stores().await;
+            admin
+                .view
+                .memory()
+                .map(|memory| json!(memory))
+                .ok_or_else(|| "its store cannot be read".to_owned())
+        }
         LocalCall::GetTraffic => Ok(json!(activity::traffic(admin))),
         LocalCall::ListRecentRequests => Ok(json!(activity::recent_requests(admin))),
         call => {
@@ -51,6 +59,7 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
         | LocalCall::ListFindings
         | LocalCall::GetNodeStatistics
         | LocalCall::GetFreeSpace
+        | LocalCall::GetMemory
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
@@ -105,10 +114,20 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
+/// The counts of reads from the disk that are known. Unlike other gauges, they only grow.
+pub(super) fn disk_counters(view: &dyn NodeView) -> impl Iterator<Item = Gauge> {
+    let DiskReadsResp { major_faults, bytes } = view.disk_reads();
+    let counters = [
+        ("major_page_faults_total", "Accesses to pages that were not in memory.", major_faults),
+        ("disk_read_bytes_total", "Bytes that came from the disk, not from the page cache.", bytes),
+    ];
+    counters.into_iter().filter_map(|(name, help, count)| Some(Gauge { name, help, value: count? as f64 }))
+}
+
 /// The version and the gauges, a line each.
 fn freeform(view: &dyn NodeView) -> String {
     let mut text = format!("{}\n", version());
-    for gauge in view.gauges() {
+    for gauge in view.gauges().into_iter().chain(disk_counters(view)) {
         // Writing into a string cannot fail.
         let _ = writeln!(text, "{:<32} {}", gauge.name, in_units(&gauge));
     }

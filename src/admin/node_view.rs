@@ -1,6 +1,6 @@
 use super::model::{
-    BucketUsage, FreeSpaceResp, ListLargestPartitionsResponse, LocalAnswer, LocalCall, LocalServing,
-    PartitionConflicts, RepairType, WorkerInfoResp,
+    BucketUsage, DiskReadsResp, FreeSpaceResp, ListLargestPartitionsResponse, LocalAnswer, LocalCall,
+    LocalServing, MemoryResp, PartitionConflicts, RepairType, WorkerInfoResp,
 };
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -64,6 +64,12 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// Reads the stores' sizes for the next gauges and metrics. If the disk hangs, the previous sizes stay.
     fn measure_stores(&self) -> BoxFuture<'static, ()>;
+
+    /// The size of the store at the last measurement, and the memory for it; `None` if the store is unreadable.
+    fn memory(&self) -> Option<MemoryResp>;
+
+    /// The reads from the disk since the start.
+    fn disk_reads(&self) -> DiskReadsResp;
 
     /// The node's current gauges.
     fn gauges(&self) -> Vec<Gauge>;

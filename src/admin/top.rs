@@ -3,7 +3,7 @@
 use super::Admin;
 use super::call::AdminCall;
 use super::error::AdminError;
-use super::model::{TopResp, TopRow};
+use super::model::{DiskReadsResp, TopResp, TopRow};
 use std::time::Duration;
 use troupe_control::Bucket;
 use troupe_gateway::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
@@ -17,9 +17,11 @@ pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
 }
 
 pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
-    let sampling = admin.view.top().begin()?;
+    let (sampling, before) = (admin.view.top().begin()?, admin.view.disk_reads());
     tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
     let Sample { partitions, buckets, keys } = sampling.finish();
+    let after = admin.view.disk_reads();
+    let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
 
     let control = admin.control.snapshot();
     let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
@@ -30,6 +32,10 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
         row(partition_digest(&partition), name, counted)
     });
     Ok(TopResp {
+        disk: DiskReadsResp {
+            major_faults: rise(|reads| reads.major_faults),
+            bytes: rise(|reads| reads.bytes),
+        },
         partitions: partitions.collect(),
         buckets: buckets
             .busiest()

@@ -14,8 +14,19 @@ use troupe_config::Bytes;
 use troupe_config::duration::duration;
 
 /// The columns of the node table.
-const HEAD: [&str; 10] =
-    ["ID", "Hostname", "Address", "Tags", "Zone", "Capacity", "Shards", "Disk available", "Since", "State"];
+const HEAD: [&str; 11] = [
+    "ID",
+    "Hostname",
+    "Address",
+    "Tags",
+    "Zone",
+    "Capacity",
+    "Shards",
+    "Disk available",
+    "Store / memory",
+    "Since",
+    "State",
+];
 
 /// Shows the cluster. It succeeds in any state: `healthcheck` is the command that checks whether requests are served.
 pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
@@ -114,6 +125,9 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
         capacity,
         shards,
         node.data_partition.map_or("-".to_owned(), available),
+        node.memory.map_or("-".to_owned(), |memory| {
+            format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))
+        }),
         node.state_secs.map_or("-".to_owned(), duration),
         node.state.clone().unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
     ]

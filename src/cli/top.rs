@@ -1,7 +1,7 @@
 //! `troupe top`: the samples of all nodes, added up.
 
 use super::client::Client;
-use super::each_node::{failure, nodes};
+use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::Report;
 use super::table::table;
@@ -9,6 +9,7 @@ use clap::{Args, value_parser};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use troupe_admin::model::{MultiResponse, TopResp, TopRow};
+use troupe_config::Bytes;
 use troupe_gateway::metrics::limits::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 #[derive(Debug, Args)]
@@ -31,13 +32,28 @@ pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliEr
         format!("No requests were counted in {seconds} s.")
     } else {
         format!(
-            "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}",
+            "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}\n\n==== READS FROM DISKS ====\n{}",
             busiest(args, "Hash", samples().flat_map(|sample| &sample.partitions)),
             busiest(args, "ID", samples().flat_map(|sample| &sample.buckets)),
             busiest(args, "ID", samples().flat_map(|sample| &sample.keys)),
+            disks(args, &answers.success),
         )
     };
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
+}
+
+fn disks(args: &TopArgs, samples: &BTreeMap<String, TopResp>) -> String {
+    let rate = |count: Option<u64>, show: fn(u64) -> String| {
+        count.map_or("-".to_owned(), |count| show(count.div_ceil(args.seconds.into())))
+    };
+    let rows = samples.iter().map(|(node, TopResp { disk, .. })| {
+        vec![
+            rate(disk.major_faults, |faults| faults.to_string()),
+            rate(disk.bytes, |bytes| Bytes(bytes).to_string()),
+            short(node),
+        ]
+    });
+    table(&["Page faults/s", "Read/s", "Node"], rows)
 }
 
 fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r TopRow>) -> String {

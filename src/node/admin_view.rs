@@ -2,7 +2,7 @@
 
 use super::removed::removed_by;
 use super::view::StoreView;
-use super::{entropy, metrics, operator, peers, workers};
+use super::{entropy, machine, metrics, operator, peers, workers};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::time::interval;
 use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
 use troupe_admin::model::{
-    FreeSpaceResp, ListLargestPartitionsResponse, PartitionConflicts, RepairType, WorkerInfoResp,
+    DiskReadsResp, FreeSpaceResp, ListLargestPartitionsResponse, MemoryResp, PartitionConflicts, RepairType,
+    WorkerInfoResp,
 };
 use troupe_admin::{
     BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
@@ -104,6 +105,15 @@ impl NodeView for StoreView {
         self.trees.clone().refresh(read).boxed()
     }
 
+    fn memory(&self) -> Option<MemoryResp> {
+        let store_bytes = self.trees.latest()?.iter().map(|tree| tree.used_bytes).sum();
+        Some(MemoryResp { store_bytes, limit_bytes: machine::memory_limit_bytes() })
+    }
+
+    fn disk_reads(&self) -> DiskReadsResp {
+        machine::disk_reads()
+    }
+
     fn gauges(&self) -> Vec<Gauge> {
         let mut gauges = vec![
             Gauge {
@@ -112,6 +122,11 @@ impl NodeView for StoreView {
                 value: self.shards.poller_count() as f64,
             },
             Gauge { name: "lanes", help: "Stores, each with a writer.", value: self.stores.lanes() as f64 },
+            Gauge {
+                name: "memory_limit_bytes",
+                help: "The memory that the process may use, page cache included: its cgroup's limit, or the machine's.",
+                value: machine::memory_limit_bytes() as f64,
+            },
         ];
         // An unreadable store has no statistics. Item reads report the error.
         if let Some(trees) = self.trees.latest() {

@@ -22,6 +22,7 @@ mod integrity;
 mod known_peers;
 mod lanes;
 mod last_time;
+mod machine;
 mod metrics;
 mod new_cluster;
 mod operator;

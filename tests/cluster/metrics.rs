@@ -1,4 +1,4 @@
-//! The metrics of traffic between nodes.
+//! The metrics of traffic between nodes, and what nodes report of their machines.
 
 use troupe_harness::{Cluster, wait_until};
 
@@ -14,4 +14,19 @@ fn all_traffic_between_nodes_is_counted() {
         assert_eq!(requests.clone().count(), 6, "{metrics}");
         requests.find(|line| line.ends_with(" 0")).map_or(Ok(()), |line| Err(line.to_owned()))
     });
+}
+
+#[test]
+fn status_shows_the_store_and_the_memory_of_every_node() {
+    let cluster = Cluster::start(2);
+    let limit_bytes = cluster.gauge(1, "memory_limit_bytes");
+    wait_until("both nodes report", || {
+        let status = cluster.admin(0).get("/v2/GetClusterStatus", &[]).expect(200).json();
+        let has_both = |at: usize| {
+            let memory = &status["nodes"][at]["memory"];
+            memory["storeBytes"].as_u64() > Some(0) && memory["limitBytes"] == limit_bytes
+        };
+        if has_both(0) && has_both(1) { Ok(()) } else { Err(status.to_string()) }
+    });
+    assert!(limit_bytes > 1 << 20 && cluster.command(0, &["status"]).contains("Store / memory"));
 }

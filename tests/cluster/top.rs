@@ -32,6 +32,8 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
             _ => return Err(shown),
         }
         assert!(shown.contains("data/warm") && shown.contains(&cluster.credentials.key_id), "{shown}");
+        let (_, disks) = shown.split_once("READS FROM DISKS").unwrap();
+        assert!(cluster.members.iter().all(|member| disks.contains(&member.id[..16])), "{shown}");
         Ok(())
     });
 

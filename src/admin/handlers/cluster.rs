@@ -7,8 +7,9 @@ use crate::model::{
     ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatusResponse,
     LocalGetNodeStatisticsResponse, NodeAssignedRole, NodeResp,
 };
-use crate::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health};
+use crate::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, local};
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::ids::NodeId;
@@ -20,8 +21,8 @@ use troupe_transport::PeerAddr;
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to report their free space. The rest of the status does not depend on them.
-const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long other nodes have to report their free space and their memory. The rest of the status does not depend on them.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -50,7 +51,8 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let (space, findings) = (free_space(admin).await, findings::all(admin).await);
+    let (space, memory) = tokio::join!(free_space(admin), ask_all(admin, &LocalCall::GetMemory));
+    let findings = findings::all(admin).await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let peers = admin.view.peers();
@@ -65,9 +67,9 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
             .into_iter()
             .map(|node| {
                 let draining = held.contains(&node) && !roles.contains_key(&node);
-                let space = space.get(&node).copied();
+                let (space, memory) = (space.get(&node).copied(), memory.get(&node).copied());
                 let node = node_resp(admin, node, roles.get(&node), peers.get(&node));
-                NodeResp { draining, data_partition: space, metadata_partition: space, ..node }
+                NodeResp { draining, data_partition: space, metadata_partition: space, memory, ..node }
             })
             .collect(),
     })
@@ -101,6 +103,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         draining: false,
         data_partition: None,
         metadata_partition: None,
+        memory: None,
     }
 }
 
@@ -120,18 +123,22 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     json(&join_all(outcomes).await)
 }
 
-/// The free disk space of this node and of the nodes that respond.
 async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
+    ask_all(admin, &LocalCall::GetFreeSpace).await
+}
+
+/// The answers of this node and of the nodes that respond in time.
+async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeMap<NodeId, T> {
     let peers = admin.view.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
     let asked = peers.map(|(node, _)| async move {
-        let answer = admin.view.ask(node, LocalCall::GetFreeSpace);
-        match tokio::time::timeout(FREE_SPACE_TIMEOUT, answer).await {
-            Ok(LocalAnswer::Success(space)) => Some((node, serde_json::from_value(space).ok()?)),
-            Ok(LocalAnswer::Error(_)) | Err(_) => None,
-        }
+        Some((node, tokio::time::timeout(PEER_TIMEOUT, admin.view.ask(node, call.clone())).await.ok()?))
     });
-    let own = admin.view.free_space().await.map(|space| (admin.identity.node, space));
-    join_all(asked).await.into_iter().flatten().chain(own).collect()
+    let (of_peers, own) = tokio::join!(join_all(asked), local::answer(admin, call.clone()));
+    let parsed = |(node, answer)| match answer {
+        LocalAnswer::Success(value) => Some((node, serde_json::from_value(value).ok()?)),
+        LocalAnswer::Error(_) => None,
+    };
+    of_peers.into_iter().flatten().chain([(admin.identity.node, own)]).filter_map(parsed).collect()
 }
 
 /// Statistics of the whole cluster, a line each.

@@ -3,7 +3,7 @@ use crate::call::{AdminCall, json};
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
 use crate::model::AcceptDataLossResponse;
-use crate::{Admin, expiry, findings, health};
+use crate::{Admin, expiry, findings, health, local};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -107,6 +107,9 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     );
     for g in admin.view.gauges() {
         gauge(g.name, g.help, g.value);
+    }
+    for counter in local::disk_counters(&*admin.view) {
+        out.counter(&format!("troupe_{}", counter.name), counter.help, counter.value as u64);
     }
     expiry::write(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);

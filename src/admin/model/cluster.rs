@@ -64,6 +64,9 @@ pub struct NodeResp {
     /// The same as `dataPartition`: Troupe uses one disk for both.
     #[serde(default)]
     pub metadata_partition: Option<FreeSpaceResp>,
+    /// Troupe extension: the size of its store, and its memory.
+    #[serde(default)]
+    pub memory: Option<MemoryResp>,
 }
 
 /// The result of connecting to one node.
@@ -82,6 +85,16 @@ pub struct FreeSpaceResp {
     pub available: u64,
     /// Total bytes.
     pub total: u64,
+}
+
+/// A node's store and its memory. The part of the store that does not fit is read from the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MemoryResp {
+    /// Bytes of the store that are in use.
+    pub store_bytes: u64,
+    /// Bytes that the process may use, page cache included: the limit of its cgroup, or the machine's memory.
+    pub limit_bytes: u64,
 }
 
 /// The health of the cluster.

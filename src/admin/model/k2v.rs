@@ -64,6 +64,19 @@ pub struct TopResp {
     pub buckets: Vec<TopRow>,
     /// By access key.
     pub keys: Vec<TopRow>,
+    /// The node's reads from its disk during the sample.
+    #[serde(default)]
+    pub disk: DiskReadsResp,
+}
+
+/// A node's reads from its disk, for clients and for background work. A count is null if the kernel does not report it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskReadsResp {
+    /// Accesses to pages that were not in memory.
+    pub major_faults: Option<u64>,
+    /// Bytes that came from the disk, not from the page cache.
+    pub bytes: Option<u64>,
 }
 
 /// The operations of a partition, a bucket or an access key. An operation is a call, or one element of a batch.

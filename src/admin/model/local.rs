@@ -25,6 +25,8 @@ pub enum LocalCall {
     SetWorkerVariable(WorkerVariable),
     /// The free space on the node's disk.
     GetFreeSpace,
+    /// The size of the node's store, and its memory.
+    GetMemory,
     /// Takes a snapshot and returns its path. This can take long.
     CreateMetadataSnapshot,
     /// Starts, pauses or cancels a repair.

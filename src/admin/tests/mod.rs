@@ -103,6 +103,14 @@ impl NodeView for FixedView {
         Box::pin(std::future::ready(()))
     }
 
+    fn memory(&self) -> Option<crate::model::MemoryResp> {
+        Some(crate::model::MemoryResp { store_bytes: 50, limit_bytes: 20 })
+    }
+
+    fn disk_reads(&self) -> crate::model::DiskReadsResp {
+        crate::model::DiskReadsResp { major_faults: Some(6), bytes: None }
+    }
+
     fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
         let space = self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }));
         Box::pin(std::future::ready(space))

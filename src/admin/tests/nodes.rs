@@ -48,6 +48,7 @@ async fn status_and_health_follow_the_layout() {
         "garageVersion",
         "hostname",
         "lastSeenSecsAgo",
+        "memory",
         "metadataPartition",
         "role",
         "state",
@@ -62,6 +63,8 @@ async fn status_and_health_follow_the_layout() {
     assert_eq!(shown, (&json!(PEER.to_string()), &json!(true), &json!("b:1"), &json!(null)));
     assert_eq!(node["dataPartition"], json!({ "available": 30, "total": 40 }));
     assert_eq!(peer["dataPartition"], json!({ "available": 1, "total": 2 }), "it is asked for it");
+    assert_eq!(node["memory"], json!({ "storeBytes": 50, "limitBytes": 20 }));
+    assert_eq!(peer["memory"], json!(null), "it answers with an error");
 }
 
 /// The kind and the sentence of each finding.
@@ -211,6 +214,8 @@ async fn a_node_reports_its_version_and_statistics() {
     assert!(metrics.contains("# TYPE troupe_pollers gauge\ntroupe_pollers 3\n"), "{metrics}");
     assert!(metrics.contains("troupe_shards_ok 0\n"), "{metrics}");
     assert!(metrics.contains("# TYPE counted counter\ncounted 7\n"), "{metrics}");
+    assert!(metrics.contains(" counter\ntroupe_major_page_faults_total 6\n"), "{metrics}");
+    assert!(!metrics.contains("troupe_disk_read_bytes_total"), "an unknown count is not zero: {metrics}");
     assert!(metrics.contains("cluster_available 0\n"), "{metrics}");
     assert!(metrics.contains("cluster_partitions 1024\n"), "{metrics}");
 }

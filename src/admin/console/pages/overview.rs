@@ -146,6 +146,9 @@ fn node_tile(node: &NodeResp) -> Markup {
                 (usage_bar(disk.total.saturating_sub(disk.available), disk.total))
                 p { small { "Disk: " (size(disk.available)) " free of " (size(disk.total)) } }
             }
+            @if let Some(memory) = node.memory {
+                p { small { "Store: " (size(memory.store_bytes)) } small { "Memory: " (size(memory.limit_bytes)) } }
+            }
             p { small { (role) } small { (cell(node.garage_version.as_deref().unwrap_or_default())) } }
         }
     }
