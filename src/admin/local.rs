@@ -116,8 +116,9 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
 
 /// The counts of reads from the disk that are known. Unlike other gauges, they only grow.
 pub(super) fn disk_counters(view: &dyn NodeView) -> impl Iterator<Item = Gauge> {
-    let DiskReadsResp { major_faults, bytes } = view.disk_reads();
+    let DiskReadsResp { waits, major_faults, bytes } = view.disk_reads();
     let counters = [
+        ("disk_waits_total", "Reads that waited for the disk on the pool of readers.", waits),
         ("major_page_faults_total", "Accesses to pages that were not in memory.", major_faults),
         ("disk_read_bytes_total", "Bytes that came from the disk, not from the page cache.", bytes),
     ];

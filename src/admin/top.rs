@@ -33,6 +33,7 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
     });
     Ok(TopResp {
         disk: DiskReadsResp {
+            waits: rise(|reads| reads.waits),
             major_faults: rise(|reads| reads.major_faults),
             bytes: rise(|reads| reads.bytes),
         },

@@ -48,12 +48,13 @@ fn disks(args: &TopArgs, samples: &BTreeMap<String, TopResp>) -> String {
     };
     let rows = samples.iter().map(|(node, TopResp { disk, .. })| {
         vec![
+            rate(disk.waits, |waits| waits.to_string()),
             rate(disk.major_faults, |faults| faults.to_string()),
             rate(disk.bytes, |bytes| Bytes(bytes).to_string()),
             short(node),
         ]
     });
-    table(&["Page faults/s", "Read/s", "Node"], rows)
+    table(&["Waits/s", "Page faults/s", "Read/s", "Node"], rows)
 }
 
 fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r TopRow>) -> String {

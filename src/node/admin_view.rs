@@ -2,7 +2,7 @@
 
 use super::removed::removed_by;
 use super::view::StoreView;
-use super::{entropy, machine, metrics, operator, peers, workers};
+use super::{disk_reads, entropy, metrics, operator, peers, workers};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -21,6 +21,7 @@ use troupe_admin::{
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
+use troupe_base::machine;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_replication::ReadError;
 use troupe_replication::anti_entropy::CompareNow;
@@ -111,7 +112,7 @@ impl NodeView for StoreView {
     }
 
     fn disk_reads(&self) -> DiskReadsResp {
-        machine::disk_reads()
+        disk_reads::since_start(self.shards.readers().stats())
     }
 
     fn gauges(&self) -> Vec<Gauge> {

@@ -27,6 +27,12 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
         "Seconds that lanes spent on groups of writes, syncs included.",
         seconds,
     );
+    let waited = view.shards.readers().stats().waited.as_secs_f64();
+    out.counter(
+        "troupe_disk_wait_seconds_total",
+        "Seconds that reads spent on the pool of readers, queues included.",
+        waited,
+    );
     let sum = |of: fn(&Commits) -> u64| commits.iter().map(of).sum();
     let mut counter = |name, help, value: u64| out.counter(name, help, value);
     counter("troupe_commit_groups_total", "Groups of writes that became durable.", sum(|c| c.groups));
@@ -48,10 +54,15 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     );
 }
 
-/// Writes the queue lengths of the shards and lanes.
+/// Writes the queue lengths of the readers, shards and lanes.
 fn queues(view: &StoreView, out: &mut Exposition) {
     let (waiting, most) = view.shards.waiting();
     let mut gauge = |name, help, value: usize| out.gauge(name, help, value as f64);
+    gauge(
+        "troupe_disk_waits_in_flight",
+        "Reads that wait for the disk now.",
+        view.shards.readers().stats().in_flight,
+    );
     gauge("troupe_shard_queue", "Requests that are queued in a shard.", waiting);
     gauge("troupe_shard_queue_longest", "Requests in the longest shard queue.", most);
     gauge(

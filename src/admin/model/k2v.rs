@@ -73,6 +73,8 @@ pub struct TopResp {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskReadsResp {
+    /// Reads that the node handed to its pool of readers, so that they could wait for the disk.
+    pub waits: Option<u64>,
     /// Accesses to pages that were not in memory.
     pub major_faults: Option<u64>,
     /// Bytes that came from the disk, not from the page cache.

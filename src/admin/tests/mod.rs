@@ -108,7 +108,7 @@ impl NodeView for FixedView {
     }
 
     fn disk_reads(&self) -> crate::model::DiskReadsResp {
-        crate::model::DiskReadsResp { major_faults: Some(6), bytes: None }
+        crate::model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
     }
 
     fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
