@@ -126,9 +126,6 @@ pub struct StoreConfig {
     pub durability: DurabilitySetting,
     /// How large an LMDB map may grow, in bytes.
     pub map_size_bytes: u64,
-    /// How many LMDB environments the shards are spread over; by default chosen by the node. Fixed once the store
-    /// has been created.
-    pub lanes: Option<NonZeroUsize>,
 }
 
 /// The settings for snapshots of a running node.
@@ -205,7 +202,6 @@ impl Config {
             store: StoreConfig {
                 durability: DurabilitySetting::Commit,
                 map_size_bytes: MAP_SIZE_BYTES_DEFAULT,
-                lanes: None,
             },
             snapshots: SnapshotConfig::default(),
             requests: RequestConfig {

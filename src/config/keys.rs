@@ -78,7 +78,6 @@ pub(super) const KEYS: &[ConfigKey] = &[
     supported("troupe.zone"),
     supported("troupe.capacity"),
     supported("troupe.durability"),
-    supported("troupe.lanes"),
     supported("troupe.http_workers"),
     supported("troupe.connections_max"),
     supported("troupe.shard_workers"),

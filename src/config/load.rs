@@ -145,7 +145,6 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
         store: StoreConfig {
             durability: own.durability.unwrap_or(default.store.durability),
             map_size_bytes: shape.lmdb_map_size.map_or(default.store.map_size_bytes, |size| size.0),
-            lanes: own.lanes.map(|count| count.0),
         },
         snapshots: SnapshotConfig {
             dir: shape.metadata_snapshots_dir.map(|dir| dir.0.into()),

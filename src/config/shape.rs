@@ -75,7 +75,6 @@ pub(super) struct TroupeSection {
     pub(super) zone: Option<Text>,
     pub(super) capacity: Option<CapacityBytes>,
     pub(super) durability: Option<DurabilitySetting>,
-    pub(super) lanes: Option<ThreadCount>,
     pub(super) http_workers: Option<ThreadCount>,
     pub(super) connections_max: Option<Count>,
     pub(super) shard_workers: Option<ThreadCount>,
@@ -120,7 +119,7 @@ pub(super) struct PeerList(pub(super) Vec<PeerAddr>);
 #[derive(Debug, Default)]
 pub(super) struct Flag(pub(super) bool);
 
-/// A number of threads or lanes.
+/// A number of threads.
 #[derive(Debug)]
 pub(super) struct ThreadCount(pub(super) NonZeroUsize);
 
@@ -153,7 +152,7 @@ pub(super) struct Interval(pub(super) Duration);
 /// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay well below that.
 const LIMIT_BYTES_MAX: u64 = 1 << 30;
 
-/// The most threads of one kind, or lanes: one per shard. Each needs a stack and file descriptors, and the system would
+/// The most threads of one kind: one per shard. Each needs a stack and file descriptors, and the system would
 /// run out of those first.
 const THREADS_MAX: usize = SHARD_COUNT;
 

@@ -131,10 +131,13 @@ fn a_value_of_the_wrong_kind_is_an_error_that_says_what_is_expected() {
         "garage.toml:2: `replication_factor` must be a whole number from 1 to 7"
     );
     check_error("bootstrap_peers = [1]", &expected_peers());
-    check_error("[troupe]\nlanes = 0", "garage.toml:4: `troupe.lanes` must be a whole number from 1 to 1024");
     check_error(
-        "[troupe]\nlanes = \"two\"",
-        "garage.toml:4: `troupe.lanes` must be a whole number from 1 to 1024",
+        "[troupe]\nshard_workers = 0",
+        "garage.toml:4: `troupe.shard_workers` must be a whole number from 1 to 1024",
+    );
+    check_error(
+        "[troupe]\nshard_workers = \"two\"",
+        "garage.toml:4: `troupe.shard_workers` must be a whole number from 1 to 1024",
     );
     check_error(
         "rpc_public_addr = 3901",
@@ -233,7 +236,7 @@ fn every_type_of_key_can_come_from_the_environment_which_wins_over_the_file() {
         ("TROUPE_DURABILITY", "relaxed"),
         ("TROUPE_ADMIN__METRICS_REQUIRE_TOKEN", "true"),
         ("GARAGE_ADMIN_TOKEN", "from garage"),
-        ("TROUPE_LANES", ""),
+        ("TROUPE_SHARD_WORKERS", ""),
     ])
     .unwrap();
     assert_eq!(config.metadata_dir, Path::new("/elsewhere"));
@@ -255,7 +258,7 @@ fn settings_are_cleaned_alike_wherever_they_come_from() {
         std::fs::write(&file, text).unwrap();
         let inline = toml::Value::from(text);
         let inline = format!("\u{feff}metadata_dir = '/m'\nreplication_factor = 1\nrpc_secret = {inline}");
-        let variable = minimal(&[("TROUPE_RPC_SECRET", text), ("TROUPE_LANES", "\r")]);
+        let variable = minimal(&[("TROUPE_RPC_SECRET", text), ("TROUPE_SHARD_WORKERS", "\r")]);
         for config in [parse(&inline, &[]), variable, minimal(&[("TROUPE_RPC_SECRET_FILE", &path)])] {
             assert_eq!(config.unwrap().rpc.secret.unwrap().reveal(), "hush", "{text:?}");
         }
@@ -267,8 +270,8 @@ fn our_variable_wins_over_garages_and_a_bad_one_is_named() {
     let config = minimal(&[("GARAGE_ADMIN_TOKEN", "theirs"), ("TROUPE_ADMIN__ADMIN_TOKEN", "ours")]).unwrap();
     assert_eq!(config.admin.admin_token, Some(Secret::new("ours")));
     assert_eq!(
-        minimal(&[("TROUPE_LANES", "many")]).unwrap_err().to_string(),
-        "environment variable TROUPE_LANES: `troupe.lanes` must be a whole number from 1 to 1024"
+        minimal(&[("TROUPE_SHARD_WORKERS", "many")]).unwrap_err().to_string(),
+        "environment variable TROUPE_SHARD_WORKERS: `troupe.shard_workers` must be a whole number from 1 to 1024"
     );
 }
 

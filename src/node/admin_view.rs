@@ -122,7 +122,6 @@ impl NodeView for StoreView {
                 help: "Polls that wait for a change.",
                 value: self.shards.poller_count() as f64,
             },
-            Gauge { name: "lanes", help: "Stores, each with a writer.", value: self.stores.lanes() as f64 },
             Gauge {
                 name: "memory_limit_bytes",
                 help: "The memory that the process may use, page cache included: its cgroup's limit, or the machine's.",

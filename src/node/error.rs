@@ -2,7 +2,6 @@
 
 use super::identity::IdentityError;
 use std::io;
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use troupe_actors::EngineError;
 use troupe_admin::socket::SocketError;
@@ -55,12 +54,6 @@ pub enum NodeError {
     /// `meta new-cluster` was interrupted.
     #[error("{}: `troupe meta new-cluster` was interrupted: run it again", .0.display())]
     NewClusterUnfinished(PathBuf),
-    /// There are more lanes than lane ids.
-    #[error("`lanes` = {lanes} is more than 65535")]
-    TooManyLanes {
-        /// The configured number.
-        lanes: NonZeroUsize,
-    },
     /// More replicas than a layout can name.
     #[error("`replication_factor` is more than 255")]
     ReplicationFactor,

@@ -17,9 +17,8 @@ use troupe_store::lane::actor::{Drain, LaneActor, OnBroken};
 use troupe_store::set::StoreSet;
 use troupe_store::{CommitError, Epoch};
 
-/// The number of environments over which a new node spreads its shards. One commit at a time keeps groups large, and a
-/// disk syncs only one at a time anyway.
-const LANES_DEFAULT: u16 = 1;
+/// The lanes of a new store. One commit at a time keeps groups large, and no benchmark has shown a gain from more.
+const LANES: u16 = 1;
 
 /// Every environment, and the writer of each.
 pub(super) struct Lanes {
@@ -40,12 +39,8 @@ impl Lanes {
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
     ) -> Result<Lanes, NodeError> {
-        let lanes_if_new = match config.lanes {
-            Some(lanes) => u16::try_from(lanes.get()).map_err(|_| NodeError::TooManyLanes { lanes })?,
-            None => LANES_DEFAULT,
-        };
         let options = LanesOptions {
-            lanes_if_new,
+            lanes_if_new: LANES,
             map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
             durability: match config.durability {
                 config::DurabilitySetting::Commit => Durability::Commit,
@@ -55,12 +50,6 @@ impl Lanes {
             fresh_epoch: Epoch(rand::rng().next_u64()),
         };
         let stores = StoreSet::open_all(home, &options)?;
-        if config.lanes.is_some_and(|lanes| lanes.get() != stores.lanes()) {
-            log::warn!(
-                "the store was created with {} lanes, and keeps them: `lanes` has no effect",
-                stores.lanes()
-            );
-        }
         let arbiters = stores.iter().map(|_| vital::arbiter(beats, "lane")).collect::<Result<Vec<_>, _>>()?;
         let start = |(store, arbiter): (&Arc<NodeStore>, &Arbiter)| {
             LaneActor::start_on(&arbiter.handle(), Arc::clone(store) as _, on_broken())

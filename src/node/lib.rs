@@ -53,7 +53,6 @@ use rpc::Rpc;
 use sample::Sample;
 use servers::{K2vPort, UnopenedPort};
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -382,10 +381,10 @@ impl Node {
     }
 }
 
-/// Workers and lanes beyond the first of each kind.
+/// Workers beyond the first of each kind.
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
-    http + shards + config.store.lanes.map_or(1, NonZeroUsize::get) - 3
+    http + shards - 2
 }
 
 impl EngineThreads {

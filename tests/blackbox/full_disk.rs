@@ -65,7 +65,7 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
 /// Regression: each such tombstone adds a row but did not count as growth, so they used up the reserve for deletions.
 #[test]
 fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
-    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")];
+    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     let node = Node::dev_in(Home::new(), &environment);
     let client = node.client();
     client.put("kept", "large", None, vec![b'v'; VALUE_BYTES]).expect(204);
@@ -87,7 +87,7 @@ fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
 /// The holder of a leaked key must not be able to keep it by filling the store.
 #[test]
 fn on_a_full_store_a_key_can_be_revoked() {
-    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")];
+    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     let node = Node::dev_in(Home::new(), &environment);
     let admin = node.admin();
     let bucket = admin.create_bucket("leaky");
@@ -103,7 +103,7 @@ fn on_a_full_store_a_key_can_be_revoked() {
 
 #[test]
 fn a_full_map_refuses_writes_and_nothing_else() {
-    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")];
+    let environment = [("TROUPE_LMDB_MAP_SIZE", "8MiB")];
     check_a_full_store(Node::dev_in(Home::new(), &environment), |home| Node::dev_in(home, &environment));
 }
 
@@ -138,6 +138,6 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
         println!("skipped: mounting a small filesystem takes root; the full map is tried all the same");
         return;
     };
-    let environment = [("TROUPE_LMDB_MAP_SIZE", "1GiB"), ("TROUPE_LANES", "1")];
+    let environment = [("TROUPE_LMDB_MAP_SIZE", "1GiB")];
     check_a_full_store(Node::dev_in(home, &environment), |home| Node::dev_in(home, &environment));
 }

@@ -178,7 +178,6 @@ fn what_no_node_can_run_with_is_refused_with_a_message() {
         ("s3_region", format!("META{k2v}s3_region = \"\"\n")),
         ("http_workers", format!("META{k2v}[troupe]\nhttp_workers = 1000000\n")),
         ("shard_workers", format!("META{k2v}[troupe]\nshard_workers = 1000000\n")),
-        ("lanes", format!("META{k2v}[troupe]\nlanes = 1000000\n")),
     ] {
         let home = Home::new();
         let text = wrong.replace("META", &format!("{}replication_factor = 1\n", meta(&home)));

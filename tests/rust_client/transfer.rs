@@ -297,7 +297,7 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
 
 #[test]
 fn an_import_into_a_full_store_counts_what_was_acknowledged_and_no_more() {
-    let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB"), ("TROUPE_LANES", "1")]);
+    let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB")]);
     let program = Program::at(&node, "full");
     let lines: String = (0..1_000).map(|number| line(&format!("{number:04}"), &"A".repeat(20_000))).collect();
     let ran = program.run_with_input(&["import", "--skip-errors"], lines.as_bytes());

@@ -17,7 +17,7 @@ pub struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads` workers and lanes,
+    /// Raises the soft limit of open files to the hard limit and divides it: first among `threads` workers,
     /// then among connections.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ impl ConnectionLimits {
 /// The limit of open files is too low.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the limit of open files is {limit}, a node with these workers and lanes needs {needed}: raise the hard limit \
+    "the limit of open files is {limit}, a node with these workers needs {needed}: raise the hard limit \
      (`ulimit -Hn`, `LimitNOFILE=`), or configure fewer `http_workers`"
 )]
 pub struct TooFewDescriptors {
