@@ -62,9 +62,12 @@ benchmarks() {
         --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
     "${gateway[@]}" --no-disk-probe --cluster 3 --only insert
     "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
+    "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \
+        --cold-items 2000 --refill-items 2000 --records 2000 | tee -a "$scratch/gateway"
+    python3 -B docs/images/ycsb.py "in memory" <"$scratch/gateway" >/dev/null
     while IFS= read -r why; do
-        skip "the benchmark beside ${why%%: *}" "${why#*: }"
-    done < <(sed -n 's/^skipped: //p' "$scratch/gateway")
+        skip "the benchmark of ${why%%: *}" "${why#*: }"
+    done < <(sed -n 's/^skipped: //p' "$scratch/gateway" | sort -u)
     cargo test --workspace --bench lanes -- --milliseconds 10
     cargo test --workspace --bench lanes -- --milliseconds 10 --sizes 10000
     cargo test --workspace --bench lanes -- --partitions 1000

@@ -4,7 +4,7 @@
 book() {
     local page
     python3 -B docs/images/throughput.py | cmp - docs/images/throughput.svg \
-        || fail "the plot is out of date: run \`python3 docs/images/throughput.py >docs/images/throughput.svg\`"
+        || fail "the plot is out of date: run \`python3 -B docs/images/throughput.py >docs/images/throughput.svg\`"
     for page in $(find docs -name '*.md' ! -name SUMMARY.md -printf '%P\n'); do
         grep -qF "($page)" docs/SUMMARY.md || fail "docs/SUMMARY.md does not list $page"
     done

@@ -4,7 +4,7 @@ use crate::load::{Load, Measured, Order, send_all};
 use crate::node::Node;
 use crate::response::Protocol;
 use crate::server::{ProcessorTime, Server};
-use crate::workload::{Operation, Workload};
+use crate::workload::{Operation, VALUE, Workload};
 use crate::{Options, etcd, k2v, redis};
 
 /// The bare server stores nothing: its speed shows in this many seconds.
@@ -26,6 +26,8 @@ pub(crate) enum Api<'s> {
     Etcd,
     Redis,
 }
+
+pub(crate) type Renderer = Box<dyn Fn(&Operation, &[u8]) -> Vec<u8>>;
 
 /// One workload on one contestant in one round.
 pub(crate) struct Run {
@@ -52,7 +54,7 @@ impl<'s> Contestant<'s> {
     pub(crate) fn prepare(&self, workload: Workload, options: &Options) {
         let batches = workload.stored(options.partitions);
         if !batches.is_empty() && !matches!(self.api, Api::Bare(_)) {
-            send_all(self.server.address, self.protocol(), self.render(batches.into_iter()));
+            send_all(self.server.address, self.protocol(), self.render(batches.into_iter()).into_iter());
             self.server.await_quiet(options.seconds);
         }
     }
@@ -72,7 +74,7 @@ impl<'s> Contestant<'s> {
         let count = workload.request_count(rendered_seconds, options.partitions);
         let requests = self.render((0..count).map(|n| workload.operation(options.partitions, round, n)));
         let (load, processor) = self.server.time(|| {
-            let measured = load.run(self.server.address, requests, order);
+            let measured = load.run(self.server.address, &requests, order);
             // Deferred work, such as a checkpoint, counts for this server and must not slow the next one.
             self.server.await_quiet(load.seconds);
             measured
@@ -80,18 +82,24 @@ impl<'s> Contestant<'s> {
         Run { load, processor }
     }
 
-    fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {
+    /// Makes the request for an operation and the value that it writes. It serves for one measurement.
+    pub(crate) fn renderer(&self) -> Renderer {
         match self.api {
             Api::K2v(node) | Api::Bare(node) => {
                 let client = k2v::Client::new(node);
-                operations.map(|operation| client.request(&operation)).collect()
+                Box::new(move |operation, value| client.request(operation, value))
             }
-            Api::Etcd => operations.map(|operation| etcd::request(&operation)).collect(),
-            Api::Redis => operations.map(|operation| redis::request(&operation)).collect(),
+            Api::Etcd => Box::new(etcd::request),
+            Api::Redis => Box::new(redis::request),
         }
     }
 
-    fn protocol(&self) -> Protocol {
+    pub(crate) fn protocol(&self) -> Protocol {
         if matches!(self.api, Api::Redis) { Protocol::Resp } else { Protocol::Http }
+    }
+
+    fn render(&self, operations: impl Iterator<Item = Operation>) -> Vec<Vec<u8>> {
+        let render = self.renderer();
+        operations.map(|operation| render(&operation, &VALUE)).collect()
     }
 }

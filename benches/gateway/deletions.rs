@@ -14,13 +14,13 @@ pub(crate) fn print(options: &Options, node: &Node) {
     let (address, deleted) = (node.server.address, options.deleted);
     let key = |number: usize| Key { partition: "queue".to_owned(), sort: format!("{number:012}") };
     let batch = |first: usize| Operation::Batch((first..=deleted).take(BATCH).map(key).collect());
-    k2v::store(node, (0..=deleted).step_by(BATCH).map(batch));
+    k2v::store(&node.client(), (0..=deleted).step_by(BATCH).map(batch));
     node.client().delete_batch(&json!([{ "partitionKey": "queue", "end": key(deleted).sort }])).expect(200);
 
     let measure = |partition: &str, is_reverse: bool, body_bytes_min: usize| {
         let search = format!(r#"{{"partitionKey":"{partition}","limit":1,"reverse":{is_reverse}}}"#);
         let request = k2v::Client::new(node).on_bucket("SEARCH", &search);
-        Load { body_bytes_min, ..options.load() }.run(address, vec![request], Order::Repeated)
+        Load { body_bytes_min, ..options.load() }.run(address, &[request], Order::Repeated)
     };
     println!("| `limit=1` | one item, {deleted} deleted | an empty partition | share | p50 ms | p99 ms |");
     println!("|---|---|---|---|---|---|");

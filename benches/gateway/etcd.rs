@@ -3,27 +3,33 @@
 use crate::load::ask;
 use crate::response::Protocol;
 use crate::server::{PATIENCE, Server};
-use crate::workload::{BATCH, Key, Operation, VALUE};
+use crate::workload::{Key, Operation};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use troupe_harness::{Process, free_address, wait_within};
+use std::time::{Duration, Instant};
+use troupe_harness::{Process, free_address};
 
 pub(crate) const PACKAGE: &str = "etcd-server";
 pub(crate) const PROGRAM: &str = "etcd";
 
 /// The largest store that etcd recommends. The batches would fill the default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
+/// The pause between two looks at starting members.
+const START_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts a cluster below `folder`. The load goes to its leader, which is etcd's best case.
-pub(crate) fn start(members: usize, folder: &Path) -> Server {
+///
+/// A shell runs `first` and then becomes the member. Fails if a member ends, as it does without enough memory.
+pub(crate) fn start(members: usize, folder: &Path, first: &str) -> Result<Server, String> {
     let addresses: Vec<_> = (0..members).map(|_| (free_address(), free_address())).collect();
     let peers: Vec<_> =
         addresses.iter().enumerate().map(|(at, (_, peer))| format!("member{at}=http://{peer}")).collect();
     let member = |(at, (client, peer)): (usize, &(SocketAddr, SocketAddr))| {
-        Process::spawn(Command::new(PROGRAM).args([
+        let script = format!("{first}\nexec {PROGRAM} \"$@\"");
+        Process::spawn(Command::new("sh").args(["-c", &script, PROGRAM]).args([
             format!("--name=member{at}"),
             format!("--data-dir={}", folder.join(format!("member{at}")).display()),
             format!("--listen-client-urls=http://{client}"),
@@ -36,23 +42,33 @@ pub(crate) fn start(members: usize, folder: &Path) -> Server {
             "--log-level=error".to_owned(),
         ]))
     };
-    let processes = addresses.iter().enumerate().map(member).collect();
-    let address = wait_within(PATIENCE, "etcd has a leader", || {
-        let mut clients = addresses.iter().map(|(client, _)| *client);
-        clients.find(|client| is_leader(*client)).ok_or_else(|| "no member leads".to_owned())
-    });
-    Server::of(address, processes)
+    let mut processes: Vec<Process> = addresses.iter().enumerate().map(member).collect();
+    let begun = Instant::now();
+    while begun.elapsed() < PATIENCE {
+        if let Some(status) = processes.iter_mut().find_map(Process::has_ended) {
+            return Err(format!("it ended during its start, with {status}"));
+        }
+        if let Some(leader) = addresses.iter().map(|(client, _)| *client).find(|client| is_leader(*client)) {
+            return Ok(Server::of(leader, processes));
+        }
+        std::thread::sleep(START_PAUSE);
+    }
+    Err(format!("it has no leader after {PATIENCE:?}"))
 }
 
 /// A key is the partition key, a slash and the sort key. A batch is a transaction.
-pub(crate) fn request(operation: &Operation) -> Vec<u8> {
+pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     let name = |key: &Key| STANDARD.encode(format!("{}/{}", key.partition, key.sort));
-    let value = STANDARD.encode(VALUE);
+    let value = STANDARD.encode(value);
     let put = |key: &Key| format!(r#"{{"key":"{}","value":"{value}"}}"#, name(key));
     let step = |key: &Key| format!(r#"{{"requestPut":{}}}"#, put(key));
     match operation {
-        Operation::Read(key) => post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key))),
-        Operation::Insert(key) => post("kv/put", &put(key)),
+        Operation::Read(key) | Operation::ReadSiblings(key) => {
+            post("kv/range", &format!(r#"{{"key":"{}"}}"#, name(key)))
+        }
+        Operation::Insert(key) | Operation::SortedInsert(key) | Operation::Update(key, _) => {
+            post("kv/put", &put(key))
+        }
         Operation::Create(key) => {
             let is_absent = format!(r#"{{"key":"{}","target":"CREATE","createRevision":"0"}}"#, name(key));
             post("kv/txn", &format!(r#"{{"compare":[{is_absent}],"success":[{}]}}"#, step(key)))
@@ -61,10 +77,10 @@ pub(crate) fn request(operation: &Operation) -> Vec<u8> {
             let steps: Vec<String> = keys.iter().map(step).collect();
             post("kv/txn", &format!(r#"{{"success":[{}]}}"#, steps.join(",")))
         }
-        Operation::Range(key) => {
+        Operation::Range(key, limit) => {
             // `0` is the character after the slash.
             let (start, end) = (name(key), STANDARD.encode(format!("{}0", key.partition)));
-            post("kv/range", &format!(r#"{{"key":"{start}","range_end":"{end}","limit":{BATCH}}}"#))
+            post("kv/range", &format!(r#"{{"key":"{start}","range_end":"{end}","limit":{limit}}}"#))
         }
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {
             unreachable!("etcd runs only the compared workloads")
@@ -73,7 +89,7 @@ pub(crate) fn request(operation: &Operation) -> Vec<u8> {
 }
 
 fn is_leader(member: SocketAddr) -> bool {
-    ask(member, Protocol::Http, &post("maintenance/status", "{}")).is_ok_and(|(_, body)| {
+    ask(member, Protocol::Http, &post("maintenance/status", "{}")).is_ok_and(|body| {
         let field = |name: &str| body.split(&format!(r#""{name}":""#)).nth(1)?.split('"').next();
         field("leader").is_some_and(|leader| field("member_id") == Some(leader))
     })

@@ -1,19 +1,16 @@
 //! What stored items take of a single node's memory and disk, before and after a compaction.
 
+use crate::files::{self, MIB};
 use crate::node::{self, Node};
 use crate::server::PATIENCE;
 use crate::workload::{BATCH, Key, Operation, VALUE, scrambled};
 use crate::{Options, k2v};
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use troupe_harness::{Home, wait_within};
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "footprint";
 
 const PARTITIONS: usize = 3_000;
-const MIB: f64 = (1 << 20) as f64;
 
 /// Makes the sort key of an item from its number: 16 bytes, after a partition key of 14.
 type SortKey = fn(usize) -> String;
@@ -33,7 +30,7 @@ pub(crate) fn print(options: &Options) {
             let home = Home::for_build(program);
             let folder = home.path().join("node");
             let node = node::start(home);
-            k2v::store(&node, batches(options.items.get(), sort_key));
+            k2v::store(&node.client(), batches(options.items.get(), sort_key));
             let busy_bytes = node.server.anonymous_bytes();
             stores.push((format!("{build}, {order} keys"), folder, node, busy_bytes));
         }
@@ -49,9 +46,8 @@ pub(crate) fn print(options: &Options) {
     for (name, folder, node, busy_bytes) in stores {
         node.server.await_quiet(options.rest_seconds);
         let memory = [busy_bytes, node.server.anonymous_bytes()].map(size).join(" | ");
-        let data_bytes = || disk_bytes(&folder, &|file| !file.ends_with("journal"));
-        let (steady, journal_bytes) = (data_bytes(), disk_bytes(&folder, &|file| file.ends_with("journal")));
-        let compacted = compact(node).map(|_restarted| size(data_bytes()));
+        let (steady, journal_bytes) = (files::data_bytes(&folder), files::journal_bytes(&folder));
+        let compacted = compact(node).map(|_restarted| size(files::data_bytes(&folder)));
         let compacted = compacted.unwrap_or_else(|error| format!("failed: {error}"));
         println!("| {name} | {memory} | {} | {compacted} | {:.0} MiB |", size(steady), journal_bytes / MIB);
     }
@@ -82,18 +78,4 @@ fn compact(node: Node) -> Result<Node, String> {
         if workers.contains("compact: ") { Err(workers) } else { Ok(()) }
     });
     Ok(node::start(node.stop()))
-}
-
-/// The blocks of the files below `folder` that `counts`.
-fn disk_bytes(folder: &Path, counts: &dyn Fn(&Path) -> bool) -> f64 {
-    let of_entry = |entry: std::io::Result<fs::DirEntry>| {
-        let path = entry.expect("an entry").path();
-        let about = fs::symlink_metadata(&path).expect("the file is there");
-        if about.is_dir() {
-            disk_bytes(&path, counts)
-        } else {
-            (u64::from(counts(&path)) * about.blocks() * 512) as f64
-        }
-    };
-    fs::read_dir(folder).expect("the folder can be read").map(of_entry).sum()
 }

@@ -2,12 +2,11 @@
 
 use crate::load::send_all;
 use crate::node::Node;
-use crate::response::Protocol;
-use crate::workload::{BATCH, Key, Operation, VALUE};
+use crate::response::{Protocol, Response, header};
+use crate::workload::{Key, Operation, VALUE};
 use troupe_harness::{RawSigner, Request, base64};
 
-/// Batches that are rendered at a time while a store is filled: 80 MB.
-const STORED_BATCHES_MAX: usize = 2_000;
+const TOKEN: &str = "x-garage-causality-token";
 
 /// Renders requests for one node. Their signatures expire, so a client serves for one measurement.
 pub(crate) struct Client {
@@ -18,28 +17,41 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(node: &Node) -> Client {
-        Client { node: node.client(), signer: RawSigner::new(&node.credentials) }
+        Client::of(node.client())
+    }
+
+    pub(crate) fn of(node: troupe_harness::Client) -> Client {
+        Client { signer: RawSigner::new(&node.credentials), node }
     }
 
     /// For a replacement or a PollItem, this writes the item first, so that it exists or to get an outdated token.
-    pub(crate) fn request(&self, operation: &Operation) -> Vec<u8> {
+    pub(crate) fn request(&self, operation: &Operation, value: &[u8]) -> Vec<u8> {
         match operation {
             Operation::Read(key) => self.render(self.on_item("GET", key), "application/octet-stream"),
-            Operation::Insert(key) => self.render(self.insert(key), "*/*"),
-            Operation::Create(key) => self.render(self.insert(key).with("if-none-match", "*"), "*/*"),
+            Operation::ReadSiblings(key) => {
+                self.render(self.on_item("GET", key), "application/octet-stream, application/json")
+            }
+            Operation::Insert(key) | Operation::SortedInsert(key) => {
+                self.render(self.insert(key, value), "*/*")
+            }
+            Operation::Update(key, token) => {
+                let token = token.as_deref().expect("a read came first");
+                self.render(self.insert(key, value).with(TOKEN, token), "*/*")
+            }
+            Operation::Create(key) => self.render(self.insert(key, value).with("if-none-match", "*"), "*/*"),
             Operation::Replace(key) => {
                 self.write(key);
-                self.render(self.insert(key).with("if-match", "*"), "*/*")
+                self.render(self.insert(key, value).with("if-match", "*"), "*/*")
             }
             Operation::Batch(keys) | Operation::SortedBatch(keys) => {
-                let value = base64(VALUE);
+                let value = base64(value);
                 let item = |Key { partition, sort }: &Key| {
                     format!(r#"{{"pk":"{partition}","sk":"{sort}","ct":null,"v":"{value}"}}"#)
                 };
                 self.on_bucket("POST", &keys.iter().map(item).collect::<Vec<_>>().join(","))
             }
-            Operation::Range(Key { partition, sort }) => {
-                let search = format!(r#"{{"partitionKey":"{partition}","start":"{sort}","limit":{BATCH}}}"#);
+            Operation::Range(Key { partition, sort }, limit) => {
+                let search = format!(r#"{{"partitionKey":"{partition}","start":"{sort}","limit":{limit}}}"#);
                 self.on_bucket("SEARCH", &search)
             }
             Operation::PollItem(key) => {
@@ -74,15 +86,15 @@ impl Client {
     pub(crate) fn knows_conditions(&self) -> bool {
         let key = Key { partition: "conditions".to_owned(), sort: "probe".to_owned() };
         self.write(&key);
-        self.node.call(self.insert(&key).with("if-none-match", "*")).status == 412
+        self.node.call(self.insert(&key, &VALUE).with("if-none-match", "*")).status == 412
     }
 
     fn write(&self, key: &Key) {
-        self.node.exchange(&self.signer.sign(self.insert(key)));
+        self.node.exchange(&self.signer.sign(self.insert(key, &VALUE)));
     }
 
-    fn insert(&self, key: &Key) -> Request {
-        self.on_item("PUT", key).with_body(VALUE)
+    fn insert(&self, key: &Key, value: &[u8]) -> Request {
+        self.on_item("PUT", key).with_body(value)
     }
 
     fn on_item(&self, method: &str, key: &Key) -> Request {
@@ -95,12 +107,16 @@ impl Client {
     }
 }
 
-/// Sends any number of batches to a node.
-pub(crate) fn store(node: &Node, batches: impl Iterator<Item = Operation>) {
-    let mut batches = batches.peekable();
-    while batches.peek().is_some() {
-        let client = Client::new(node);
-        let requests = batches.by_ref().take(STORED_BATCHES_MAX).map(|batch| client.request(&batch));
-        send_all(node.server.address, Protocol::Http, requests.collect());
-    }
+/// Sends any number of batches to a node, with [`VALUE`] in every item.
+pub(crate) fn store(node: &troupe_harness::Client, batches: impl Iterator<Item = Operation>) {
+    send_all(
+        node.addr,
+        Protocol::Http,
+        batches.map(|batch| Client::of(node.clone()).request(&batch, &VALUE)),
+    );
+}
+
+/// The causality token of a read.
+pub(crate) fn token(response: &Response<'_>) -> Option<String> {
+    header(response.head, TOKEN).map(str::to_owned)
 }

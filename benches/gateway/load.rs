@@ -1,19 +1,22 @@
-//! A load generator that costs little: one thread, ready-made requests, one request in flight per connection.
+//! A load generator that costs little: one thread, and one request in flight per connection.
 
-use crate::response::Protocol;
+use crate::response::{Protocol, Response};
+use crate::server::PATIENCE;
+use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
-use std::io;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// More than the longest response.
+/// More than most responses.
 const BUFFER_BYTES: usize = 128 << 10;
 const STORING_CONNECTIONS: usize = 16;
-/// Storing ends with its last request, long before this.
-const STORING_SECONDS_MAX: f64 = 86_400.0;
+/// A server may refuse a batch while it is behind. Storing repeats it after this pause, for [`PATIENCE`] at most.
+const STORING_PAUSE: Duration = Duration::from_millis(100);
+/// The length of a load that ends by itself, long before this.
+pub(crate) const UNLIMITED_SECONDS: f64 = 86_400.0;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Load {
@@ -21,11 +24,13 @@ pub(crate) struct Load {
     pub(crate) connections: usize,
     pub(crate) seconds: f64,
     pub(crate) warm_up_seconds: f64,
+    /// A connection waits this long after each operation.
+    pub(crate) pause: Duration,
     /// A shorter answer was not the answer.
     pub(crate) body_bytes_min: usize,
 }
 
-/// How the connections go through the requests.
+/// How the connections go through ready-made requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     /// Each request is sent once. The measurement ends early if they run out.
@@ -36,74 +41,150 @@ pub(crate) enum Order {
     Own,
 }
 
+/// Why an operation was not counted.
+#[derive(Debug)]
+pub(crate) enum Uncounted {
+    /// There are no more operations. The connection ends.
+    Finished,
+    /// The answer was an error, or too short. The connection goes on.
+    Refused(String),
+    /// The connection ends.
+    Broken(io::Error),
+}
+
 pub(crate) struct Measured {
-    /// All requests, including those of the warm-up.
+    /// All operations, including those of the warm-up.
     pub(crate) requests: usize,
+    /// The rate and the latencies are those of the operations that succeeded.
     pub(crate) per_second: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
     pub(crate) p999_ms: f64,
+    pub(crate) failures: Failures,
 }
 
-struct Shared {
-    load: Load,
-    requests: Vec<Vec<u8>>,
-    order: Order,
-    sent: Cell<usize>,
+/// Shown as a remark behind a figure, which is empty if nothing failed.
+#[derive(Default)]
+pub(crate) struct Failures {
+    count: usize,
+    first: Option<String>,
+}
+
+pub(crate) struct Connection {
+    /// From 0, among the connections of a load.
+    number: usize,
+    protocol: Protocol,
+    stream: TcpStream,
+    buffer: Vec<u8>,
+}
+
+/// What the connections of a load have done.
+struct Tally {
     begin: Instant,
     end: Instant,
-    latencies: RefCell<Vec<u32>>,
+    operations: Cell<usize>,
+    latencies_micros: RefCell<Vec<u32>>,
+    failures: RefCell<Failures>,
 }
 
 impl Load {
-    /// Sends the requests, and measures what is answered after the warm-up. Panics if a request fails.
-    pub(crate) fn run(self, address: SocketAddr, requests: Vec<Vec<u8>>, order: Order) -> Measured {
+    /// Sends ready-made requests, and measures what is answered after the warm-up. Panics if a request fails.
+    pub(crate) fn run(self, address: SocketAddr, requests: &[Vec<u8>], order: Order) -> Measured {
+        self.try_run(address, requests, order).without_failures()
+    }
+
+    /// Like [`Load::run`], but counts the failures.
+    pub(crate) fn try_run(self, address: SocketAddr, requests: &[Vec<u8>], order: Order) -> Measured {
+        let sent = Cell::new(0);
+        self.drive(address, &async |connection| {
+            let n = sent.replace(sent.get() + 1);
+            let request = match order {
+                Order::Once => requests.get(n).ok_or(Uncounted::Finished)?,
+                Order::Repeated => &requests[n % requests.len()],
+                Order::Own => &requests[connection.number],
+            };
+            connection.call(request, self.body_bytes_min).await.map(drop)
+        })
+    }
+
+    /// Repeats an operation of one or more calls on every connection, and measures those that end after the warm-up.
+    pub(crate) fn drive(
+        self,
+        address: SocketAddr,
+        operation: &impl AsyncFn(&mut Connection) -> Result<(), Uncounted>,
+    ) -> Measured {
         let begin = Instant::now() + Duration::from_secs_f64(self.warm_up_seconds);
         let end = begin + Duration::from_secs_f64(self.seconds);
-        let (sent, latencies) = Default::default();
-        let shared = Rc::new(Shared { load: self, requests, order, sent, begin, end, latencies });
-        tokio::task::LocalSet::new().block_on(&runtime(), async {
-            let start = |number| tokio::task::spawn_local(connection(address, number, Rc::clone(&shared)));
-            let tasks: Vec<_> = (0..self.connections).map(start).collect();
-            for task in tasks {
-                task.await.expect("a connection works");
+        let (operations, latencies_micros, failures) = Default::default();
+        let tally = Tally { begin, end, operations, latencies_micros, failures };
+        runtime().block_on(async {
+            let all = join_all((0..self.connections).map(async |number| {
+                if let Err(error) = self.repeat(address, number, operation, &tally).await {
+                    tally.failures.borrow_mut().add(error.to_string());
+                }
+            }));
+            // The connections are one task, whose budget would interrupt them.
+            let all = tokio::task::unconstrained(all);
+            if tokio::time::timeout_at((end + PATIENCE).into(), all).await.is_err() {
+                tally.failures.borrow_mut().add("no answer".to_owned());
             }
         });
-        let elapsed = Instant::now().min(end).saturating_duration_since(begin).as_secs_f64();
-        let mut latencies = shared.latencies.take();
-        latencies.sort_unstable();
-        let at = |share: f64| {
-            let place = (latencies.len() as f64 * share) as usize;
-            latencies.get(place).map_or(f64::NAN, |&micros| f64::from(micros) / 1000.0)
-        };
-        Measured {
-            requests: shared.sent.get(),
-            per_second: latencies.len() as f64 / elapsed,
-            p50_ms: at(0.5),
-            p99_ms: at(0.99),
-            p999_ms: at(0.999),
+        tally.measured()
+    }
+
+    async fn repeat(
+        self,
+        address: SocketAddr,
+        number: usize,
+        operation: &impl AsyncFn(&mut Connection) -> Result<(), Uncounted>,
+        tally: &Tally,
+    ) -> io::Result<()> {
+        let mut connection = Connection::open(address, self.protocol, number).await?;
+        loop {
+            let started = Instant::now();
+            if started >= tally.end {
+                return Ok(());
+            }
+            match operation(&mut connection).await {
+                Ok(()) => tally.succeed(started),
+                Err(Uncounted::Refused(answer)) => tally.failures.borrow_mut().add(answer),
+                Err(Uncounted::Finished) => return Ok(()),
+                Err(Uncounted::Broken(error)) => return Err(error),
+            }
+            tally.operations.update(|count| count + 1);
+            if !self.pause.is_zero() {
+                tokio::time::sleep(self.pause).await;
+            }
         }
     }
 }
 
-/// Sends each request once, without measuring.
-pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: Vec<Vec<u8>>) {
-    let (connections, seconds) = (STORING_CONNECTIONS, STORING_SECONDS_MAX);
-    let load = Load { protocol, connections, seconds, warm_up_seconds: 0.0, body_bytes_min: 0 };
-    load.run(address, requests, Order::Once);
+/// Sends each request until it succeeds. The requests are made while the server works on earlier ones.
+pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: impl Iterator<Item = Vec<u8>>) {
+    let (connections, seconds, pause) = (STORING_CONNECTIONS, UNLIMITED_SECONDS, Duration::ZERO);
+    let load = Load { protocol, connections, seconds, warm_up_seconds: 0.0, pause, body_bytes_min: 0 };
+    let requests = RefCell::new(requests);
+    let measured = load.drive(address, &async |connection| {
+        let request = requests.borrow_mut().next().ok_or(Uncounted::Finished)?;
+        let begun = Instant::now();
+        while let Err(failure) = connection.call(&request, 0).await {
+            let is_busy =
+                matches!(&failure, Uncounted::Refused(answer) if answer.starts_with("HTTP/1.1 503"));
+            assert!(is_busy && begun.elapsed() < PATIENCE, "{address} does not store a batch: {failure:?}");
+            tokio::time::sleep(STORING_PAUSE).await;
+        }
+        Ok(())
+    });
+    measured.without_failures();
 }
 
-/// Sends one request on a new connection, and returns the head and the body of its response.
-pub(crate) fn ask(address: SocketAddr, protocol: Protocol, request: &[u8]) -> io::Result<(String, String)> {
+/// Sends one request on a new connection, and returns the body of its response.
+pub(crate) fn ask(address: SocketAddr, protocol: Protocol, request: &[u8]) -> Result<String, Uncounted> {
     runtime().block_on(async {
-        let (mut stream, mut buffer) = (TcpStream::connect(address).await?, Vec::new());
-        stream.write_all(request).await?;
-        loop {
-            receive(&mut stream, &mut buffer).await?;
-            if let Some(response) = protocol.parse(&buffer) {
-                return Ok((response.head.to_owned(), String::from_utf8_lossy(response.body).into_owned()));
-            }
-        }
+        let mut connection = Connection::open(address, protocol, 0).await.map_err(Uncounted::Broken)?;
+        let answered = tokio::time::timeout(PATIENCE, connection.call(request, 0)).await;
+        let response = answered.map_err(|elapsed| Uncounted::Broken(elapsed.into()))??;
+        Ok(String::from_utf8_lossy(response.body).into_owned())
     })
 }
 
@@ -117,44 +198,88 @@ pub(crate) fn median(values: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
-async fn connection(address: SocketAddr, number: usize, shared: Rc<Shared>) {
-    let Shared { load, requests, order, .. } = &*shared;
-    let mut stream = TcpStream::connect(address).await.expect("the server accepts");
-    stream.set_nodelay(true).expect("TCP_NODELAY");
-    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-    loop {
-        let (n, started) = (shared.sent.get(), Instant::now());
-        if started >= shared.end || (*order == Order::Once && n >= requests.len()) {
-            return;
-        }
-        shared.sent.set(n + 1);
-        let request = &requests[if *order == Order::Own { number } else { n % requests.len() }];
-        stream.write_all(request).await.expect("the server reads");
-        buffer.clear();
-        let response = loop {
-            receive(&mut stream, &mut buffer).await.expect("the server answers");
-            if let Some(response) = load.protocol.parse(&buffer) {
-                break response;
+impl Connection {
+    /// Succeeds if the response is a success, and its body has at least `body_bytes_min`.
+    pub(crate) async fn call(
+        &mut self,
+        request: &[u8],
+        body_bytes_min: usize,
+    ) -> Result<Response<'_>, Uncounted> {
+        self.stream.write_all(request).await.map_err(Uncounted::Broken)?;
+        self.buffer.clear();
+        let (head_bytes, is_success) = loop {
+            if self.stream.read_buf(&mut self.buffer).await.map_err(Uncounted::Broken)? == 0 {
+                return Err(Uncounted::Broken(io::ErrorKind::UnexpectedEof.into()));
+            }
+            if let Some(response) = self.protocol.parse(&self.buffer) {
+                break (response.head.len(), response.is_success);
             }
         };
-        assert!(
-            response.is_success && response.body.len() >= load.body_bytes_min,
-            "request {n} to {address} was answered: {}{}",
-            response.head,
-            String::from_utf8_lossy(response.body),
-        );
-        let ended = Instant::now();
-        if ended >= shared.begin && ended < shared.end {
-            let micros = u32::try_from((ended - started).as_micros()).unwrap_or(u32::MAX);
-            shared.latencies.borrow_mut().push(micros);
+        let (head, body) = self.buffer.split_at(head_bytes);
+        let head = std::str::from_utf8(head).expect("a head is text");
+        if is_success && body.len() >= body_bytes_min {
+            return Ok(Response { head, body, is_success });
         }
+        let status = head.lines().next().unwrap_or_default();
+        Err(Uncounted::Refused(format!("{status} {}", String::from_utf8_lossy(body).trim())))
+    }
+
+    async fn open(address: SocketAddr, protocol: Protocol, number: usize) -> io::Result<Connection> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Connection { number, protocol, stream, buffer: Vec::with_capacity(BUFFER_BYTES) })
     }
 }
 
-async fn receive(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<()> {
-    match stream.read_buf(buffer).await? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(()),
+impl Measured {
+    fn without_failures(self) -> Measured {
+        assert!(self.failures.is_empty(), "the server does not serve{}", self.failures);
+        self
+    }
+}
+
+impl Failures {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    fn add(&mut self, failure: String) {
+        self.count += 1;
+        self.first.get_or_insert(failure);
+    }
+}
+
+impl fmt::Display for Failures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.first.iter().try_for_each(|first| write!(f, " ({} failed, the first with: {first})", self.count))
+    }
+}
+
+impl Tally {
+    fn succeed(&self, started: Instant) {
+        let ended = Instant::now();
+        if ended >= self.begin && ended < self.end {
+            let micros = u32::try_from((ended - started).as_micros()).unwrap_or(u32::MAX);
+            self.latencies_micros.borrow_mut().push(micros);
+        }
+    }
+
+    fn measured(self) -> Measured {
+        let elapsed = Instant::now().min(self.end).saturating_duration_since(self.begin).as_secs_f64();
+        let mut latencies = self.latencies_micros.take();
+        latencies.sort_unstable();
+        let at = |share: f64| {
+            let place = (latencies.len() as f64 * share) as usize;
+            latencies.get(place).map_or(f64::NAN, |&micros| f64::from(micros) / 1000.0)
+        };
+        Measured {
+            requests: self.operations.get(),
+            per_second: latencies.len() as f64 / elapsed.max(f64::MIN_POSITIVE),
+            p50_ms: at(0.5),
+            p99_ms: at(0.99),
+            p999_ms: at(0.999),
+            failures: self.failures.take(),
+        }
     }
 }
 

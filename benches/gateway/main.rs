@@ -6,11 +6,15 @@
 //! `-- --help` says what else it measures.
 
 mod bare;
+mod cgroup;
+mod cleanup;
+mod cold;
 mod contestant;
 mod debian;
 mod deletions;
 mod disk;
 mod etcd;
+mod files;
 mod footprint;
 mod idle;
 mod k2v;
@@ -18,13 +22,19 @@ mod load;
 mod node;
 mod polls;
 mod redis;
+mod refill;
 mod response;
 mod server;
+mod shape;
+mod slow_disk;
 mod table;
 mod workload;
+mod ycsb;
+mod zipfian;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser};
 use clap::{Parser, ValueEnum};
+use cleanup::Cleanup;
 use contestant::{Api, Contestant};
 use load::Load;
 use node::Node;
@@ -96,6 +106,24 @@ struct Options {
     /// Deleted items in the queue of `deletions`
     #[arg(long, value_name = "ITEMS", default_value_t = 200_000)]
     deleted: usize,
+    /// Seconds of one measurement of `cold` and `ycsb`, which have no rounds
+    #[arg(long = "span", value_name = "SECONDS", default_value_t = 5.0)]
+    span_seconds: f64,
+    /// Memory of a cold server in `cold` and `ycsb`, with its page cache
+    #[arg(long = "memory", value_name = "MIB", default_value_t = 400)]
+    memory_mib: u64,
+    /// Items that `cold` stores on a single node
+    #[arg(long, value_name = "ITEMS", default_value = "4000000")]
+    cold_items: NonZeroUsize,
+    /// Items that `refill` stores on three nodes
+    #[arg(long, value_name = "ITEMS", default_value = "1000000")]
+    refill_items: NonZeroUsize,
+    /// Items in a partition; `cold` and `refill` measure each of these, and `ycsb` the first
+    #[arg(long, value_name = "ITEMS", value_delimiter = ',', default_value = "1000,1")]
+    partition_items: Vec<NonZeroUsize>,
+    /// Records of 1,000 bytes that `ycsb` stores
+    #[arg(long, value_name = "COUNT", default_value = "1000000")]
+    records: NonZeroUsize,
     /// Do not measure the disk's own speed first
     #[arg(long = "no-disk-probe")]
     skips_disk_probe: bool,
@@ -109,7 +137,11 @@ struct Options {
 
 impl Options {
     fn includes(&self, workload: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| only.iter().any(|name| name == workload))
+        self.only.is_none() || self.names(workload)
+    }
+
+    fn names(&self, workload: &str) -> bool {
+        self.only.iter().flatten().any(|name| name == workload)
     }
 
     fn is_single(&self) -> bool {
@@ -127,8 +159,15 @@ impl Options {
             connections: CONNECTIONS,
             seconds: self.seconds,
             warm_up_seconds: (self.seconds * WARM_UP_SHARE).min(WARM_UP_SECONDS_MAX),
+            pause: Duration::ZERO,
             body_bytes_min: 0,
         }
+    }
+
+    /// The load of a measurement that has no rounds.
+    fn span(&self) -> Load {
+        let warm_up_seconds = (self.span_seconds * WARM_UP_SHARE).min(WARM_UP_SECONDS_MAX);
+        Load { seconds: self.span_seconds, warm_up_seconds, ..self.load() }
     }
 }
 
@@ -142,6 +181,9 @@ fn workloads() -> PossibleValuesParser {
             "Memory and disk of a single node with 30-byte keys in 3,000 partitions, also after a compaction; \
              with a cluster, only if named",
         ),
+        (cold::NAME, "A single node whose store is larger than its memory; only if named"),
+        (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
+        (ycsb::NAME, "YCSB's workloads A to F on a single node, in memory and cold; only if named"),
     ];
     let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
     PossibleValuesParser::new(
@@ -155,17 +197,31 @@ fn main() {
         return bare::serve(port_file);
     }
     // The folder outlives every server, also when a panic unwinds.
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("a temporary folder").keep();
+    let _removal = Cleanup::of(r#"rm -rf --one-file-system "$1""#, &folder);
+    tempfile::env::override_temp_dir(&folder).expect("nothing else has chosen the temporary folder");
     if !options.skips_disk_probe {
-        disk::probe(folder.path()).expect("the disk can be written to");
+        disk::probe(&folder).expect("the disk can be written to");
     }
-    compare(&options, folder.path());
+    let apart = [cold::NAME, refill::NAME, ycsb::NAME];
+    if options.only.as_ref().is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str()))) {
+        compare(&options, &folder);
+    }
     let includes = |name| options.includes(name) && (options.is_single() || options.only.is_some());
     if includes(polls::NAME) {
         polls::print(&options);
     }
     if includes(footprint::NAME) {
         footprint::print(&options);
+    }
+    if options.names(cold::NAME) {
+        cold::print(&options);
+    }
+    if options.names(refill::NAME) {
+        refill::print(&options);
+    }
+    if options.names(ycsb::NAME) {
+        ycsb::print(&options, &folder);
     }
 }
 
@@ -183,7 +239,10 @@ fn compare(options: &Options, folder: &Path) {
     nodes.extend(options.against.iter().map(|program| (OTHER_BUILD, start(program))));
     if let Some(items) = options.stored {
         for node in std::iter::once(&own).chain(nodes.iter().map(|(_, node)| node)) {
-            k2v::store(node, (0..items.div_ceil(BATCH)).map(|n| workload::filling(options.partitions, n)));
+            k2v::store(
+                &node.client(),
+                (0..items.div_ceil(BATCH)).map(|n| workload::filling(options.partitions, n)),
+            );
             node.server.await_quiet(options.rest_seconds);
         }
         nodes.push(("empty store", start(&options.program)));
@@ -214,7 +273,11 @@ fn start_others(options: &Options, folder: &Path) -> Vec<(&'static str, Api<'sta
     let mut others = Vec::new();
     if debian::provide(etcd::PACKAGE, etcd::PROGRAM) {
         let members = options.cluster.map_or(1, NonZeroUsize::get);
-        others.push(("etcd", Api::Etcd, etcd::start(members, &folder.join("etcd"))));
+        others.push((
+            "etcd",
+            Api::Etcd,
+            etcd::start(members, &folder.join("etcd"), "").expect("etcd starts"),
+        ));
     }
     // Redis acknowledges a write before its replicas have it, so its cluster is no comparison.
     if options.is_single() && debian::provide(redis::PACKAGE, redis::PROGRAM) {

@@ -1,5 +1,6 @@
 //! A durable node, or the first node of a cluster with three replicas of everything.
 
+use crate::cgroup::MemoryLimit;
 use crate::server::Server;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -20,6 +21,11 @@ impl Node {
     /// For single calls, outside of a measurement.
     pub(crate) fn client(&self) -> Client {
         Client::new(self.server.address, self.credentials.clone(), &self.bucket)
+    }
+
+    /// Stops a node that the benchmark started, and returns its folder.
+    pub(crate) fn stop(self) -> Home {
+        self.started.expect("the benchmark started it").stop()
     }
 }
 
@@ -42,16 +48,26 @@ pub(crate) fn start(home: Home) -> Node {
     measured(|environment| troupe_harness::Node::dev_in(home, environment))
 }
 
+/// Starts `troupe dev` within a limit.
+pub(crate) fn start_within(home: Home, limit: &MemoryLimit) -> Node {
+    // The shell inherits the other variables.
+    measured(|_| troupe_harness::Node::dev_under(home, &format!("export RUST_LOG=error; {}", limit.entry())))
+}
+
 pub(crate) fn start_cluster(program: &Path, nodes: usize) -> Node {
     measured(|environment| Cluster::start_at_once(program, nodes, "", environment).lend(0))
 }
 
 /// Nodes log only errors, and take their other settings from the benchmark's `TROUPE_` variables.
-fn measured(start: impl FnOnce(&[(&str, &str)]) -> troupe_harness::Node) -> Node {
+pub(crate) fn with_environment<T>(start: impl FnOnce(&[(&str, &str)]) -> T) -> T {
     let settings: Vec<_> = std::env::vars().filter(|(name, _)| name.starts_with("TROUPE_")).collect();
     let settings = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    start(&settings.chain([("RUST_LOG", "error")]).collect::<Vec<_>>())
+}
+
+fn measured(start: impl FnOnce(&[(&str, &str)]) -> troupe_harness::Node) -> Node {
     let begun = Instant::now();
-    let node = start(&settings.chain([("RUST_LOG", "error")]).collect::<Vec<_>>());
+    let node = with_environment(start);
     let mut server = Server::of(node.addr, Vec::new());
     server.pids.extend(node.cluster_nodes().map(troupe_harness::Node::pid));
     Node {

@@ -18,7 +18,7 @@ const ACCEPTED: Duration = Duration::from_secs(2);
 pub(crate) fn print(options: &Options) {
     // A node that served nothing else has no freed memory to wait in.
     let node = node::start(Home::for_build(&options.program));
-    k2v::store(&node, Workload::Read.stored(1).into_iter());
+    k2v::store(&node.client(), Workload::Read.stored(1).into_iter());
     let request = k2v::Client::new(&node).poll(&Workload::Read.stored_key(0, 0));
     let before = node.server.anonymous_bytes();
     let open = |_| {

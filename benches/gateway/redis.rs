@@ -3,7 +3,7 @@
 use crate::load::ask;
 use crate::response::Protocol;
 use crate::server::{PATIENCE, Server};
-use crate::workload::{BATCH, Key, Operation, VALUE};
+use crate::workload::{Key, Operation};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use troupe_harness::{Process, free_address, wait_within};
@@ -25,26 +25,28 @@ pub(crate) fn start(folder: &Path) -> Server {
     );
     let ping = command("PING", []);
     wait_within(PATIENCE, "Redis answers", || {
-        ask(address, Protocol::Resp, &ping).map_err(|error| error.to_string())
+        ask(address, Protocol::Resp, &ping).map_err(|error| format!("{error:?}"))
     });
     Server::of(address, vec![process])
 }
 
 /// Items are plain keys, which have no order. Only those that ranges read are members of a sorted set.
-pub(crate) fn request(operation: &Operation) -> Vec<u8> {
+pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     let name = |key: &Key| format!("{}/{}", key.partition, key.sort).into_bytes();
-    let item = |key: &Key| [name(key), VALUE.to_vec()];
+    let item = |key: &Key| [name(key), value.to_vec()];
+    let add_sorted = |keys: &[Key]| {
+        let members = keys.iter().flat_map(|key| ["0".into(), [key.sort.as_bytes(), value].concat()]);
+        command("ZADD", std::iter::once(keys[0].partition.clone().into_bytes()).chain(members))
+    };
     match operation {
-        Operation::Read(key) => command("GET", [name(key)]),
-        Operation::Insert(key) => command("SET", item(key)),
-        Operation::Create(key) => command("SET", [name(key), VALUE.to_vec(), "NX".into()]),
+        Operation::Read(key) | Operation::ReadSiblings(key) => command("GET", [name(key)]),
+        Operation::Insert(key) | Operation::Update(key, _) => command("SET", item(key)),
+        Operation::Create(key) => command("SET", [name(key), value.to_vec(), "NX".into()]),
         Operation::Batch(keys) => command("MSET", keys.iter().flat_map(item)),
-        Operation::SortedBatch(keys) => {
-            let members = keys.iter().flat_map(|key| ["0".into(), [key.sort.as_bytes(), &VALUE].concat()]);
-            command("ZADD", std::iter::once(keys[0].partition.clone().into_bytes()).chain(members))
-        }
-        Operation::Range(Key { partition, sort }) => {
-            let words = [partition, &format!("[{sort}"), "+", "LIMIT", "0", &BATCH.to_string()];
+        Operation::SortedInsert(key) => add_sorted(std::slice::from_ref(key)),
+        Operation::SortedBatch(keys) => add_sorted(keys),
+        Operation::Range(Key { partition, sort }, limit) => {
+            let words = [partition, &format!("[{sort}"), "+", "LIMIT", "0", &limit.to_string()];
             command("ZRANGEBYLEX", words.map(Vec::from))
         }
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {

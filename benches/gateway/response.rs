@@ -28,7 +28,7 @@ impl Protocol {
 }
 
 /// The value of a header. `name` is in lower case.
-fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
+pub(crate) fn header<'h>(head: &'h str, name: &str) -> Option<&'h str> {
     head.lines().find_map(|line| {
         let (start, rest) = line.split_at_checked(name.len())?;
         rest.strip_prefix(": ").filter(|_| start.eq_ignore_ascii_case(name))

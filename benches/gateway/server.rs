@@ -73,10 +73,23 @@ impl Server {
         }
     }
 
+    /// The bytes that the processes have read from disks since their start.
+    pub(crate) fn read_bytes(&self) -> f64 {
+        self.pids.iter().map(|pid| proc_number(&format!("/proc/{pid}/io"), "read_bytes:")).sum()
+    }
+
     /// The mean `RssAnon` of the processes. It excludes mapped files, which belong to the kernel's page cache.
     pub(crate) fn anonymous_bytes(&self) -> f64 {
         self.pids.iter().map(|pid| anonymous_kib(*pid)).sum::<u64>() as f64 * 1024.0 / self.pids.len() as f64
     }
+}
+
+/// The number behind `label` in a file of `/proc`, or NaN if there is none.
+pub(crate) fn proc_number(file: &str, label: &str) -> f64 {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    let number =
+        text.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next()?.parse().ok());
+    number.unwrap_or(f64::NAN)
 }
 
 /// The seconds that each thread has run, by its name and id.

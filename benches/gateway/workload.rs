@@ -52,17 +52,23 @@ pub(crate) struct Key {
     pub(crate) sort: String,
 }
 
-/// One request. Every write stores [`VALUE`].
+/// One request.
 pub(crate) enum Operation {
     Read(Key),
+    /// A read that accepts concurrent values.
+    ReadSiblings(Key),
     Insert(Key),
+    /// An insert of an item that ranges will read.
+    SortedInsert(Key),
+    /// Overwrites an item. K2V needs the causality token of a read for that.
+    Update(Key, Option<String>),
     Create(Key),
     Replace(Key),
     Batch(Vec<Key>),
     /// A batch in one partition whose items ranges will read.
     SortedBatch(Vec<Key>),
-    /// [`BATCH`] items from this key on.
-    Range(Key),
+    /// At most this many items, from this key on.
+    Range(Key, usize),
     PollItem(Key),
     /// The sort key is a prefix.
     PollRange(Key),
@@ -166,7 +172,9 @@ impl Workload {
             Workload::Random => Operation::Insert(self.key(spread, scrambled(round, n))),
             Workload::Batch => batch(0),
             Workload::Scatter => batch((partitions / BATCH).max(1)),
-            Workload::Range => Operation::Range(self.stored_key(ranged, n * STRIDE % (RANGE_ITEMS - BATCH))),
+            Workload::Range => {
+                Operation::Range(self.stored_key(ranged, n * STRIDE % (RANGE_ITEMS - BATCH)), BATCH)
+            }
             Workload::PollItem => Operation::PollItem(self.key(ranged, round.to_string())),
             Workload::PollRange => {
                 Operation::PollRange(self.key(ranged, format!("{:04}", n * STRIDE / 100 % 10)))
@@ -192,10 +200,15 @@ pub(crate) fn filling(partitions: usize, batch: usize) -> Operation {
     Operation::Batch((batch * BATCH..).take(BATCH).map(key).collect())
 }
 
-/// A key of 16 bytes for each round and number, in no order (the finaliser of SplitMix64).
+/// A key of 16 bytes for each round and number, in no order.
 pub(crate) fn scrambled(round: usize, n: usize) -> String {
+    format!("{:016x}", hashed(round, n))
+}
+
+/// Evenly spread bits for each round and number (the finaliser of SplitMix64).
+pub(crate) fn hashed(round: usize, n: usize) -> u64 {
     let mut z = (round as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(n as u64);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    format!("{:016x}", z ^ (z >> 31))
+    z ^ (z >> 31)
 }

@@ -27,7 +27,8 @@ impl RawSigner {
     pub fn sign(&self, request: Request) -> Request {
         let RawSigner { key, key_id, scope, date_time } = self;
         let payload = hex::encode(Sha256::digest(&request.body));
-        let request = request.with("x-amz-content-sha256", &payload).with("x-amz-date", date_time);
+        let mut request = request.with("x-amz-content-sha256", &payload).with("x-amz-date", date_time);
+        request.headers.sort_by(|a, b| a.0.cmp(&b.0));
         let names = request.headers.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(";");
         let lines: String = request.headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let path = request.path.replace('%', "%25");
