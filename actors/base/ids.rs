@@ -212,6 +212,11 @@ impl Partition {
         Partition { bucket: BucketId([0; 32]), key: PartitionKey("?".into()), hash }
     }
 
+    /// Whether it is a [`Partition::unnamed`].
+    pub fn is_unnamed(&self) -> bool {
+        self.bucket == BucketId([0; 32]) && self.key.as_str() == "?"
+    }
+
     /// The shard that owns it.
     pub fn shard(&self) -> ShardIndex {
         self.hash.shard()

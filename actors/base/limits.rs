@@ -560,23 +560,26 @@ pub const AUDIT_STEP_BYTES: usize = 4 << 20;
 /// Default for the bytes of items that a scrub or a recount reads per second: a tenth of what an ordinary disk reads.
 pub const REPAIR_BYTES_PER_S: u64 = 32 << 20;
 
-/// Rows that the row check of a shard reads from one snapshot: about 50 ms. A larger partition is still read from a
-/// single snapshot.
-pub const ROW_CHECK_ROWS_MAX: usize = 50_000;
+/// Rows that the row check reads from one snapshot: about 10 ms. A larger segment is still read from a single snapshot.
+pub const ROW_CHECK_ROWS_MAX: usize = 10_000;
 
-/// Row checks that run at once, each on a thread of its own. Other shards wait, and so do their requests.
-pub const ROW_CHECKS_MAX: usize = 2;
+/// Row checks that run at once, so that they leave readers for other requests. Other shards wait, and so do their requests.
+pub const ROW_CHECKS_MAX: usize = 16;
 
-/// How long a read, or a write that this node coordinates, waits for its shard's row check, in milliseconds. Then
-/// another replica is asked. If no replica is ready, the client gets a 503.
+/// How long a read, or a write that this node coordinates, waits for the row check of its segments, in milliseconds.
+/// Then another replica is asked. If no replica is ready, the client gets a 503.
 pub const ROW_CHECK_WAIT_MS: u64 = 500;
 
-/// Rows per transaction when a store that is being opened rebuilds partition rows that the disk lost.
-pub const RESTORE_STEP_ROWS: usize = 10_000;
+/// Bytes of items that the row check reads each second in the background: 100 GB in seven hours. Requests do not wait
+/// for it, so it can leave the disk and the page cache to them.
+pub const ROW_CHECK_BYTES_PER_S: u64 = 4 << 20;
 
-/// Shards whose partition rows are rebuilt at once. All their rows are held in memory, and each group reads the whole
-/// index.
-pub const RESTORE_SHARDS_MAX: usize = 16;
+/// The row check in the background rests at least this many times as long as it has worked, which matters on a slow disk.
+pub const ROW_CHECK_PAUSE_FACTOR: u32 = 4;
+
+/// Rows of the summary that a checkpoint's transaction may write for each ordinary row that it may write. A checkpoint of
+/// few partitions then needs no further transaction, and a full tree still gets small ones.
+pub const SUMMARY_STEP_ROWS: usize = 8;
 
 /// What a quota charges for each item besides its keys and siblings, in bytes: about the hash, head and context of its row.
 pub const QUOTA_ITEM_BYTES: i64 = 48;

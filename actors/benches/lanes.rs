@@ -231,7 +231,8 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
             | Write::PutControl { .. }
-            | Write::Recount { .. } => None,
+            | Write::Recount { .. }
+            | Write::Rebuild { .. } => None,
         })
         .collect();
     let per = |started: Instant, count: usize| started.elapsed().as_nanos() as f64 / count as f64;

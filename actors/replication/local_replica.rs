@@ -20,6 +20,7 @@ use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
 use troupe_store::range::KeyRange;
 use troupe_store::readers::Fetch;
+use troupe_store::segments::SegmentSet;
 use troupe_store::{FailureCause, ScannedItem, Snapshot, StoreError, StoreSnapshot, StoredItem};
 
 /// One replica's reply to a read.
@@ -145,7 +146,7 @@ fn fetch_pages(
 pub(super) async fn item_hash(shards: &Shards, key: &ItemKey) -> Result<Vote<Option<u64>>, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
-    let hash = shards.rows(shard)?.item(key)?.map(|item| item.state_hash());
+    let hash = shards.rows(key.partition)?.item(key)?.map(|item| item.state_hash());
     Ok(Vote::of(shards, shard, hash))
 }
 
@@ -158,7 +159,7 @@ pub(super) async fn item_state<T>(
 ) -> Result<T, StoreError> {
     fetch_item(shards, key).done().await?;
     let shard = key.partition.shard();
-    let View { snapshot, clock, .. } = shards.view(shard)?;
+    let View { snapshot, clock, .. } = shards.view(shard, SegmentSet::of([key.partition]))?;
     let item = item_within(&snapshot, key, bytes_max)?;
     Ok(take(Vote::of(shards, shard, (item, clock))))
 }
@@ -185,7 +186,7 @@ pub(super) async fn pages<T>(
     // A query limits the items that are listed. Omitted tombstones count only against a full page.
     let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
     fetch_pages(shards, partition, queries, &budget).done().await?;
-    let View { snapshot, clock, .. } = shards.view(partition.shard())?;
+    let View { snapshot, clock, .. } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
     let (mut pages, mut omitted) = (Vec::new(), 0_u64);
     for query in queries {
         let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
@@ -238,7 +239,7 @@ pub(super) async fn changed_keys(
     let query = PageQuery { selection, items_max: limits.items_max, unseen, with_tombstones: true };
     let mut budget = PageBudget::new(limits);
     fetch_pages(shards, partition, &[query], &budget).done().await?;
-    let snapshot = shards.rows(partition.shard())?;
+    let snapshot = shards.rows(partition)?;
     let page = items_page(&snapshot, partition, query, &mut budget)?;
     let keys = page.items.into_iter().map(|(key, _)| key.into_owned()).collect();
     Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })

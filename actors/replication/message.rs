@@ -283,15 +283,16 @@ impl<'a> Message<'a> {
         Ok(message)
     }
 
-    /// The shard whose rows the request reads, if any.
-    pub(super) fn shard_of_rows(&self) -> Option<ShardIndex> {
+    /// The partition whose rows the request reads from a snapshot, if any.
+    pub(super) fn partition_of_rows(&self) -> Option<PartitionHash> {
         match self {
             Message::ItemDigest { partition, .. }
             | Message::ItemState { partition, .. }
             | Message::ItemsPage { partition, .. }
-            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition).shard()),
-            Message::Register { shard, .. } | Message::Settle { shard, .. } => Some(*shard),
-            Message::Coordinate { .. }
+            | Message::ChangedKeys { partition, .. } => Some(PartitionHash(*partition)),
+            Message::Register { .. }
+            | Message::Settle { .. }
+            | Message::Coordinate { .. }
             | Message::Check { .. }
             | Message::Take(..)
             | Message::Withdraw { .. }

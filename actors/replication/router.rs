@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::Shards;
+use troupe_store::segments::SegmentSet;
 use troupe_transport::{Link, Peers, RequestError, Subsystem};
 
 /// What the shells of all operations share.
@@ -118,9 +119,9 @@ impl Router {
     }
 
     /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
-    pub(super) async fn await_row_check(&self, nodes: &[NodeId], shard: ShardIndex) {
+    pub(super) async fn await_row_check(&self, nodes: &[NodeId], partition: PartitionHash) {
         if nodes.contains(&self.node) {
-            self.shards.is_soon_verified(shard).await;
+            self.shards.is_soon_verified(partition.shard(), SegmentSet::of([partition])).await;
         }
     }
 

@@ -30,6 +30,7 @@ use troupe_causality::SeenMarker;
 use troupe_shard::{BatchPart, Changes, PollError, Since, UnknownCause, Watched, WriteError};
 use troupe_store::StoreError;
 use troupe_store::range::KeyRange;
+use troupe_store::segments::SegmentSet;
 use troupe_transport::{NotSent, PeerService, Refusal, Subsystem};
 
 /// The outcome of a withdrawn request, which may have been proposed already.
@@ -89,8 +90,8 @@ impl Inner {
         let failed = |error| failed(from, &error);
         let message = Message::decode(body).map_err(malformed)?;
         let shards = self.router.shards();
-        if let Some(shard) = message.shard_of_rows()
-            && !shards.is_soon_verified(shard).await
+        if let Some(partition) = message.partition_of_rows()
+            && !shards.is_soon_verified(partition.shard(), SegmentSet::of([partition])).await
         {
             return Err(Refusal::Busy);
         }

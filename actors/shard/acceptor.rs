@@ -10,6 +10,7 @@ use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
+use troupe_store::segments::SegmentSet;
 
 /// A request of a leader. The order of the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -34,6 +35,18 @@ pub enum RegisterRequest {
         /// Its lineage.
         lineage: Lineage,
     },
+}
+
+impl RegisterRequest {
+    /// The segments whose items it reads.
+    pub(super) fn segments(&self) -> SegmentSet {
+        match self {
+            RegisterRequest::Prepare { items, .. } => {
+                SegmentSet::of(items.iter().map(|(key, _)| key.partition))
+            }
+            RegisterRequest::Accept { .. } => SegmentSet::NONE,
+        }
+    }
 }
 
 /// The reply to a [`RegisterRequest`]. It is sent only when all that it states is durable.

@@ -32,10 +32,12 @@ use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{PEER_TICK_MS, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
 use troupe_base::request_timing::TimedWrite;
+use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
     Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
 };
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
+use troupe_store::segments::SegmentSet;
 use troupe_store::{Snapshot, Store, Write};
 
 /// The actor of one shard.
@@ -84,7 +86,7 @@ enum RowCheckResult {
     Verified,
     /// Rows are missing. Lane capacity for the corrections is reserved, unless the lane has stopped.
     RowsMissing { recounts: Vec<Write>, permit: Option<LanePermit> },
-    /// The loss could not be recorded.
+    /// The repair could not be stored.
     Failed,
 }
 
@@ -109,6 +111,16 @@ pub(super) struct ShardServices {
     pub(super) poller_gauge: Arc<AtomicUsize>,
     pub(super) row_checker: Arc<RowChecker>,
     pub(super) change_logs: Arc<ChangeLogs>,
+}
+
+impl RowCheckResult {
+    fn after_repair(row_checker: &RowChecker, shard: ShardIndex, is_stored: bool) -> RowCheckResult {
+        if !is_stored {
+            return RowCheckResult::Failed;
+        }
+        row_checker.set_verified(shard, SegmentSet::ALL);
+        RowCheckResult::Verified
+    }
 }
 
 impl ShardAddress {
@@ -177,8 +189,11 @@ impl Handler<Box<ShardRequest>> for ShardActor {
     type Result = ();
 
     fn handle(&mut self, request: Box<ShardRequest>, _: &mut Context<Self>) {
-        if request.relies_on_rows() && self.services.row_checker.is_due(self.shard) {
-            self.verify_rows_first(request);
+        let due = self.services.row_checker.due(self.shard, || request.segments());
+        if matches!(*request, ShardRequest::RepairRows(_)) {
+            self.verify_rows_first(request, None);
+        } else if !due.is_empty() {
+            self.verify_rows_first(request, Some(due));
         } else {
             self.handle_request(*request);
         }
@@ -216,7 +231,6 @@ impl Handler<RowCheckResult> for ShardActor {
     fn handle(&mut self, result: RowCheckResult, _: &mut Context<Self>) {
         match result {
             RowCheckResult::Verified => {
-                self.services.row_checker.set_verified(self.shard);
                 if let Some(request) = self.paused.take() {
                     self.handle_request(*request);
                 }
@@ -327,7 +341,7 @@ impl ShardActor {
             ShardRequest::Changes { partition, range, marker, answer } => {
                 send(answer, self.core.changes(wall_now(), partition, &range, &marker));
             }
-            ShardRequest::VerifyRows(answer) => send(answer, ()),
+            ShardRequest::VerifyRows(_, answer) | ShardRequest::RepairRows(answer) => send(answer, ()),
         }
     }
 
@@ -438,32 +452,38 @@ impl ShardActor {
         }
     }
 
-    /// Runs the row check before `request` relies on absent rows. Later requests wait as well.
-    fn verify_rows_first(&mut self, request: Box<ShardRequest>) {
+    /// Runs the row check before `request` relies on absent rows. Later requests wait as well. The whole shard is
+    /// checked if `segments` is `None` or has a fault.
+    fn verify_rows_first(&mut self, request: Box<ShardRequest>, segments: Option<SegmentSet>) {
         self.paused = Some(request);
-        let (services, shard) = (self.services.clone(), self.shard);
+        let (ShardServices { store, lane, row_checker, .. }, shard) = (self.services.clone(), self.shard);
         self.send_to_self(async move {
-            let Some(recounts) = services.row_checker.check(services.store, shard).await else {
+            if let Some(segments) = segments
+                && row_checker.verify(Arc::clone(&store), shard, segments).await
+            {
                 return RowCheckResult::Verified;
+            }
+            let stored = match row_checker.plan_repair(store, shard).await {
+                None => Ok(()),
+                Some(Repair { is_loss: false, writes }) => lane.store(Owner::Repair, writes).await,
+                Some(Repair { is_loss: true, writes: recounts }) => {
+                    let permit = lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await.ok();
+                    return RowCheckResult::RowsMissing { recounts, permit };
+                }
             };
-            let permit = services.lane.reserve_next(recounts.iter().map(Write::bytes).sum()).await.ok();
-            RowCheckResult::RowsMissing { recounts, permit }
+            RowCheckResult::after_repair(&row_checker, shard, stored.is_ok())
         });
     }
 
     /// The shard may be used again once the loss is recorded on disk.
     fn record_missing_rows(&mut self, recounts: Vec<Write>) {
-        let partitions = recounts.len();
-        log::error!(
-            "shard {} lacks rows of {partitions} partitions: it is compared with its other replicas",
-            self.shard
-        );
         let (answer, stored) = oneshot::channel();
         let request =
             self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
         self.step(Event::RowsMissing { request, recounts });
+        let (row_checker, shard) = (Arc::clone(&self.services.row_checker), self.shard);
         self.send_to_self(async move {
-            if matches!(stored.await, Ok(Ok(_))) { RowCheckResult::Verified } else { RowCheckResult::Failed }
+            RowCheckResult::after_repair(&row_checker, shard, matches!(stored.await, Ok(Ok(_))))
         });
     }
 

@@ -133,7 +133,8 @@ impl ChangeLogs {
             Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
             | Write::PutControl { .. }
-            | Write::Recount { .. } => None,
+            | Write::Recount { .. }
+            | Write::Rebuild { .. } => None,
         });
         let mut items = items.peekable();
         while let Some(bucket) = items.peek().map(|(partition, _)| partition.bucket) {

@@ -932,7 +932,8 @@ impl ShardCore {
                 Write::PutShardMeta { .. }
                 | Write::PutRegister { .. }
                 | Write::PutControl { .. }
-                | Write::Recount { .. } => continue,
+                | Write::Recount { .. }
+                | Write::Rebuild { .. } => continue,
             };
             self.overlay.put(id, ItemKey { partition: partition.hash, sort_key: sort_key.clone() }, item);
         }

@@ -34,10 +34,12 @@ use troupe_base::limits::{
 use troupe_base::request_timing::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::Layout;
+use troupe_store::integrity::row_check::Findings;
 use troupe_store::lane::LaneHandle;
 use troupe_store::range::KeyRange;
 use troupe_store::readers::{Fetch, Readers};
 use troupe_store::schedule::ScheduleKey;
+use troupe_store::segments::SegmentSet;
 use troupe_store::set::lane_of;
 use troupe_store::totals::Growth;
 use troupe_store::{
@@ -113,6 +115,7 @@ impl Shards {
     /// [`StoreError`] if a shard's row cannot be read.
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
         let ShardParts { node, peers, clock, limits, lanes, threads, may_vote, has_peers, quotas } = parts;
+        let readers = Readers::default();
         let mut inner = ShardsInner {
             queues: Vec::new(),
             published: Vec::new(),
@@ -125,8 +128,8 @@ impl Shards {
             change_logs: Arc::default(),
             may_vote,
             quotas,
-            row_checker: Arc::new(RowChecker::new(has_peers)),
-            readers: Readers::default(),
+            row_checker: Arc::new(RowChecker::new(has_peers, readers.clone())),
+            readers: readers.clone(),
             time: clock,
             limits,
             proposal_accepted: Arc::default(),
@@ -157,7 +160,7 @@ impl Shards {
                 Publisher::new(&core, inner.status_changed.clone(), Arc::clone(&inner.proposal_accepted));
             // An empty shard needs no row check. A damaged one may still have items that no partition accounts for.
             if !is_damaged && !store.digests().holds_any(shard) {
-                inner.row_checker.set_verified(shard);
+                inner.row_checker.set_verified(shard, SegmentSet::ALL);
             }
             inner.published.push(Arc::clone(publisher.shared()));
             let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
@@ -192,7 +195,7 @@ impl Shards {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
-        self.admit_write(shard).await?;
+        self.admit_write(shard, ItemWrite::segments(&writes)).await?;
         in_memory(self.fetch_writes(shard, &writes)).await?;
         let expiry_time = self.time().now();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
@@ -248,7 +251,7 @@ impl Shards {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
-        self.admit_write(shard).await?;
+        self.admit_write(shard, ItemWrite::segments(&writes)).await?;
         in_memory(self.fetch_writes(shard, &writes)).await?;
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
@@ -358,8 +361,8 @@ impl Shards {
     }
 
     /// If this replica is not verified soon, another one coordinates the write.
-    async fn admit_write(&self, shard: ShardIndex) -> Result<(), WriteError> {
-        if self.is_soon_verified(shard).await { Ok(()) } else { Err(WriteError::Overloaded) }
+    async fn admit_write(&self, shard: ShardIndex, segments: SegmentSet) -> Result<(), WriteError> {
+        if self.is_soon_verified(shard, segments).await { Ok(()) } else { Err(WriteError::Overloaded) }
     }
 
     /// Sends a request that changes rows, and waits for its outcome.
@@ -420,7 +423,7 @@ impl Shards {
         shard: ShardIndex,
         request: RegisterRequest,
     ) -> Result<RegisterReply, WriteError> {
-        self.admit_write(shard).await?;
+        self.admit_write(shard, request.segments()).await?;
         if let RegisterRequest::Prepare { items, .. } = &request {
             let rehearsal = |items: &Vec<(ItemKey, Option<u64>)>, snapshot: &StoreSnapshot<'_>| {
                 items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
@@ -452,7 +455,7 @@ impl Shards {
         let Some(register) = register.filter(|_| !items.is_empty() && self.may_vote(shard)) else {
             return Ok(None);
         };
-        let View { snapshot, clock, .. } = self.view(shard)?;
+        let View { snapshot, clock, .. } = self.view(shard, request.segments())?;
         let items = read_for_leader(items, self.inner.limits.proposal_bytes_max, |key, expected| {
             Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
         })?;
@@ -558,20 +561,24 @@ impl Shards {
     /// A snapshot of a shard, with the clock that fills its states when they are sent to another node.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken, or the shard is not verified yet ([`Shards::verify_rows`]).
-    pub fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        self.ensure_verified(shard)?;
+    /// [`StoreError`] if no snapshot can be taken, or the `segments` to be read are not verified yet ([`Shards::verify_rows`]).
+    pub fn view(
+        &self,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.ensure_verified(shard, segments)?;
         let store = self.store(shard);
         self.published(shard).view(|| store.snapshot())
     }
 
-    /// A snapshot of a shard without its clock.
+    /// A snapshot for reading a partition, without the clock.
     ///
     /// # Errors
     /// As [`Shards::view`].
-    pub fn rows(&self, shard: ShardIndex) -> Result<StoreSnapshot<'_>, StoreError> {
-        self.ensure_verified(shard)?;
-        self.store(shard).snapshot()
+    pub fn rows(&self, partition: PartitionHash) -> Result<StoreSnapshot<'_>, StoreError> {
+        self.ensure_verified(partition.shard(), SegmentSet::of([partition]))?;
+        self.store(partition.shard()).snapshot()
     }
 
     /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use
@@ -682,28 +689,53 @@ async fn all_in_memory(fetches: Vec<Fetch>) -> Result<(), WriteError> {
 
 // Row checks.
 impl Shards {
-    /// Whether a shard may be read: its row check has passed, or none is due.
-    pub fn is_verified(&self, shard: ShardIndex) -> bool {
-        !self.inner.row_checker.is_due(shard)
+    /// Whether segments may be read: their row check has passed, or none is due.
+    pub fn is_verified(&self, shard: ShardIndex, segments: SegmentSet) -> bool {
+        self.inner.row_checker.due(shard, || segments).is_empty()
     }
 
-    /// Waits briefly for the shard's row check, and returns whether it ended in time. If not, other replicas can serve
-    /// the request.
-    pub async fn is_soon_verified(&self, shard: ShardIndex) -> bool {
+    /// Waits briefly for the row check of segments, and returns whether it ended in time. If not, other replicas can
+    /// serve the request.
+    pub async fn is_soon_verified(&self, shard: ShardIndex, segments: SegmentSet) -> bool {
         let patience = Duration::from_millis(ROW_CHECK_WAIT_MS);
-        self.is_verified(shard) || timeout(patience, self.verify_rows(shard)).await.is_ok()
+        self.is_verified(shard, segments)
+            || timeout(patience, self.verify_rows(shard, segments)).await.is_ok()
     }
 
-    /// Runs the shard's row check if it is due. Returns once the check has ended or the shard has stopped.
-    pub async fn verify_rows(&self, shard: ShardIndex) {
-        if !self.is_verified(shard) {
+    /// Runs the row check of segments if it is due. Returns once the check has ended or the shard has stopped.
+    pub async fn verify_rows(&self, shard: ShardIndex, segments: SegmentSet) {
+        if !self.is_verified(shard, segments) {
             // A shard that has stopped stays unverified, so its reads keep failing.
-            let _ = self.ask(shard, ShardRequest::VerifyRows).await;
+            let _ = self.ask(shard, |answer| ShardRequest::VerifyRows(segments, answer)).await;
         }
     }
 
-    fn ensure_verified(&self, shard: ShardIndex) -> Result<(), StoreError> {
-        match self.is_verified(shard) {
+    /// Like [`Shards::verify_rows`], for a thread that may wait for the disk. It does not wait for a repair, so segments
+    /// with a fault stay unverified for a while.
+    pub fn verify_rows_here(&self, shard: ShardIndex, segments: SegmentSet) {
+        let checker = &self.inner.row_checker;
+        let due = checker.due(shard, || segments);
+        if !due.is_empty() && !checker.verify_here(&**self.store(shard), shard, due) {
+            // If the queue is full, the caller's next attempt asks again.
+            let _ = self.queue(shard).try_send(Box::new(ShardRequest::VerifyRows(due, oneshot::channel().0)));
+        }
+    }
+
+    /// Checks the next few of `segments` and their partitions' rows in the index, whether or not a check is due. The
+    /// shard's requests wait only if it has a fault, which is repaired when this returns.
+    pub async fn verify_some_rows(&self, shard: ShardIndex, segments: SegmentSet) -> Findings {
+        let store = Arc::clone(self.store(shard));
+        let (findings, needs_repair) = self.inner.row_checker.verify_some(store, shard, segments).await;
+        if !needs_repair {
+            return findings;
+        }
+        // After a failure, the segments with a fault stay unverified.
+        let _ = self.ask(shard, ShardRequest::RepairRows).await;
+        Findings { checked: SegmentSet::ALL, ..findings }
+    }
+
+    fn ensure_verified(&self, shard: ShardIndex, segments: SegmentSet) -> Result<(), StoreError> {
+        match self.is_verified(shard, segments) {
             true => Ok(()),
             false => Err(StoreError::Unreadable(FailureCause::RowsNotVerified.into())),
         }

@@ -59,7 +59,7 @@ pub use handle::{ShardParts, Shards, Subscription, Votes};
 pub use published::View;
 pub use quota::{BucketQuota, QuotaExceeded, QuotaLookup};
 pub use register::{Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
-pub use row_check::{HasPeers, verify_rows};
+pub use row_check::HasPeers;
 pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;

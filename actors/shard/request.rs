@@ -14,6 +14,7 @@ use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
+use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 
 /// A request to a shard, with the channel for its answer if it has one.
@@ -56,27 +57,35 @@ pub(super) enum ShardRequest {
         marker: SeenMarker,
         answer: oneshot::Sender<Result<Changes, PollError>>,
     },
-    /// Answer once the shard's rows are verified.
-    VerifyRows(oneshot::Sender<()>),
+    /// Answer once these segments are verified.
+    VerifyRows(SegmentSet, oneshot::Sender<()>),
+    /// Check the whole shard, repair it if it has a fault, and answer.
+    RepairRows(oneshot::Sender<()>),
 }
 
 impl ShardRequest {
-    /// Whether it relies on the stored rows, and on what the shard clock implies about rows that are absent.
-    pub(super) fn relies_on_rows(&self) -> bool {
+    /// The segments in which it relies on the stored rows, and on what the shard clock implies about absent ones.
+    pub(super) fn segments(&self) -> SegmentSet {
         match self {
-            ShardRequest::Write { .. }
-            | ShardRequest::Check { .. }
-            | ShardRequest::Merge { .. }
-            | ShardRequest::Decided { .. }
-            | ShardRequest::Register { .. }
-            | ShardRequest::Replace { .. }
-            | ShardRequest::Remove { .. }
-            | ShardRequest::Expire { .. }
-            | ShardRequest::Changes { .. }
-            | ShardRequest::VerifyRows(_) => true,
-            ShardRequest::Replica { .. } | ShardRequest::Subscribe { .. } | ShardRequest::Unsubscribe(_) => {
-                false
+            ShardRequest::Write { writes, .. } | ShardRequest::Check { writes, .. } => {
+                ItemWrite::segments(writes)
             }
+            ShardRequest::Merge { states, .. }
+            | ShardRequest::Decided { states, .. }
+            | ShardRequest::Replace { states, .. } => {
+                SegmentSet::of(states.items.iter().map(|state| state.partition.hash))
+            }
+            ShardRequest::Register { request, .. } => request.segments(),
+            ShardRequest::Remove { rows, .. } => {
+                SegmentSet::of(rows.iter().map(|(partition, _)| partition.hash))
+            }
+            ShardRequest::Expire { rows, .. } => SegmentSet::of(rows.iter().map(|row| row.item.partition)),
+            ShardRequest::Changes { partition, .. } => SegmentSet::of([*partition]),
+            ShardRequest::VerifyRows(segments, _) => *segments,
+            ShardRequest::RepairRows(_)
+            | ShardRequest::Replica { .. }
+            | ShardRequest::Subscribe { .. }
+            | ShardRequest::Unsubscribe(_) => SegmentSet::NONE,
         }
     }
 }

@@ -1,83 +1,133 @@
 //! The row check: a replica treats an absent row as deleted only after it has verified that it lost no rows.
 //!
 //! ```text
-//! first request that ─▶ the queue waits ─▶ check on another thread ─┬─ nothing is missing ────────────────┬─▶ the queue resumes
-//! relies on rows                                                    └─ rows are missing ─▶ store recount ─┘
+//! first request that ─▶ the queue waits ─▶ check on a reader ───────┬─ nothing is missing ───────────────┬─▶ the queue resumes
+//! relies on a segment                                               └─ rows are missing ─▶ store repair ─┘
 //! ```
 //!
 //! The shard clock declares an absent value dead. That is wrong for rows that the disk lost while the store was closed,
-//! and a read, merge or write that relies on it spreads the loss. So before a shard with other replicas is first used,
-//! the counters and digests of its partitions are checked against their rows. Until then the replica returns nothing.
+//! and a read, merge or write that relies on it spreads the loss. So before a segment of a shard with other replicas is
+//! first used, its items are checked against their stored count and digest. Until then the replica returns nothing of it.
 //!
-//! A shard without other replicas cannot be repaired, so it is checked only if it gains replicas later. A shard that
-//! was empty when the store was opened needs no check.
+//! A shard without other replicas cannot spread a loss, so its requests wait for no check. A shard that was empty when the
+//! store was opened needs none.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
-use troupe_base::blocking;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{ROW_CHECK_ROWS_MAX, ROW_CHECKS_MAX, SHARD_COUNT};
-use troupe_store::{Snapshot, Store, StoreError, Write};
+use troupe_base::limits::{ROW_CHECKS_MAX, SHARD_COUNT};
+use troupe_store::integrity::row_check::{CheckDepth, Findings, Repair, check, check_some, plan_repair};
+use troupe_store::readers::Readers;
+use troupe_store::segments::SegmentSet;
+use troupe_store::{Store, StoreError};
 
 /// Whether other nodes hold replicas of a shard.
 pub type HasPeers = Arc<dyn Fn(ShardIndex) -> bool + Send + Sync>;
 
-/// Runs the row checks of a node's shards.
+/// Runs the row checks of a node's shards, and remembers which segments have passed.
 pub(super) struct RowChecker {
     has_peers: HasPeers,
-    /// By shard: whether its check has passed, or was not needed. Every request reads it, so it lies apart from the
-    /// state that shards write to.
+    /// By shard: whether all segments are verified. Every request reads it, so it lies apart from the state that shards
+    /// write to.
     is_verified: Box<[AtomicBool]>,
+    /// By shard.
+    verified: Box<[Mutex<SegmentSet>]>,
+    readers: Readers,
     permits: Semaphore,
 }
 
 impl RowChecker {
-    pub(super) fn new(has_peers: HasPeers) -> RowChecker {
+    pub(super) fn new(has_peers: HasPeers, readers: Readers) -> RowChecker {
         let is_verified = (0..SHARD_COUNT).map(|_| AtomicBool::new(false)).collect();
-        RowChecker { has_peers, is_verified, permits: Semaphore::new(ROW_CHECKS_MAX) }
+        let verified = (0..SHARD_COUNT).map(|_| Mutex::default()).collect();
+        RowChecker { has_peers, is_verified, verified, readers, permits: Semaphore::new(ROW_CHECKS_MAX) }
     }
 
-    /// Whether a shard has to be verified before it is used.
-    pub(super) fn is_due(&self, shard: ShardIndex) -> bool {
-        !self.is_verified[shard.index()].load(Ordering::Acquire) && (self.has_peers)(shard)
+    /// Those of the segments that have to be verified before they are used. `segments` is called only shortly after a
+    /// start.
+    pub(super) fn due(&self, shard: ShardIndex, segments: impl FnOnce() -> SegmentSet) -> SegmentSet {
+        if self.is_verified[shard.index()].load(Ordering::Acquire) || !(self.has_peers)(shard) {
+            return SegmentSet::NONE;
+        }
+        segments().without(*self.verified(shard))
     }
 
-    /// Call this after the result of the check has been published.
-    pub(super) fn set_verified(&self, shard: ShardIndex) {
-        self.is_verified[shard.index()].store(true, Ordering::Release);
+    /// After a loss, call this only once the loss has been published.
+    pub(super) fn set_verified(&self, shard: ShardIndex, segments: SegmentSet) {
+        let mut verified = self.verified(shard);
+        *verified = verified.and(segments);
+        self.is_verified[shard.index()].store(*verified == SegmentSet::ALL, Ordering::Release);
     }
 
-    /// Waits for a permit and checks a shard. Returns the corrections for partitions with missing rows, or `None` if
-    /// nothing is missing. A shard that cannot be read counts as missing an unknown part.
-    pub(super) async fn check(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Vec<Write>> {
+    /// Checks segments on this thread. Returns whether all of them are intact.
+    pub(super) fn verify_here(&self, store: &dyn Store, shard: ShardIndex, segments: SegmentSet) -> bool {
+        let findings = check(store, shard, segments, CheckDepth::Items).unwrap_or_default();
+        self.set_verified(shard, findings.intact());
+        findings.intact() == segments
+    }
+
+    /// Like [`RowChecker::verify_here`], on the pool of readers.
+    pub(super) async fn verify(
+        self: &Arc<Self>,
+        store: Arc<dyn Store>,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> bool {
+        let checker = Arc::clone(self);
+        self.run(shard, move || Ok(checker.verify_here(&*store, shard, segments))).await.unwrap_or(false)
+    }
+
+    /// Checks the next few of `segments` with their rows in the index. Returns the findings, and whether the shard
+    /// needs a repair.
+    pub(super) async fn verify_some(
+        &self,
+        store: Arc<dyn Store>,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> (Findings, bool) {
+        let checked = self.run(shard, move || check_some(&*store, shard, segments, CheckDepth::Index)).await;
+        let Some(findings) = checked else {
+            return (Findings { checked: segments, ..Findings::default() }, true);
+        };
+        self.set_verified(shard, findings.intact());
+        if !findings.lacking.is_empty() && !(self.has_peers)(shard) {
+            log::warn!("items of shard {shard} are missing or damaged: run `troupe repair scrub`");
+        }
+        // A segment in use differs from its sum for a moment when a damaged row is replaced.
+        let lacks_rows = !self.due(shard, || findings.lacking).is_empty();
+        (findings, lacks_rows || !findings.misfiled.is_empty())
+    }
+
+    /// Checks a whole shard, and returns its repair if it needs one. A shard that cannot be read counts as missing an
+    /// unknown part. A shard without other replicas keeps its clock, because nothing can come back.
+    pub(super) async fn plan_repair(&self, store: Arc<dyn Store>, shard: ShardIndex) -> Option<Repair> {
+        let has_peers = (self.has_peers)(shard);
+        let planned = self.run(shard, move || plan_repair(&*store, shard, has_peers)).await;
+        let repair = planned.unwrap_or(Some(Repair { is_loss: true, writes: Vec::new() }))?;
+        if repair.is_loss {
+            log::error!("shard {shard} lacks rows: it is compared with its other replicas, if it has any");
+        } else {
+            log::warn!("the disk lost rows of partitions in shard {shard}: they are rebuilt from the items");
+        }
+        Some(Repair { is_loss: repair.is_loss && has_peers, ..repair })
+    }
+
+    /// `None` after an error, which it logs.
+    async fn run<T: Send + 'static>(
+        &self,
+        shard: ShardIndex,
+        work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    ) -> Option<T> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        let checked = blocking::run_or_inline(move || verify_rows(&*store, shard)).await;
-        let checked = checked.map_err(|error| error.to_string());
-        match checked.and_then(|corrections| corrections.map_err(|error| error.to_string())) {
-            Ok(corrections) => (!corrections.is_empty()).then_some(corrections),
-            Err(error) => {
-                log::error!("shard {shard} cannot be checked for missing rows: {error}");
-                Some(Vec::new())
-            }
-        }
+        let outcome = self.readers.run(shard, work).await.and_then(|outcome| outcome);
+        outcome
+            .inspect_err(|error| log::error!("shard {shard} cannot be checked for missing rows: {error}"))
+            .ok()
     }
-}
 
-/// Checks a shard for missing rows, and returns the corrections for their partitions. Each step takes a new snapshot,
-/// so that a large shard does not pin old pages of the store.
-///
-/// # Errors
-/// [`StoreError`] if the shard cannot be read.
-pub fn verify_rows(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Write>, StoreError> {
-    let (mut corrections, mut after) = (Vec::new(), None);
-    loop {
-        let checked = store.snapshot()?.verify_rows(shard, after, ROW_CHECK_ROWS_MAX)?;
-        corrections.extend(checked.corrections);
-        match checked.next {
-            Some(next) => after = Some(next),
-            None => return Ok(corrections),
-        }
+    fn verified(&self, shard: ShardIndex) -> MutexGuard<'_, SegmentSet> {
+        self.verified[shard.index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -10,6 +10,7 @@ use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_store::partition::PartitionDelta;
+use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 
 /// One write to one item.
@@ -104,6 +105,11 @@ impl Condition {
 }
 
 impl ItemWrite {
+    /// The segments that writes of one shard lie in.
+    pub fn segments(writes: &[ItemWrite]) -> SegmentSet {
+        SegmentSet::of(writes.iter().map(|write| write.partition.hash))
+    }
+
     /// The item's key.
     pub fn key(&self) -> ItemKey {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }

@@ -3,7 +3,7 @@
 //! ```text
 //! item       first 8 bytes of SHA-256(domain ‖ partition hash ‖ state hash u64 BE ‖ sort key); 0 without a live dot
 //! partition  XOR of its items', in its row
-//! segment    XOR of its partitions', in memory
+//! segment    XOR of its partitions', in the store's summary
 //! shard      XOR of its segments'
 //! ```
 //!

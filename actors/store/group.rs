@@ -14,6 +14,8 @@ pub(crate) struct Group<'w> {
     pub(crate) items: Vec<ItemChange<'w>>,
     /// The summed delta of each partition, ascending by bucket and key. Zero deltas are omitted.
     pub(crate) partitions: Vec<(&'w Partition, PartitionDelta)>,
+    /// The shards to rebuild, each with the partitions that only the index names.
+    pub(crate) rebuilds: BTreeMap<ShardIndex, &'w [Partition]>,
     /// The new rows of shards.
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
     /// The new registers of shards, encoded.
@@ -58,6 +60,7 @@ impl<'w> Group<'w> {
         let mut group = Group {
             items: Vec::new(),
             partitions: Vec::new(),
+            rebuilds: BTreeMap::new(),
             shards: BTreeMap::new(),
             registers: BTreeMap::new(),
             control: BTreeMap::new(),
@@ -82,6 +85,7 @@ impl<'w> Group<'w> {
                     changes.push((change, partition, *delta));
                 }
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
+                Write::Rebuild { shard, unnamed } => _ = group.rebuilds.insert(*shard, unnamed),
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);
                 }

@@ -36,6 +36,7 @@ pub mod schedule;
 pub mod segments;
 pub mod set;
 mod snapshot;
+mod summary;
 pub mod totals;
 pub mod tree;
 mod write_set;
@@ -45,7 +46,6 @@ pub use error::{CommitError, Failure, FailureCause, StoreError};
 pub use keys::environment::LaneId;
 pub use keys::items::ItemRow;
 
-use integrity::row_check::VerifiedRows;
 use partition::{PartitionDelta, PartitionState, StoredPartition};
 use range::KeyRange;
 use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
@@ -171,6 +171,14 @@ pub enum Write {
         /// The counted state minus the stored state.
         delta: PartitionDelta,
     },
+    /// Rebuilds the rows of a shard's partitions, its digests and its totals from its items, before the other writes of
+    /// the commit. The commit reads the whole shard. Missing items leave no trace afterwards.
+    Rebuild {
+        /// Which shard.
+        shard: ShardIndex,
+        /// Its partitions that have lost their row in the names, but not in the index.
+        unnamed: Vec<Partition>,
+    },
     /// Replaces a row of the control plane.
     PutControl {
         /// The row's key.
@@ -219,7 +227,10 @@ impl Write {
             | Write::PutRegister { grows, .. } => *grows,
             // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
             // deletions too.
-            Write::RemoveItem { .. } | Write::PutShardMeta { .. } | Write::Recount { .. } => false,
+            Write::RemoveItem { .. }
+            | Write::PutShardMeta { .. }
+            | Write::Recount { .. }
+            | Write::Rebuild { .. } => false,
         }
     }
 
@@ -235,6 +246,7 @@ impl Write {
             Write::PutShardMeta { meta, .. } => 8 * meta.writers.len() + 16 * meta.clock.pairs().len(),
             Write::PutRegister { register, .. } => register.len(),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
+            Write::Rebuild { unnamed, .. } => unnamed.iter().map(|named| named.key.as_str().len()).sum(),
             Write::PutControl { key, value, .. } => key.len() + value.len(),
         }
     }
@@ -404,17 +416,6 @@ pub trait Snapshot {
         after: Option<PartitionHash>,
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
-
-    /// Checks a shard's partitions after `after` for missing rows. Stops after about `rows_max` rows.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    fn verify_rows(
-        &self,
-        shard: ShardIndex,
-        after: Option<PartitionHash>,
-        rows_max: usize,
-    ) -> Result<VerifiedRows, StoreError>;
 
     /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
     ///

@@ -65,6 +65,11 @@ impl Memtable {
 
     fn insert_row(&mut self, row: RowChange<'_>, place: RowPlace) {
         self.need = self.need.and(SpaceNeed::of(&row));
+        self.is_used[row.keyspace.index()] = true;
+        // Only starts and checkpoints read the summary, so it stays out of the index.
+        if row.keyspace == Keyspace::Environment {
+            return;
+        }
         if row.keyspace == Keyspace::Items {
             self.items.add(row.key);
             self.item_removals += usize::from(row.value.is_none());
@@ -75,9 +80,15 @@ impl Memtable {
                 None => self.deleted_runs.remove(row.key),
             };
         }
-        self.is_used[row.keyspace.index()] = true;
         let is_new = self.shared.indexes[row.keyspace.index()].insert(IndexKey::new(row.key), place);
         self.bytes += if is_new { KEY_OVERHEAD_BYTES } else { VERSION_OVERHEAD_BYTES };
+    }
+
+    /// The changes of the [summary](crate::summary), oldest first. A record that has one begins with it.
+    pub(crate) fn summaries(&self) -> impl Iterator<Item = &[u8]> {
+        let firsts =
+            (0..self.records).filter_map(|record| self.change(RowPlace { record, at: HEAD_BYTES as u32 }));
+        firsts.filter(|row| row.keyspace == Keyspace::Environment).filter_map(|row| row.value)
     }
 
     /// Whether no row is in the table.
@@ -185,7 +196,12 @@ mod tests {
             key.iter_mut().take(1).for_each(|byte| *byte = first);
             key
         });
-        let key = (prop::sample::select(&Keyspace::ALL[..]), bytes);
+        let key = (
+            prop::sample::select(
+                Keyspace::ALL.into_iter().filter(|at| *at != Keyspace::Environment).collect::<Vec<_>>(),
+            ),
+            bytes,
+        );
         let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..4));
         prop::collection::vec(prop::collection::vec((key, value), 0..8), 0..8)
     }

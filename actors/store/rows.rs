@@ -64,6 +64,19 @@ pub struct RowChange<'r> {
     pub value: Option<&'r [u8]>,
 }
 
+/// The final state of a row of [`Keyspace::Environment`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct OwnedRow {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Option<Vec<u8>>,
+}
+
+impl OwnedRow {
+    pub(crate) fn change(&self) -> RowChange<'_> {
+        RowChange { keyspace: Keyspace::Environment, key: &self.key, value: self.value.as_deref() }
+    }
+}
+
 /// Two bounds of raw keys.
 pub type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 

@@ -53,7 +53,7 @@ pub fn still_scheduled(
         match named
             .last()
             .map(|(last, _)| last)
-            .filter(|last| last.hash == hash && **last != Partition::unnamed(hash))
+            .filter(|last| last.hash == hash && !last.is_unnamed())
             .cloned()
         {
             Some(partition) => named.push((partition, row)),

@@ -1,13 +1,12 @@
 //! Segments, the slices of a shard that replicas compare, and their digests.
 
-use super::StoreError;
-use super::group::Group;
-use super::integrity::metadata_sums::MetadataSums;
-use super::keys::{names, partitions};
-use super::rows::{Keyspace, RowView};
-use super::totals::{BucketTotals, IndexChange, TotalsByBucket};
-use std::ops::Bound;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use super::partition::{PartitionDelta, PartitionState};
+use super::rows::RowBounds;
+use super::summary::SummaryChange;
+use super::totals::BucketTotals;
+use serde::{Deserialize, Serialize};
+use std::ops::{Bound, RangeInclusive};
+use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use troupe_base::ids::{PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 use troupe_base::mutation::{Mutation, is_on};
@@ -58,65 +57,142 @@ impl Segment {
     pub(super) fn high(self) -> Bound<Vec<u8>> {
         self.end().map_or(Bound::Unbounded, |end| Bound::Excluded(end.0.to_vec()))
     }
-}
 
-/// The result of scanning a store's metadata rows.
-#[derive(Default)]
-pub(super) struct MetadataScan {
-    pub(super) sums: MetadataSums,
-    /// The error for one of the damaged rows, if there are any.
-    pub(super) unreadable: Option<StoreError>,
-}
-
-/// By shard: the digests of its segments, if it has held rows.
-#[derive(Debug)]
-struct DigestsByShard(Vec<Option<Box<[u64; SHARD_SEGMENTS]>>>);
-
-impl Default for DigestsByShard {
-    fn default() -> DigestsByShard {
-        DigestsByShard(vec![None; SHARD_COUNT])
+    /// The bounds of the rows of adjacent segments, in the same keyspaces.
+    pub(super) fn bounds(shard: ShardIndex, indexes: RangeInclusive<u8>) -> RowBounds {
+        let low = Segment { shard, index: *indexes.start() }.first();
+        (Bound::Included(low.0.to_vec()), Segment { shard, index: *indexes.end() }.high())
     }
 }
 
-impl DigestsByShard {
-    fn get(&self, shard: ShardIndex) -> Option<&[u64; SHARD_SEGMENTS]> {
-        self.0[shard.index()].as_deref()
+/// Some segments of one shard, by index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SegmentSet([u64; SHARD_SEGMENTS / 64]);
+
+impl SegmentSet {
+    /// The whole shard.
+    pub const ALL: SegmentSet = SegmentSet([u64::MAX; SHARD_SEGMENTS / 64]);
+
+    /// No segment.
+    pub const NONE: SegmentSet = SegmentSet([0; SHARD_SEGMENTS / 64]);
+
+    /// The segments that these partitions of one shard lie in.
+    pub fn of(partitions: impl IntoIterator<Item = PartitionHash>) -> SegmentSet {
+        partitions.into_iter().map(|partition| Segment::of(partition).index).collect()
     }
 
-    fn change(&mut self, partition: PartitionHash, digest: u64) {
-        let Segment { shard, index } = Segment::of(partition);
-        let segments = self.0[shard.index()].get_or_insert_with(|| Box::new([0; SHARD_SEGMENTS]));
-        segments[usize::from(index)] ^= digest;
+    /// Whether it has no segment.
+    pub fn is_empty(self) -> bool {
+        self == SegmentSet::NONE
+    }
+
+    /// The union.
+    #[must_use]
+    pub fn and(self, other: SegmentSet) -> SegmentSet {
+        SegmentSet(std::array::from_fn(|word| self.0[word] | other.0[word]))
+    }
+
+    /// The difference.
+    #[must_use]
+    pub fn without(self, other: SegmentSet) -> SegmentSet {
+        SegmentSet(std::array::from_fn(|word| self.0[word] & !other.0[word]))
+    }
+
+    pub(super) fn insert(&mut self, index: u8) {
+        self.0[usize::from(index / 64)] |= 1 << (index % 64);
+    }
+
+    pub(super) fn contains(self, index: u8) -> bool {
+        self.0[usize::from(index / 64)] & 1 << (index % 64) != 0
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = u8> {
+        (0..=u8::MAX).filter(move |index| self.contains(*index))
+    }
+
+    /// The first segment, and those that follow it without a gap.
+    pub(super) fn first_run(self) -> Option<RangeInclusive<u8>> {
+        let first = self.iter().next()?;
+        Some(first..=(first..=u8::MAX).take_while(|index| self.contains(*index)).last()?)
     }
 }
+
+impl FromIterator<u8> for SegmentSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(indexes: I) -> SegmentSet {
+        let mut set = SegmentSet::NONE;
+        indexes.into_iter().for_each(|index| set.insert(index));
+        set
+    }
+}
+
+/// The sum of a segment's items.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SegmentSum {
+    /// Their number, modulo 2^32. An item without a live dot has a row and no digest.
+    pub(crate) rows: u32,
+    /// The XOR of their digests.
+    #[serde(with = "postcard::fixint::le")]
+    pub(crate) digest: u64,
+}
+
+impl SegmentSum {
+    pub(super) fn add(&mut self, delta: PartitionDelta) {
+        self.rows = self.rows.wrapping_add_signed(delta.rows as i32);
+        self.digest ^= delta.digest;
+    }
+}
+
+impl From<PartitionState> for SegmentSum {
+    fn from(state: PartitionState) -> SegmentSum {
+        SegmentSum { rows: state.rows as u32, digest: state.digest }
+    }
+}
+
+/// The sums of a shard's segments, in order.
+pub(crate) type ShardSegments = [SegmentSum; SHARD_SEGMENTS];
+
+const EMPTY: ShardSegments = [SegmentSum { rows: 0, digest: 0 }; SHARD_SEGMENTS];
+
+/// By shard: its segments, if it has held rows.
+type SegmentsByShard = Vec<Option<Box<ShardSegments>>>;
 
 /// The digests of a store's segments and the totals of its buckets, as of the last commit. Any thread may read them;
 /// they may be slightly behind or ahead of a snapshot.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct SegmentDigests {
-    shards: RwLock<DigestsByShard>,
+    shards: RwLock<SegmentsByShard>,
     buckets: BucketTotals,
+    /// Held while a commit makes its rows and its sums visible.
+    publishing: Mutex<()>,
+}
+
+impl Default for SegmentDigests {
+    fn default() -> SegmentDigests {
+        let shards = RwLock::new(vec![None; SHARD_COUNT]);
+        SegmentDigests { shards, buckets: BucketTotals::default(), publishing: Mutex::new(()) }
+    }
 }
 
 impl SegmentDigests {
     /// The XOR of the digests of a segment's items.
     pub fn segment(&self, segment: Segment) -> u64 {
-        self.read().get(segment.shard).map_or(0, |shard| shard[usize::from(segment.index)])
+        self.sum(segment).digest
     }
 
     /// The digests of a shard's segments, in order.
     pub fn segments(&self, shard: ShardIndex) -> [u64; SHARD_SEGMENTS] {
-        self.read().get(shard).map_or([0; SHARD_SEGMENTS], |segments| *segments)
+        self.sums(shard).map(|sum| sum.digest)
     }
 
     /// Whether the shard has held any row since the store was opened.
     pub fn holds_any(&self, shard: ShardIndex) -> bool {
-        self.read().get(shard).is_some()
+        self.read()[shard.index()].is_some()
     }
 
     /// The XOR of the digests of a shard's items.
     pub fn shard(&self, shard: ShardIndex) -> u64 {
-        self.read().get(shard).map_or(0, |segments| segments.iter().fold(0, |sum, digest| sum ^ digest))
+        let shards = self.read();
+        shards[shard.index()].as_ref().map_or(0, |sums| sums.iter().fold(0, |all, sum| all ^ sum.digest))
     }
 
     /// The totals of each bucket.
@@ -124,65 +200,60 @@ impl SegmentDigests {
         &self.buckets
     }
 
-    /// Rebuilds the digests and totals from `view`, and computes the metadata checksums. Damaged rows are skipped.
-    ///
-    /// # Errors
-    /// [`StoreError::Unreadable`].
-    pub(super) fn rebuild_from(&self, view: &impl RowView) -> Result<MetadataScan, StoreError> {
-        let mut scan = MetadataScan::default();
-        let (mut shards, mut buckets) = (DigestsByShard::default(), TotalsByBucket::default());
-        let everything = || (Bound::Unbounded, Bound::Unbounded);
-        // A listed partition has its digest in its index row, whose key determines its hash.
-        for row in view.range(Keyspace::Partitions, everything(), false)? {
-            let (key, row) = row?;
-            scan.sums.toggle(Keyspace::Partitions, key, row);
-            let Some((partition, state)) = partitions::partition_of(key).zip(partitions::decode(row)) else {
-                scan.unreadable = Some(StoreError::corrupt(partitions::NAME, key));
-                continue;
-            };
-            shards.change(partition.hash, state.digest);
-            buckets.add(&partition, state);
-        }
-        for row in view.range(Keyspace::Names, everything(), false)? {
-            let (key, row) = row?;
-            scan.sums.toggle(Keyspace::Names, key, row);
-            let Some(named) = names::hash_of(key).and_then(|hash| names::decode(hash, row)) else {
-                scan.unreadable = Some(StoreError::corrupt(names::NAME, key));
-                continue;
-            };
-            if let Some(state) = named.unlisted {
-                shards.change(named.partition.hash, state.digest);
-                buckets.add(&named.partition, state);
-            }
-        }
-        for row in view.range(Keyspace::Shards, everything(), false)? {
-            let (key, row) = row?;
-            scan.sums.toggle(Keyspace::Shards, key, row);
-        }
-        *self.write() = shards;
-        self.buckets.replace(buckets);
-        Ok(scan)
+    pub(super) fn sum(&self, segment: Segment) -> SegmentSum {
+        self.read()[segment.shard.index()].as_deref().unwrap_or(&EMPTY)[usize::from(segment.index)]
     }
 
-    /// Applies a committed group. `listings` has one entry for each of its partitions.
-    pub(super) fn committed(&self, group: &Group<'_>, listings: &[IndexChange]) {
-        if group.partitions.is_empty() || is_on(Mutation::DigestsBehindTheCommits) {
-            return;
+    /// The number of a shard's items, modulo 2^32.
+    pub(super) fn rows(&self, shard: ShardIndex) -> u32 {
+        let shards = self.read();
+        let add = |rows: u32, sum: &SegmentSum| rows.wrapping_add(sum.rows);
+        shards[shard.index()].as_ref().map_or(0, |sums| sums.iter().fold(0, add))
+    }
+
+    /// Takes a snapshot together with the sums of exactly its rows. It may wait for a commit that bypasses the journal.
+    pub(super) fn beside<T>(&self, shard: ShardIndex, snapshot: impl FnOnce() -> T) -> (T, ShardSegments) {
+        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        (snapshot(), self.sums(shard))
+    }
+
+    /// Applies the change of a commit, if `show_rows` succeeds in making its rows visible.
+    pub(super) fn commit<E>(
+        &self,
+        change: &SummaryChange,
+        show_rows: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
+        let _publishing = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        show_rows()?;
+        if !change.is_empty() && !is_on(Mutation::DigestsBehindTheCommits) {
+            self.apply(change);
         }
+        Ok(())
+    }
+
+    pub(super) fn apply(&self, change: &SummaryChange) {
         let mut shards = self.write();
-        for (partition, delta) in &group.partitions {
-            shards.change(partition.hash, delta.digest);
+        for (segment, sum) in &change.segments {
+            let sums = shards[segment.shard.index()].get_or_insert_with(|| Box::new(EMPTY));
+            sums[usize::from(segment.index)] = *sum;
         }
         drop(shards);
-        let changes = group.partitions.iter().zip(listings);
-        self.buckets.committed(changes.map(|((partition, delta), listing)| (*partition, *delta, *listing)));
+        self.buckets.set(&change.totals);
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, DigestsByShard> {
+    pub(super) fn set_shard(&self, shard: ShardIndex, sums: ShardSegments) {
+        self.write()[shard.index()] = Some(Box::new(sums));
+    }
+
+    fn sums(&self, shard: ShardIndex) -> ShardSegments {
+        *self.read()[shard.index()].as_deref().unwrap_or(&EMPTY)
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, SegmentsByShard> {
         self.shards.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, DigestsByShard> {
+    fn write(&self) -> RwLockWriteGuard<'_, SegmentsByShard> {
         self.shards.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

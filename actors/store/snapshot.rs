@@ -1,7 +1,6 @@
 //! Implements [`Snapshot`] for every [`RowView`] by decoding the rows of each keyspace.
 
 use super::deleted_runs;
-use super::integrity::row_check::{self, VerifiedRows};
 use super::keys::{items, names, partitions, shards};
 use super::out_of_line;
 use super::partition::{PartitionState, StoredPartition};
@@ -117,15 +116,6 @@ impl<V: RowView> Snapshot for V {
         scan_names(self, after.unwrap_or(first.first()), after.is_some(), last.high(), visit)
     }
 
-    fn verify_rows(
-        &self,
-        shard: ShardIndex,
-        after: Option<PartitionHash>,
-        rows_max: usize,
-    ) -> Result<VerifiedRows, StoreError> {
-        row_check::verify(self, shard, after, rows_max)
-    }
-
     fn scan_partitions(
         &self,
         bucket: BucketId,
@@ -137,9 +127,13 @@ impl<V: RowView> Snapshot for V {
         }
         for row in self.range(Keyspace::Partitions, partitions::bounds(bucket, range), range.descending)? {
             let (key, row) = row?;
-            let (name, state) = partitions::partition_key(key)
-                .zip(partitions::decode(row))
-                .ok_or_else(|| StoreError::corrupt(partitions::NAME, key))?;
+            let state = match partitions::decode(key, row) {
+                Some(state) => Some(state),
+                // The items tell what the row held. A damaged key names a partition that has none.
+                None => partitions::hash_of(key).map(|hash| PartitionState::count(self, hash)).transpose()?,
+            };
+            let listed = partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
+            let Some((name, state)) = listed else { continue };
             if visit(name, state).is_break() {
                 break;
             }

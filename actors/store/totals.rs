@@ -4,7 +4,7 @@
 //! cluster's total can only be summed by shard.
 
 use super::counters::{CountersDelta, PartitionCounters};
-use super::partition::{PartitionDelta, PartitionState};
+use super::partition::PartitionDelta;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -60,7 +60,7 @@ struct BucketEntry {
 
 /// By bucket.
 #[derive(Debug, Default)]
-pub(super) struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>);
+struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>);
 
 /// Whether a commit adds a partition to the index or removes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,18 +136,43 @@ impl BucketTotals {
         self.read().0.iter().map(|(bucket, of_bucket)| (*bucket, of_bucket.sum)).collect()
     }
 
-    pub(super) fn replace(&self, totals: TotalsByBucket) {
-        *self.write() = totals;
+    /// Whether a shard has items that hold no value.
+    pub fn has_tombstones(&self, shard: ShardIndex) -> bool {
+        self.in_shard(shard).iter().any(|(_, total)| total.stored_items > total.counters.entries)
     }
 
-    /// Applies the changes of a committed group.
-    pub(super) fn committed<'p>(
-        &self,
-        changes: impl Iterator<Item = (&'p Partition, PartitionDelta, IndexChange)>,
-    ) {
+    /// What is stored of a bucket in a shard.
+    pub(super) fn stored(&self, bucket: BucketId, shard: ShardIndex) -> BucketTotal {
+        self.read()
+            .0
+            .get(&bucket)
+            .and_then(|of_bucket| of_bucket.shards.get(&shard).copied())
+            .unwrap_or_default()
+    }
+
+    /// What is stored of each bucket in a shard.
+    pub(super) fn in_shard(&self, shard: ShardIndex) -> Vec<(BucketId, BucketTotal)> {
+        self.read().0.iter().filter_map(|(bucket, of)| Some((*bucket, *of.shards.get(&shard)?))).collect()
+    }
+
+    /// Visits what is stored of each bucket in each shard.
+    pub(super) fn visit(&self, mut visit: impl FnMut(ShardIndex, &BucketTotal)) {
+        self.read().0.values().flat_map(|of| &of.shards).for_each(|(shard, total)| visit(*shard, total));
+    }
+
+    /// Replaces the totals of some buckets in some shards.
+    pub(super) fn set(&self, changed: &BTreeMap<(BucketId, ShardIndex), BucketTotal>) {
         let mut totals = self.write();
-        for (partition, delta, listing) in changes {
-            totals.change(partition, delta, listing);
+        for (&(bucket, shard), &total) in changed {
+            let of_bucket = totals.0.entry(bucket).or_default();
+            let old = match total == BucketTotal::default() {
+                true => of_bucket.shards.remove(&shard),
+                false => of_bucket.shards.insert(shard, total),
+            };
+            of_bucket.sum = of_bucket.sum.without(old.unwrap_or_default()).and(total);
+            if of_bucket.shards.is_empty() {
+                totals.0.remove(&bucket);
+            }
         }
     }
 
@@ -160,40 +185,6 @@ impl BucketTotals {
     }
 }
 
-impl TotalsByBucket {
-    /// Counts a partition that has rows.
-    pub(super) fn add(&mut self, partition: &Partition, state: PartitionState) {
-        self.change(
-            partition,
-            PartitionState::default().to(state),
-            IndexChange::between(false, state.is_listed()),
-        );
-    }
-
-    fn change(&mut self, partition: &Partition, delta: PartitionDelta, listing: IndexChange) {
-        let (bucket, shard, growth) = (partition.bucket, partition.shard(), Growth::of(partition, delta));
-        let of_bucket = self.0.entry(bucket).or_default();
-        let of_shard = of_bucket.shards.entry(shard).or_default();
-        for total in [&mut of_bucket.sum, of_shard] {
-            // The commit checked each partition's counters, so their sum cannot become negative.
-            total.counters = total.counters.checked_add(delta.counters).unwrap_or_default();
-            total.stored_items = total.stored_items.saturating_add_signed(growth.items);
-            total.stored_bytes = total.stored_bytes.saturating_add_signed(growth.bytes);
-            total.partitions = match listing {
-                IndexChange::Begins => total.partitions + 1,
-                IndexChange::Stays => total.partitions,
-                IndexChange::Ends => total.partitions.saturating_sub(1),
-            };
-        }
-        if *of_shard == BucketTotal::default() {
-            of_bucket.shards.remove(&shard);
-        }
-        if of_bucket.shards.is_empty() {
-            self.0.remove(&bucket);
-        }
-    }
-}
-
 impl BucketTotal {
     /// The sum, saturating.
     #[must_use]
@@ -203,6 +194,33 @@ impl BucketTotal {
             counters: self.counters.and(other.counters),
             stored_items: self.stored_items.saturating_add(other.stored_items),
             stored_bytes: self.stored_bytes.saturating_add(other.stored_bytes),
+        }
+    }
+
+    /// Adds a change of one of its partitions.
+    pub(super) fn add(&mut self, partition: &Partition, delta: PartitionDelta, listing: IndexChange) {
+        let growth = Growth::of(partition, delta);
+        // The commit checked each partition's counters, so their sum cannot become negative.
+        self.counters = self.counters.checked_add(delta.counters).unwrap_or_default();
+        self.stored_items = self.stored_items.saturating_add_signed(growth.items);
+        self.stored_bytes = self.stored_bytes.saturating_add_signed(growth.bytes);
+        self.partitions = match listing {
+            IndexChange::Begins => self.partitions + 1,
+            IndexChange::Stays => self.partitions,
+            IndexChange::Ends => self.partitions.saturating_sub(1),
+        };
+    }
+
+    /// `part` is one of the totals that it is the sum of.
+    fn without(self, part: BucketTotal) -> BucketTotal {
+        BucketTotal {
+            partitions: self.partitions.saturating_sub(part.partitions),
+            counters: self
+                .counters
+                .checked_add(part.counters.to(PartitionCounters::default()))
+                .unwrap_or_default(),
+            stored_items: self.stored_items.saturating_sub(part.stored_items),
+            stored_bytes: self.stored_bytes.saturating_sub(part.stored_bytes),
         }
     }
 }
@@ -229,13 +247,15 @@ mod tests {
         let values =
             |count| CountersDelta { entries: count, conflicts: 0, values: count, bytes: 100 * count };
         let totals = BucketTotals::default();
-        let commit = |partition, count| {
+        let commit = |partition: &Partition, count| {
             let delta = PartitionDelta {
                 counters: values(count),
                 stored_bytes: 100 * count,
                 ..PartitionDelta::default()
             };
-            totals.committed([(partition, delta, IndexChange::Stays)].into_iter());
+            let mut total = totals.stored(partition.bucket, partition.shard());
+            total.add(partition, delta, IndexChange::Stays);
+            totals.set(&[((partition.bucket, partition.shard()), total)].into());
         };
         let expired =
             |count: i64| ExpiredTotals::from([((partition.bucket, partition.shard()), values(-count))]);

@@ -2,22 +2,24 @@
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
-use super::keys::{expiries, items, names, partitions, shards};
+use super::integrity::rebuild::{Corrections, rebuild};
+use super::keys::{self, expiries, items, names, partitions, shards};
 use super::out_of_line;
-use super::partition::PartitionState;
+use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
+use super::segments::SegmentDigests;
+use super::summary::SummaryChange;
 use super::totals::IndexChange;
-use super::{CommitError, FailureCause};
-use std::ops::Range;
-use troupe_base::ids::Partition;
+use super::{CommitError, FailureCause, StoreError};
+use std::ops::{Bound, Range};
+use troupe_base::ids::{Partition, PartitionHash};
 
-/// Rows, ascending by keyspace and key.
+/// The rows of a group, each of them once.
 pub(crate) struct WriteSet<'w> {
     rows: Vec<PendingRow<'w>>,
     /// The buffer for all keys, and for values that are encoded here.
     buffer: Vec<u8>,
-    /// One for each partition of the group, in the group's order.
-    listings: Vec<IndexChange>,
+    summary: SummaryChange,
 }
 
 struct PendingRow<'w> {
@@ -34,14 +36,18 @@ enum PendingValue<'w> {
 
 impl<'w> WriteSet<'w> {
     /// Encodes a group and applies its partition deltas to the states in `view`, which is the store before the group.
+    /// `digests` are those of `view`.
     ///
     /// # Errors
-    /// [`CommitError::Broken`] if a row cannot be read or a partition's counter would become negative.
-    pub(crate) fn of(group: &Group<'w>, view: &impl RowView) -> Result<WriteSet<'w>, CommitError> {
+    /// [`CommitError::Broken`] if the store cannot be read, or a write removes more than the items of its partition hold.
+    pub(crate) fn of(
+        group: &Group<'w>,
+        view: &impl RowView,
+        digests: &SegmentDigests,
+    ) -> Result<WriteSet<'w>, CommitError> {
         let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
-        let listings = Vec::with_capacity(group.partitions.len());
         let (rows, buffer) = (Vec::with_capacity(count), Vec::with_capacity(count * 64));
-        let mut rows = WriteSet { rows, buffer, listings };
+        let mut rows = WriteSet { rows, buffer, summary: SummaryChange::default() };
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
         for change in &group.items {
@@ -55,19 +61,7 @@ impl<'w> WriteSet<'w> {
             rows.push(Keyspace::Items, &key, value);
             values.extend(split.values);
         }
-        let (mut named, mut runs) = (Vec::new(), RunChanges::new());
-        for (partition, delta) in &group.partitions {
-            let before = names::read_state(view, partition)?;
-            let after = before.unwrap_or_default().checked_add(*delta).ok_or(FailureCause::Miscounted)?;
-            let was_listed = before.is_some_and(|state| state.is_listed());
-            rows.listings.push(IndexChange::between(was_listed, after.is_listed()));
-            rows.push_partition(&mut key, partition, before, after);
-            let states = [before.unwrap_or_default(), after];
-            deleted_runs::follow(view, partition.hash, states, &group.items, &mut runs)?;
-            if let Some(change) = NamesChange::between(before, after) {
-                named.push((*partition, change));
-            }
-        }
+        rows.push_partitions(group, view, digests)?;
         for (shard, meta) in &group.shards {
             let value = rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
             rows.push(Keyspace::Shards, &shards::key(*shard), value);
@@ -79,21 +73,10 @@ impl<'w> WriteSet<'w> {
         for (key, value) in &group.control {
             rows.push(Keyspace::Control, key, PendingValue::Borrowed(value));
         }
-        named.sort_unstable_by_key(|(partition, _)| partition.hash);
-        for (partition, change) in named {
-            let value = match change {
-                NamesChange::Put(unlisted) => {
-                    rows.encode(|buffer| names::encode(partition, unlisted, buffer))
-                }
-                NamesChange::Remove => PendingValue::Removed,
-            };
-            rows.push(Keyspace::Names, &partition.hash.0, value);
-        }
         values.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         for (key, value) in values {
             rows.push(Keyspace::Values, &key, value.map_or(PendingValue::Removed, PendingValue::Borrowed));
         }
-        rows.push_runs(runs);
         for (key, delta) in &group.schedule {
             let row = delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
             rows.push(Keyspace::Expiries, key, row.unwrap_or(PendingValue::Removed));
@@ -101,31 +84,74 @@ impl<'w> WriteSet<'w> {
         Ok(rows)
     }
 
-    fn push_runs(&mut self, runs: RunChanges) {
+    /// Adds the rows of the index, the names and the deleted runs, and sums up their changes.
+    fn push_partitions(
+        &mut self,
+        group: &Group<'w>,
+        view: &impl RowView,
+        digests: &SegmentDigests,
+    ) -> Result<(), CommitError> {
+        let (mut corrections, mut runs) = (Corrections::new(), RunChanges::new());
+        for (shard, unnamed) in &group.rebuilds {
+            rebuild(view, digests, (*shard, unnamed), &mut self.summary, &mut corrections)?;
+        }
+        let mut key = Vec::with_capacity(64);
+        for &(partition, delta) in &group.partitions {
+            if partition.is_unnamed() {
+                self.summary.add(digests, partition, delta, IndexChange::Stays);
+                continue;
+            }
+            let before = state_before(view, partition, delta, &mut corrections)?;
+            let after = before.checked_add(delta).ok_or(FailureCause::Miscounted)?;
+            let listing = IndexChange::between(before.is_listed(), after.is_listed());
+            self.summary.add(digests, partition, delta, listing);
+            if let Some(corrected) = corrections.get_mut(&partition.hash) {
+                *corrected = StoredPartition { partition: partition.clone(), state: after };
+                continue;
+            }
+            if before.is_listed() || after.is_listed() {
+                self.push_index_row(&mut key, partition, after);
+            }
+            if !(before.is_listed() && after.is_listed()) {
+                self.push_names_row(partition, after);
+            }
+            deleted_runs::follow(view, partition.hash, [before, after], &group.items, &mut runs)?;
+        }
+        for (hash, StoredPartition { partition, state }) in corrections {
+            // Commits maintain a partition's runs only while its counters show enough tombstones.
+            remove_runs(view, hash, &mut runs)?;
+            if partition.is_unnamed() {
+                self.push(Keyspace::Names, &hash.0, PendingValue::Removed);
+            } else {
+                self.push_index_row(&mut key, &partition, state);
+                self.push_names_row(&partition, state);
+            }
+        }
         for (key, row) in runs {
             let value = row.map_or(PendingValue::Removed, |row| self.encode(|buffer| buffer.extend(row)));
             self.push(Keyspace::DeletedRuns, &key, value);
         }
+        Ok(())
     }
 
-    /// Writes the partition's index row if it is listed, and removes the row if it no longer is.
-    fn push_partition(
-        &mut self,
-        key: &mut Vec<u8>,
-        partition: &Partition,
-        before: Option<PartitionState>,
-        after: PartitionState,
-    ) {
-        let value = if after.is_listed() {
-            let mut row = [0; partitions::ROW_BYTES_MAX];
-            self.encode(|buffer| buffer.extend_from_slice(partitions::encode(after, &mut row)))
-        } else if before.is_some_and(|state| state.is_listed()) {
-            PendingValue::Removed
-        } else {
-            return;
-        };
+    /// Writes the partition's index row if it is listed, and removes it otherwise.
+    fn push_index_row(&mut self, key: &mut Vec<u8>, partition: &Partition, state: PartitionState) {
         partitions::write_key(key, partition);
+        let value = match state.is_listed() {
+            true => self.encode(|buffer| partitions::encode(key, state, buffer)),
+            false => PendingValue::Removed,
+        };
         self.push(Keyspace::Partitions, key, value);
+    }
+
+    /// Writes the partition's names if it has rows, and removes them otherwise.
+    fn push_names_row(&mut self, partition: &Partition, state: PartitionState) {
+        let unlisted = (!state.is_listed()).then_some(state);
+        let value = match state.rows {
+            0 => PendingValue::Removed,
+            _ => self.encode(|buffer| names::encode(partition, unlisted, buffer)),
+        };
+        self.push(Keyspace::Names, &partition.hash.0, value);
     }
 
     fn encode(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> PendingValue<'w> {
@@ -140,12 +166,12 @@ impl<'w> WriteSet<'w> {
         self.rows.push(PendingRow { keyspace, key: start..self.buffer.len(), value });
     }
 
-    /// Whether each partition of the group enters or leaves the index, in the group's order.
-    pub(crate) fn listings(&self) -> &[IndexChange] {
-        &self.listings
+    /// The sums that the group changes.
+    pub(crate) fn summary(&self) -> &SummaryChange {
+        &self.summary
     }
 
-    /// The rows in order.
+    /// The rows.
     pub(crate) fn iter(&self) -> impl Iterator<Item = RowChange<'_>> {
         self.rows.iter().map(|row| RowChange {
             keyspace: row.keyspace,
@@ -159,22 +185,37 @@ impl<'w> WriteSet<'w> {
     }
 }
 
-/// The change to a partition's row in `names`.
-enum NamesChange {
-    Put(Option<PartitionState>),
-    Remove,
+/// A partition's state before the group. If its stored state is damaged, or too small for `delta` because the disk hid
+/// it, this counts the items and adds the partition to `corrections`.
+fn state_before(
+    view: &impl RowView,
+    partition: &Partition,
+    delta: PartitionDelta,
+    corrections: &mut Corrections,
+) -> Result<PartitionState, StoreError> {
+    if let Some(corrected) = corrections.get(&partition.hash) {
+        return Ok(corrected.state);
+    }
+    match names::read_state(view, partition).map(Option::unwrap_or_default) {
+        Ok(state) if state.checked_add(delta).is_some() => return Ok(state),
+        Ok(_) | Err(StoreError::Corrupt { .. }) => {}
+        Err(error @ StoreError::Unreadable(_)) => return Err(error),
+    }
+    let state = PartitionState::count(view, partition.hash)?;
+    corrections.insert(partition.hash, StoredPartition { partition: partition.clone(), state });
+    Ok(state)
 }
 
-impl NamesChange {
-    /// `None` if the row stays as it is.
-    fn between(before: Option<PartitionState>, after: PartitionState) -> Option<NamesChange> {
-        if after.rows == 0 {
-            return before.is_some().then_some(NamesChange::Remove);
-        }
-        if !after.is_listed() {
-            return Some(NamesChange::Put(Some(after)));
-        }
-        let is_there = before.is_some_and(|state| state.is_listed());
-        (!is_there).then_some(NamesChange::Put(None))
+fn remove_runs(
+    view: &impl RowView,
+    partition: PartitionHash,
+    runs: &mut RunChanges,
+) -> Result<(), StoreError> {
+    use keys::deleted_runs::{PARTITION_END, PARTITION_START, key};
+    let bounds =
+        (Bound::Included(key(partition, PARTITION_START)), Bound::Included(key(partition, PARTITION_END)));
+    for row in view.range(Keyspace::DeletedRuns, bounds, false)? {
+        runs.insert(row?.0.to_vec(), None);
     }
+    Ok(())
 }

@@ -54,7 +54,8 @@ impl Store for Stalling {
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
             | Write::PutControl { .. }
-            | Write::Recount { .. } => None,
+            | Write::Recount { .. }
+            | Write::Rebuild { .. } => None,
         });
         println!("{SENT}{}", items.collect::<String>());
         let (_sender, never) = mpsc::channel::<()>();

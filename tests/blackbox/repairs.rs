@@ -41,7 +41,7 @@ fn a_damaged_item_is_named_and_a_wrong_count_is_corrected() {
     let client = node.client();
     check_error(&client.get("pk", "victim"), 500, "InternalError");
     let entries = |pk: &str| client.index(&[("prefix", pk)]).json()["partitionKeys"][0]["entries"].clone();
-    assert_eq!(entries("miscounted"), 5, "the start has corrected it");
+    assert_eq!(entries("miscounted"), 5, "its row has a checksum");
     assert_eq!(entries("hidden"), 2, "nobody has counted the items");
     let said = repair(&node, "recount", "start");
     assert!(

@@ -9,7 +9,7 @@ use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
 use troupe_store::digest::item_digest;
-use troupe_store::segments::Segment;
+use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
 
 /// A node's shards and their stores.
@@ -20,8 +20,17 @@ pub trait StoredShards {
     /// A snapshot of a shard with the clock that belongs to it.
     ///
     /// # Errors
-    /// [`StoreError`] if no snapshot can be taken.
+    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start, that check reads the
+    /// whole shard first.
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
+
+    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some segments.
+    ///
+    /// # Errors
+    /// As [`StoredShards::view`].
+    fn view_of(&self, shard: ShardIndex, _: SegmentSet) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.view(shard)
+    }
 
     /// The logical time of the shard clock.
     fn moment(&self, shard: ShardIndex) -> Moment;
@@ -48,7 +57,16 @@ impl StoredShards for Shards {
     }
 
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
-        Shards::view(self, shard)
+        self.view_of(shard, SegmentSet::ALL)
+    }
+
+    fn view_of(
+        &self,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.verify_rows_here(shard, segments);
+        Shards::view(self, shard, segments)
     }
 
     fn moment(&self, shard: ShardIndex) -> Moment {
@@ -90,6 +108,10 @@ fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>
     scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
 }
 
+fn segments_of(keys: &[ItemKey]) -> SegmentSet {
+    SegmentSet::of(keys.iter().map(|key| key.partition))
+}
+
 impl<S: StoredShards> StoredReplica<S> {
     /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
     /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
@@ -115,7 +137,8 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
         // the values of a writer id that ended meanwhile.
         let mut under_way = self.shards.under_way(shard);
-        let view = self.shards.view(shard)?;
+        // The digest is that of the rows which were written, whether or not the disk still has them.
+        let view = self.shards.view_of(shard, SegmentSet::NONE)?;
         let (writer, committed) = (view.writer, view.committed);
         // Read last: a commit updates the digests before the shard learns of it.
         let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
@@ -135,7 +158,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         span: &Span,
         visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let snapshot = self.shards.store(shard).snapshot()?;
+        let snapshot = self.shards.view_of(shard, SegmentSet::from_iter([span.segment]))?.snapshot;
         let segment = Segment { shard, index: span.segment };
         snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, scanned| {
             // Stored keys were validated when they were written.
@@ -158,7 +181,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
     }
 
     fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
-        let snapshot = self.shards.store(shard).snapshot()?;
+        let snapshot = self.shards.view_of(shard, segments_of(keys))?.snapshot;
         let digest = |key: &ItemKey| {
             let item = snapshot.item(key)?;
             let digest = item.map_or(0, |item| item_digest(key.partition, key.sort_key.as_str(), &item));
@@ -173,7 +196,7 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         keys: &[ItemKey],
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError> {
-        let view = self.shards.view(shard)?;
+        let view = self.shards.view_of(shard, segments_of(keys))?;
         let mut partition: Option<Partition> = None;
         let (mut states, mut bytes) = (Vec::new(), 0);
         for key in keys {

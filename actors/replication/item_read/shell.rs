@@ -58,7 +58,7 @@ async fn read_quorum(
     let (shard, own) = (partition.shard(), router.node());
     let set = layout.read_set(shard);
     let candidates = router.nearest(&set.nodes);
-    router.await_row_check(&candidates, shard).await;
+    router.await_row_check(&candidates, key.partition).await;
     let hedge_delay = router.hedge_delay(&candidates);
     let (mut read, mut effects) = match repair_time {
         RepairTime::BeforeAnswer => ItemRead::start(candidates, set, layout.other_sets(shard)),

@@ -206,7 +206,7 @@ async fn ask_all(
     // Remote requests go out first, so that they travel while the local snapshot is read.
     let remote = asked.iter().filter(|(node, _)| *node != router.node());
     let remote: Vec<_> = remote.map(|(node, form)| remote_pages(router, *node, *form, request)).collect();
-    router.await_row_check(nodes, request.partition.shard()).await;
+    router.await_row_check(nodes, request.partition).await;
     let mut local = None;
     if let Some((_, form)) = asked.iter().find(|(node, _)| *node == router.node()) {
         let own = |vote: Vote<PageReply<'_>>| vote.counted().map(PageReply::into_owned);

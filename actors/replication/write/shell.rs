@@ -83,7 +83,7 @@ impl<'r> Writer<'r> {
         let (here, elsewhere): (Vec<_>, Vec<_>) = parts
             .into_iter()
             .enumerate()
-            .partition(|(_, part)| !part.is_conditional() && self.is_first_coordinator(layout, part.shard));
+            .partition(|(_, part)| !part.is_conditional() && self.is_first_coordinator(layout, part));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
         let plan = WritePlan { wants_receipts, ..WritePlan::new(layout.clone()) };
         let (written, mut outcomes) = join(
@@ -132,11 +132,11 @@ impl<'r> Writer<'r> {
     }
 
     /// Whether [`Coordination::start`] would ask this node first, and this node can coordinate without waiting.
-    fn is_first_coordinator(&self, layout: &Layout, shard: ShardIndex) -> bool {
-        let node = self.router.node();
+    fn is_first_coordinator(&self, layout: &Layout, part: &BatchPart) -> bool {
+        let (node, shard) = (self.router.node(), part.shard);
         layout.replicas(shard).contains(&node)
             && layout.read_set(shard).nodes.contains(&node)
-            && self.router.shards().is_verified(shard)
+            && self.router.shards().is_verified(shard, ItemWrite::segments(&part.writes))
             && self.has_quorum(layout, shard)
     }
 

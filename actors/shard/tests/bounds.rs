@@ -149,7 +149,8 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
         | Write::PutControl { .. }
-        | Write::Recount { .. }) => {
+        | Write::Recount { .. }
+        | Write::Rebuild { .. }) => {
             panic!("{other:?}")
         }
     };

@@ -68,7 +68,8 @@ impl Replica {
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
                     | Write::PutControl { .. }
-                    | Write::Recount { .. } => {
+                    | Write::Recount { .. }
+                    | Write::Rebuild { .. } => {
                         panic!("nothing is removed")
                     }
                 }

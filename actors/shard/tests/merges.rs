@@ -79,7 +79,10 @@ impl Replica {
                         self.rows.remove(&ItemKey { partition: partition.hash, sort_key });
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
-                    Write::PutRegister { .. } | Write::PutControl { .. } | Write::Recount { .. } => {
+                    Write::PutRegister { .. }
+                    | Write::PutControl { .. }
+                    | Write::Recount { .. }
+                    | Write::Rebuild { .. } => {
                         panic!("a shard has no such row")
                     }
                 }

@@ -8,12 +8,14 @@ use rand::SeedableRng;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::PartitionHash;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::rows::{Keyspace, RowChange};
+use troupe_store::segments::SegmentSet;
 use troupe_store::tree::Tree;
 use troupe_store::{LaneId, Snapshot, Store, StoreError};
 use troupe_test_kit::store::{MemoryStore, memory_store};
@@ -327,19 +329,47 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
         let (store, shard) = store_with_missing_row();
         let (shards, mut batches) =
             start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
-        assert!(shards.view(shard).is_err() && shards.rows(shard).is_err());
+        let partition = write_to("p", "hidden", b"").partition.hash;
+        assert!(shards.view(shard, SegmentSet::of([partition])).is_err() && shards.rows(partition).is_err());
         let mut answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Batch { writes, payload, .. } = batches.recv().await.unwrap();
-        assert!(matches!(&writes[..], [Write::Recount { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
-        assert!(shards.status(shard).is_recovering() && shards.view(shard).is_err());
+        assert!(matches!(&writes[..], [Write::Rebuild { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
+        assert!(shards.status(shard).is_recovering() && shards.view(shard, SegmentSet::ALL).is_err());
         shards.store(shard).commit(&mut writes.iter()).unwrap();
         payload.send(Ok(()));
         let Batch { writes, payload, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
-        assert_eq!(shards.view(shard).unwrap().clock, Context::empty(), "nothing is dead by the clock");
+        assert_eq!(
+            shards.view(shard, SegmentSet::ALL).unwrap().clock,
+            Context::empty(),
+            "nothing is dead by the clock"
+        );
         assert!(answered.try_recv().is_err());
         payload.send(Ok(()));
         assert_eq!(answered.await, Ok(Ok(vec![])));
+    });
+}
+
+#[test]
+fn a_request_waits_only_for_the_check_of_its_own_segment() {
+    System::new().block_on(async {
+        let (store, shard) = store_with_missing_row();
+        let (shards, mut batches) =
+            start_with(store, |parts| ShardParts { has_peers: Arc::new(|_| true), ..parts });
+        let lacking = SegmentSet::of([write_to("p", "hidden", b"").partition.hash]);
+        let mut writes = (0..).map(|name: u32| write_to(&name.to_string(), "s", b"new"));
+        let is_beside = |hash: PartitionHash| hash.shard() == shard && SegmentSet::of([hash]) != lacking;
+        let write = writes.find(|write| is_beside(write.partition.hash)).unwrap();
+        let beside = write.partition.hash;
+        let _answered = enqueue(&shards, write);
+        let Batch { writes, .. } = batches.recv().await.unwrap();
+        assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");
+        assert!(shards.rows(beside).is_ok() && shards.view(shard, lacking).is_err());
+        // This is how anti-entropy comes across the loss.
+        shards.verify_rows_here(shard, lacking);
+        assert!(shards.view(shard, lacking).is_err());
+        let Batch { writes, .. } = batches.recv().await.unwrap();
+        assert!(matches!(&writes[..], [Write::Rebuild { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
     });
 }
 
@@ -349,7 +379,7 @@ fn a_shard_without_other_replicas_gets_no_row_check() {
         let (store, shard) = store_with_missing_row();
         let has_peers = Arc::new(move |other| other != shard);
         let (shards, mut batches) = start_with(store, |parts| ShardParts { has_peers, ..parts });
-        assert!(shards.view(shard).is_ok());
+        assert!(shards.view(shard, SegmentSet::ALL).is_ok());
         let _answered = enqueue(&shards, write_to("p", "hidden", b"new"));
         let Batch { writes, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");

@@ -1,35 +1,31 @@
-//! Runs the row check in the background, for shards that no request has used yet.
+//! Runs the row check in the background after a start, for the segments that no request uses and for the index.
 
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::sleep;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::job;
+use troupe_base::limits::{ROW_CHECK_BYTES_PER_S, ROW_CHECK_PAUSE_FACTOR};
 use troupe_control::Control;
 use troupe_shard::{HasPeers, Shards};
-
-/// No pause follows a check that is shorter than this.
-const SHORT: Duration = Duration::from_millis(1);
-
-/// The pause between passes. A shard needs its check as soon as it gains another replica.
-const INTERVAL: Duration = Duration::from_secs(1);
+use troupe_store::segments::SegmentSet;
 
 /// A shard needs its check unless this node is known to be its only replica.
 pub(crate) fn has_peers(node: NodeId, control: Control) -> HasPeers {
     Arc::new(move |shard| !control.snapshot().layout.is_sole_holder(node, shard))
 }
 
-/// Checks one shard at a time, for at most half of the time, because requests trigger checks too. Runs forever.
+/// Checks the shards that have rows now, one at a time and at a low rate.
 pub(crate) async fn verify_all_shards(shards: Shards) {
-    job::repeat(async move || {
-        for shard in ShardIndex::all() {
+    let stored = ShardIndex::all().filter(|shard| shards.store(*shard).digests().holds_any(*shard));
+    for shard in stored.collect::<Vec<_>>() {
+        let mut left = SegmentSet::ALL;
+        while !left.is_empty() {
             let began = monotonic_now();
-            shards.verify_rows(shard).await;
-            if began.elapsed() > SHORT {
-                job::rest(began, 1).await;
-            }
+            let findings = shards.verify_some_rows(shard, left).await;
+            left = left.without(findings.checked);
+            let at_rate = Duration::from_secs_f64(findings.bytes as f64 / ROW_CHECK_BYTES_PER_S as f64);
+            sleep(at_rate.max(began.elapsed() * ROW_CHECK_PAUSE_FACTOR)).await;
         }
-        Some(INTERVAL)
-    })
-    .await;
+    }
 }

@@ -114,7 +114,7 @@ impl AuditReport {
     }
 
     /// The write that sets the stored state to the counted one.
-    pub(super) fn recount(&self) -> Write {
+    fn recount(&self) -> Write {
         let (partition, delta) = (self.stored.partition.clone(), self.stored.state.to(self.counted));
         Write::Recount { partition, delta }
     }

@@ -5,14 +5,16 @@
 //! | a missing, empty or truncated data file | [`lost_files`] | before the store is opened |
 //! | a crash, or a restored copy | `witness`, judged by [`crate::epoch`] | when the store is opened |
 //! | a damaged item row | its checksum, then queued in [`damage`] | on every read |
-//! | a missing item row | [`row_check`] | before a shard is first used after a start |
+//! | a missing item row | [`row_check`] | before its segment is first used after a start |
 //! | wrong counters of a partition | [`audit`] | during a repair |
-//! | a damaged or missing metadata row | `metadata_sums`, then repaired by `rebuild` | when the store is opened |
+//! | a damaged or missing row of a partition | [`row_check`], then repaired by `rebuild` | in the background after a start |
+//! | a damaged or missing row of a shard | `shard_sums` | when the store is opened |
 
 pub mod audit;
 pub mod damage;
 pub mod lost_files;
-pub(super) mod metadata_sums;
 pub(super) mod rebuild;
 pub mod row_check;
+pub(super) mod shard_sums;
+mod survey;
 pub(super) mod witness;

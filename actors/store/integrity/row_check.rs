@@ -1,120 +1,200 @@
-//! The row check: finds item rows that the disk lost silently.
+//! The row check: finds rows that the disk lost silently.
 //!
 //! A checksum reveals a damaged row. A flipped bit in a key or in a branch page hides a row instead, and the shard
-//! clock would then declare the missing values overwritten. The check detects this by comparing the rows with each
-//! partition's row count and digest, which are stored in other B-trees.
+//! clock would then declare the missing values overwritten. The check detects this by comparing the items of a segment
+//! with its stored count and digest, which lies in another B-tree.
 
-use super::audit::PartitionAudit;
-use crate::digest::item_digest;
-use crate::keys::{items, names};
-use crate::partition::{PartitionDelta, PartitionState};
+use super::survey::{self, FoundPartition, RowTally};
+use crate::keys::{names, partitions};
+use crate::range::KeyRange;
 use crate::rows::{Keyspace, RowView};
-use crate::segments::Segment;
-use crate::{StoreError, Write};
-use std::ops::Bound;
+use crate::segments::{Segment, SegmentSet};
+use crate::{Position, Snapshot, Store, StoreError, Write};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, ControlFlow};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::ROW_CHECK_ROWS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::Item;
 
-/// The result of checking some partitions of a shard.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct VerifiedRows {
-    /// Writes that correct the partitions whose rows differ from their stored state.
-    pub corrections: Vec<Write>,
-    /// The partition after which the check continues; `None` at the end of the shard.
-    pub next: Option<PartitionHash>,
+/// What a check reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CheckDepth {
+    /// Items and names, which are two contiguous ranges of rows. This is all that replicas rely on.
+    Items,
+    /// Also the row of each partition in the index, wherever it lies.
+    Index,
 }
 
-/// Checks a shard's partitions after `after` against their rows, for about `rows_max` rows.
+/// The result of checking some segments of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Findings {
+    /// The segments that were read.
+    pub checked: SegmentSet,
+    /// Those whose items differ from their sum.
+    pub lacking: SegmentSet,
+    /// Those in which a partition's row in the names or in the index is missing, damaged or wrong.
+    pub misfiled: SegmentSet,
+    /// Bytes of the items that were read.
+    pub bytes: usize,
+}
+
+/// What a shard must store after a check has found a fault.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Repair {
+    /// Whether items are gone. Then the writes must not be stored before the shard's clock is cleared, because they
+    /// remove the evidence.
+    pub is_loss: bool,
+    /// The corrections.
+    pub writes: Vec<Write>,
+}
+
+impl Findings {
+    /// The segments without a fault.
+    pub fn intact(&self) -> SegmentSet {
+        self.checked.without(self.lacking).without(self.misfiled)
+    }
+}
+
+/// Checks the first adjacent segments of `wanted` in one snapshot. It stops at the end of a segment after
+/// [`ROW_CHECK_ROWS_MAX`] rows. The shard may be written meanwhile.
 ///
 /// # Errors
-/// [`StoreError`] for any failure other than a damaged item row.
-pub(crate) fn verify(
-    view: &impl RowView,
+/// [`StoreError::Unreadable`].
+pub fn check_some(
+    store: &dyn Store,
     shard: ShardIndex,
-    after: Option<PartitionHash>,
-    rows_max: usize,
-) -> Result<VerifiedRows, StoreError> {
-    let mut verified = VerifiedRows::default();
-    if is_on(Mutation::MissingRowsVouchedFor) {
-        return Ok(verified);
+    wanted: SegmentSet,
+    depth: CheckDepth,
+) -> Result<Findings, StoreError> {
+    let Some(run) = wanted.first_run().filter(|_| !is_on(Mutation::MissingRowsVouchedFor)) else {
+        return Ok(Findings { checked: wanted, ..Findings::default() });
+    };
+    let (view, sums) = store.digests().beside(shard, || store.snapshot());
+    let view = view?;
+    let survey = survey::read(&view, shard, run, ROW_CHECK_ROWS_MAX)?;
+    let checked = survey.segments.clone().collect();
+    let mut findings = Findings { checked, bytes: survey.bytes, ..Findings::default() };
+    let mut tallies: BTreeMap<u8, RowTally> = BTreeMap::new();
+    for (hash, found) in &survey.partitions {
+        tallies.entry(Segment::of(*hash).index).or_default().add(found.tally);
     }
-    let high = Segment { shard, index: u8::MAX }.high();
-    let first = Bound::Included(Segment { shard, index: 0 }.first().0.to_vec());
-    // No sort key begins with this byte, because it is not valid UTF-8.
-    let after_items = after.map(|after| Bound::Excluded([&after.0[..], &[u8::MAX]].concat()));
-    let after_names = after.map(|after| Bound::Excluded(after.0.to_vec()));
-    let low = after_items.unwrap_or_else(|| first.clone());
-    let mut rows = view.range(Keyspace::Items, (low, high.clone()), false)?.peekable();
-    let mut read = 0;
-    for row in view.range(Keyspace::Names, (after_names.unwrap_or(first), high), false)? {
-        let (key, row) = row?;
-        let hash = names::hash_of(key).ok_or_else(|| StoreError::corrupt(names::NAME, key))?;
-        let stored = names::read_partition(view, hash, row)?;
-        let mut found = RowTally::default();
-        let is_up_to_it = |key: &[u8]| items::hash_of(key).is_none_or(|at| at <= hash);
-        while let Some(row) = rows.next_if(|row| row.as_ref().map_or(true, |(key, _)| is_up_to_it(key))) {
+    for index in survey.segments {
+        if !tallies.remove(&index).unwrap_or_default().matches(sums[usize::from(index)]) {
+            findings.lacking.insert(index);
+        }
+    }
+    for (hash, found) in &survey.partitions {
+        let index = Segment::of(*hash).index;
+        if is_misfiled(&view, found, depth, findings.lacking.contains(index))? {
+            findings.misfiled.insert(index);
+        }
+    }
+    Ok(findings)
+}
+
+/// Checks all of `wanted`. Each step takes a new snapshot, so that a large shard does not pin old pages.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub fn check(
+    store: &dyn Store,
+    shard: ShardIndex,
+    wanted: SegmentSet,
+    depth: CheckDepth,
+) -> Result<Findings, StoreError> {
+    let mut all = Findings::default();
+    while !wanted.without(all.checked).is_empty() {
+        let some = check_some(store, shard, wanted.without(all.checked), depth)?;
+        all = Findings {
+            checked: all.checked.and(some.checked),
+            lacking: all.lacking.and(some.lacking),
+            misfiled: all.misfiled.and(some.misfiled),
+            bytes: all.bytes + some.bytes,
+        };
+    }
+    Ok(all)
+}
+
+/// Checks a whole shard, and returns its repair if it has a fault. Items whose partition has lost its key cannot be sent
+/// to other replicas. If the shard `has_peers`, they are removed, and come back from there.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub fn plan_repair(
+    store: &dyn Store,
+    shard: ShardIndex,
+    has_peers: bool,
+) -> Result<Option<Repair>, StoreError> {
+    let findings = check(store, shard, SegmentSet::ALL, CheckDepth::Index)?;
+    if findings.intact() == SegmentSet::ALL {
+        return Ok(None);
+    }
+    let mut nameless = BTreeSet::new();
+    for index in findings.misfiled.iter() {
+        let survey = survey::read(&store.snapshot()?, shard, index..=index, usize::MAX)?;
+        let found = survey.partitions.into_iter();
+        nameless.extend(found.filter(|(_, found)| found.is_nameless()).map(|(hash, _)| hash));
+    }
+    // A partition that lost its items and its name may be left in the index.
+    let may_be_in_the_index = !nameless.is_empty() || !findings.lacking.is_empty();
+    let unnamed = if may_be_in_the_index { only_in_the_index(store, shard)? } else { Vec::new() };
+    unnamed.iter().for_each(|partition| _ = nameless.remove(&partition.hash));
+    let mut writes = vec![Write::Rebuild { shard, unnamed }];
+    for hash in nameless.into_iter().filter(|_| has_peers) {
+        remove_items(&store.snapshot()?, hash, &mut writes)?;
+    }
+    Ok(Some(Repair { is_loss: !findings.lacking.is_empty() || writes.len() > 1, writes }))
+}
+
+/// `lacks_rows` explains why a partition's state may differ from its items.
+fn is_misfiled(
+    view: &impl RowView,
+    found: &FoundPartition,
+    depth: CheckDepth,
+    lacks_rows: bool,
+) -> Result<bool, StoreError> {
+    let Some(names) = &found.names else { return Ok(found.is_nameless() || found.has_damaged_names) };
+    if depth == CheckDepth::Items {
+        return Ok(false);
+    }
+    Ok(names.stored_state(view)?.is_none_or(|state| !lacks_rows && !found.tally.matches(state.into())))
+}
+
+/// The partitions of a shard that the index lists and the names lack. It reads the whole index.
+fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partition>, StoreError> {
+    let (mut found, mut low) = (Vec::new(), Bound::Unbounded);
+    loop {
+        let (view, mut last) = (store.snapshot()?, None);
+        for row in view.range(Keyspace::Partitions, (low, Bound::Unbounded), false)?.take(ROW_CHECK_ROWS_MAX)
+        {
             let (key, row) = row?;
-            read += 1;
-            match items::hash_of(key) == Some(hash) {
-                true => found.add(hash, key, row),
-                false => verified.corrections.extend(without_names(key, row)),
+            // A damaged key is no place to continue from.
+            last = partitions::decode(key, row).map(|_| key).or(last);
+            let Some(partition) = partitions::partition_of(key).filter(|at| at.shard() == shard) else {
+                continue;
+            };
+            let row = view.row(Keyspace::Names, &partition.hash.0)?;
+            if row.and_then(|row| names::decode(partition.hash, row)).is_none() {
+                found.push(partition);
             }
         }
-        if found.differs_from(stored.state) {
-            let mut audit = PartitionAudit::new(hash);
-            audit.step(view, usize::MAX)?;
-            verified.corrections.extend(audit.finish().map(|audit| audit.recount()));
-        }
-        read += 1;
-        if read >= rows_max {
-            verified.next = Some(hash);
-            return Ok(verified);
-        }
+        let Some(last) = last else { return Ok(found) };
+        low = Bound::Excluded(last.to_vec());
     }
-    for row in rows {
-        let (key, row) = row?;
-        verified.corrections.extend(without_names(key, row));
-    }
-    Ok(verified)
 }
 
-/// Removes an item whose partition has no row in `names`: it cannot be sent to other replicas, and its partition looks
-/// empty. A damaged row is kept, because its key may be what is damaged.
-fn without_names(key: &[u8], row: &[u8]) -> Option<Write> {
-    let sort_key = SortKey::new(items::sort_key(key)?).ok()?;
-    let hash = items::hash_of(key).filter(|_| items::decode(key, row).is_ok())?;
-    // The item is not counted in any partition.
-    Some(Write::RemoveItem {
-        partition: Partition::unnamed(hash),
-        sort_key,
-        delta: PartitionDelta::default(),
-        replaces_out_of_line: true,
-        schedule: Vec::new(),
+/// A damaged row is kept, because its key may be what is damaged.
+fn remove_items(
+    view: &impl Snapshot,
+    hash: PartitionHash,
+    writes: &mut Vec<Write>,
+) -> Result<(), StoreError> {
+    view.scan_items(hash, &KeyRange::all(), &mut |sort_key, scanned| {
+        if let (Ok(sort_key), Ok(stored)) = (SortKey::new(sort_key), scanned) {
+            let partition = Partition::unnamed(hash);
+            writes.push(Write::put_item(partition, sort_key, Position(0), &stored.item, &Item::empty()));
+        }
+        ControlFlow::Continue(())
     })
-}
-
-/// The rows found for one partition.
-#[derive(Default)]
-struct RowTally {
-    rows: u64,
-    digest: u64,
-    /// Damaged rows with an intact key. Readers of these items get an error, so they are not missing.
-    damaged: u64,
-}
-
-impl RowTally {
-    fn add(&mut self, partition: PartitionHash, key: &[u8], row: &[u8]) {
-        match (items::decode(key, row), items::sort_key(key)) {
-            (Ok((stored, _)), Some(sort_key)) => {
-                self.rows += 1;
-                self.digest ^= item_digest(partition, sort_key, &stored.item);
-            }
-            _ => self.damaged += u64::from(items::has_intact_key(key, row)),
-        }
-    }
-
-    fn differs_from(&self, state: PartitionState) -> bool {
-        let is_explained = self.damaged > 0 && self.rows + self.damaged == state.rows;
-        (self.rows, self.digest) != (state.rows, state.digest) && !is_explained
-    }
 }

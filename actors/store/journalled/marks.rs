@@ -1,12 +1,15 @@
 //! The rows in which a tree records its journal: its identity, its openings, and how much of it is applied.
 
-use crate::integrity::metadata_sums::MetadataSums;
+use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::ReplayStart;
 use crate::journal::{JournalError, JournalHeader, RecordStamp};
 use crate::keys::environment::{self, APPLIED_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
+use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
 use crate::{CommitError, StoreError};
+use std::collections::BTreeSet;
+use troupe_base::ids::ShardIndex;
 
 /// The header of the tree's journal; `None` if it never had one.
 pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
@@ -49,8 +52,8 @@ pub(super) fn apply<'r, T: Tree>(
     tree: &T,
     rows: impl Iterator<Item = RowChange<'r>>,
     applied: &'r [u8],
-    before: Option<&MetadataSums>,
-    after: Option<&MetadataSums>,
+    before: Option<&ShardSums>,
+    after: Option<&ShardSums>,
 ) -> Result<(), CommitError> {
     let sums = after.map(|after| after.rows_since(before)).unwrap_or_default();
     let bound = after.map(|_| mark(SUMS_KEY, applied));
@@ -60,19 +63,26 @@ pub(super) fn apply<'r, T: Tree>(
     tree.apply(&mut rows.chain([mark(APPLIED_KEY, applied)]).chain(bound).chain(sums))
 }
 
-/// Reads the metadata checksums, if they were written with the current `applied` row.
-pub(super) fn sums(view: &impl RowView) -> Result<Option<MetadataSums>, StoreError> {
+/// Reads the checksums of the shards' rows, if they were written with the current `applied` row.
+pub(super) fn sums(view: &impl RowView) -> Result<Option<ShardSums>, StoreError> {
     let bound = view.row(Keyspace::Environment, SUMS_KEY)?;
     let is_current = bound.is_some_and(|bound| bound == applied(view).unwrap_or_default());
-    is_current.then(|| MetadataSums::read(view)).transpose()
+    is_current.then(|| ShardSums::read(view)).transpose()
 }
 
-/// Writes all metadata checksums.
-pub(super) fn write_sums<T: Tree>(tree: &T, sums: &MetadataSums) -> Result<(), CommitError> {
+/// Writes all checksums of the shards' rows.
+pub(super) fn write_sums<T: Tree>(tree: &T, sums: &ShardSums) -> Result<(), CommitError> {
     let view = tree.view()?;
     let (bound, sums) = (applied(&view)?, sums.rows_since(None));
     let sums = sums.iter().map(|(key, row)| mark(key, row));
     tree.apply(&mut std::iter::once(mark(SUMS_KEY, bound)).chain(sums))
+}
+
+/// Marks these shards as having lost data, by making their metadata rows unreadable.
+pub(super) fn mark_lost(tree: &impl Tree, lost: &BTreeSet<ShardIndex>) -> Result<(), CommitError> {
+    let keys: Vec<_> = lost.iter().map(|shard| shards::key(*shard)).collect();
+    let row = |key| RowChange { keyspace: Keyspace::Shards, key, value: Some(shards::UNKNOWN) };
+    tree.apply(&mut keys.iter().map(|key| row(&key[..])))
 }
 
 fn applied(view: &impl RowView) -> Result<&[u8], StoreError> {

@@ -7,20 +7,20 @@ use super::pace::{StepRows, rest, write_delay};
 use super::snapshot::JournalledSnapshot;
 use super::stats::{Commits, JournalStats};
 use crate::group::Group;
-use crate::integrity::metadata_sums::MetadataSums;
-use crate::integrity::rebuild::{mark_lost, restore};
+use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
 use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
+use crate::keys::summary::{CHANGE_KEY, encode_change};
 use crate::memtable::{Memtable, ordered_key};
-use crate::rows::{Keyspace, RowChange};
-use crate::segments::{MetadataScan, SegmentDigests};
+use crate::rows::{Keyspace, OwnedRow, RowChange};
+use crate::segments::SegmentDigests;
+use crate::summary::{self, SummaryChange};
 use crate::tree::{SpaceNeed, Tree};
 use crate::write_set::WriteSet;
 use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write};
 use arc_swap::ArcSwap;
 use std::io;
-use std::ops::Bound;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -29,6 +29,7 @@ use troupe_base::coverage::{self, Situation};
 use troupe_base::limits::{
     CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
     DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
+    SUMMARY_STEP_ROWS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -47,8 +48,8 @@ pub struct JournalledStore<T, F> {
     progress: Mutex<WriteProgress>,
     /// Held during [`JournalledStore::sync_journal`]. The kernel reports a failure to only one of two concurrent syncs.
     syncing: Mutex<()>,
-    /// The checksums of the tree's metadata rows; `None` if they are not maintained.
-    sums: Mutex<Option<MetadataSums>>,
+    /// The checksums of the tree's rows of shards; `None` if they are not maintained.
+    sums: Mutex<Option<ShardSums>>,
     /// Held during a commit, so that groups become durable in order.
     committing: Mutex<()>,
     /// The checkpoint in progress. Lock it before `writer`, never after.
@@ -109,6 +110,8 @@ struct Checkpoint {
     head: u64,
     /// The last row written to the tree, as keyspace and key.
     done: Option<Vec<u8>>,
+    /// The rows of the summary that remain to be written after the memtable's; `None` before they are encoded.
+    summary: Option<Vec<OwnedRow>>,
     /// Whether the memtable's records are durable.
     is_synced: bool,
 }
@@ -177,7 +180,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             to_writer: Condvar::new(),
             to_background: Condvar::new(),
         };
-        store.load_metadata()?;
+        store.load_shard_sums()?;
+        store.load_summary()?;
         Ok(store)
     }
 
@@ -294,30 +298,37 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let (group, began) = (Group::of(writes)?, monotonic_now());
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
-        let rows = WriteSet::of(&group, &snapshot)?;
+        let rows = WriteSet::of(&group, &snapshot, &self.digests)?;
         drop(snapshot);
+        let summary = (!rows.summary().is_empty()).then(|| encode_change(rows.summary()));
+        let summary = summary.as_deref().map(|value| RowChange {
+            keyspace: Keyspace::Environment,
+            key: CHANGE_KEY,
+            value: Some(value),
+        });
+        let journalled = || summary.into_iter().chain(rows.iter());
         if group.grows {
             self.reserve_space(
-                rows.iter().map(|row| SpaceNeed::of(&row)).fold(SpaceNeed::default(), SpaceNeed::and),
+                journalled().map(|row| SpaceNeed::of(&row)).fold(SpaceNeed::default(), SpaceNeed::and),
             )?;
         }
-        let rows_bytes = rows.iter().map(|row| row_bytes(&row)).sum();
+        let rows_bytes = journalled().map(|row| row_bytes(&row)).sum();
         if record::padded_bytes(rows_bytes) as u64 > self.writer().journal.capacity() / 2 {
             coverage::reach(Situation::GroupBypassesJournal);
-            self.commit_to_tree(&rows)?;
-            self.digests.committed(&group, rows.listings());
-            return Ok(());
+            return self.commit_to_tree(&rows);
         }
         let mut record = RecordBuilder::with_capacity(rows_bytes);
-        rows.iter().for_each(|row| record.push(&row));
+        journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
         if writer.active.is_empty() {
             writer.active_since = Some(monotonic_now());
         }
         writer.active.insert(&record);
-        self.tables.store(Arc::new(self.tables.load().with_active(writer.active.clone())));
-        self.digests.committed(&group, rows.listings());
+        self.digests.commit(rows.summary(), || {
+            self.tables.store(Arc::new(self.tables.load().with_active(writer.active.clone())));
+            Ok::<(), CommitError>(())
+        })?;
         writer.commits.groups += 1;
         writer.commits.rows += rows.iter().count() as u64;
         writer.commits.took += began.elapsed();
@@ -415,7 +426,10 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         let stamp = writer.journal.next();
         let (applied, sums) = (marks::encode_applied(stamp, stamp.sequence), self.sums_after(rows.iter())?);
         let before = self.sums().clone();
-        let outcome = marks::apply(&self.tree, rows.iter(), &applied, before.as_ref(), sums.as_ref());
+        let summary = rows.summary().tree_rows(&self.tree.view()?)?;
+        let all = rows.iter().chain(summary.iter().map(OwnedRow::change));
+        let apply = || marks::apply(&self.tree, all, &applied, before.as_ref(), sums.as_ref());
+        let outcome = self.digests.commit(rows.summary(), apply);
         outcome.inspect_err(|error| writer.record_error(error))?;
         *self.sums() = sums;
         writer.journal.skip();
@@ -477,11 +491,21 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             self.writer().journal.release(checkpoint.head);
         }
         let (rows, is_last) = next_rows(&checkpoint.table, checkpoint.done.as_deref(), rows_max);
+        let summary = match &mut checkpoint.summary {
+            Some(summary) => summary,
+            none => none.insert(
+                SummaryChange::of_records(checkpoint.table.summaries())?.tree_rows(&self.tree.view()?)?,
+            ),
+        };
+        let summary_rows =
+            if is_last { summary.len().min(rows_max.saturating_mul(SUMMARY_STEP_ROWS)) } else { 0 };
+        let is_last = is_last && summary_rows == summary.len();
         let applied = if is_last { checkpoint.last } else { self.writer().applied };
         let mark = marks::encode_applied(applied, checkpoint.last.sequence);
         let sums = self.sums_after(rows.iter().copied())?;
         let before = self.sums().clone();
-        let outcome = marks::apply(&self.tree, rows.iter().copied(), &mark, before.as_ref(), sums.as_ref());
+        let all = rows.iter().copied().chain(summary[..summary_rows].iter().map(OwnedRow::change));
+        let outcome = marks::apply(&self.tree, all, &mark, before.as_ref(), sums.as_ref());
         let mut writer = self.writer();
         if let Err(error) = outcome {
             writer.record_error(&error);
@@ -490,7 +514,9 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         writer.stalled = None;
         *self.sums() = sums;
         if !is_last {
-            checkpoint.done = rows.last().map(|row| ordered_key(row.keyspace, row.key));
+            summary.drain(..summary_rows);
+            checkpoint.done =
+                rows.last().map(|row| ordered_key(row.keyspace, row.key)).or(checkpoint.done.take());
             return Ok(CheckpointStep::Partial);
         }
         // The tree holds everything durably, so readers do not need the memtable and recovery does not need the
@@ -528,7 +554,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         self.publish(&writer);
         self.tables.store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
         let (last, head) = (writer.journal.last(), writer.journal.head());
-        Some(Checkpoint { table, last, head, done: None, is_synced: self.durability == Durability::Commit })
+        let is_synced = self.durability == Durability::Commit;
+        Some(Checkpoint { table, last, head, done: None, summary: None, is_synced })
     }
 
     /// Syncs the memtable's records before any row reaches the tree. Otherwise a crash could leave part of a group.
@@ -691,64 +718,59 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 }
 
-/// Metadata checksums.
+/// The summary, and the checksums of the shards' rows.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
-    /// Verifies the metadata rows against their checksums, rebuilds lost ones, and loads the digests. Afterwards each
+    /// Loads the digests and totals. Those that had to be counted are stored for the next start.
+    fn load_summary(&self) -> Result<(), StoreError> {
+        let replayed = SummaryChange::of_records(self.tables.load().active.summaries())?;
+        let counted = summary::load(&self.digests, &self.snapshot()?, &replayed)?;
+        let rows = counted.tree_rows(&self.tree.view()?)?;
+        // One transaction, because a part of the rows could look consistent.
+        if !rows.is_empty()
+            && let Err(error) = self.tree.apply(&mut rows.iter().map(OwnedRow::change))
+        {
+            log::warn!("cannot store the summary, so the next start counts the partitions again: {error}");
+        }
+        Ok(())
+    }
+
+    /// Verifies the shards' rows against their checksums, and marks the shards that lost one. Afterwards each
     /// transaction maintains the checksums.
-    fn load_metadata(&self) -> Result<(), JournalError> {
-        let (found, known) =
-            (self.digests.rebuild_from(&self.snapshot()?)?, marks::sums(&self.tree.view()?)?);
-        let in_the_tree = self.without_memtables(found.sums)?;
-        let lost = known.as_ref().map(|known| known.differing(&in_the_tree)).unwrap_or_default();
+    fn load_shard_sums(&self) -> Result<(), JournalError> {
+        let view = self.tree.view()?;
+        let (found, known) = (ShardSums::of(&view)?, marks::sums(&view)?);
+        drop(view);
+        let Some(known) = known else {
+            match marks::write_sums(&self.tree, &found) {
+                Ok(()) => *self.sums() = Some(found),
+                Err(error) => log::warn!(
+                    "cannot store the checksums of the shards, so the next start cannot detect lost rows: {error}"
+                ),
+            }
+            return Ok(());
+        };
+        let lost = known.differing(&found);
+        *self.sums() = Some(known);
         if lost.is_empty() {
-            if let Some(error) = found.unreadable {
-                return Err(error.into());
-            }
-            if known.is_none()
-                && let Err(error) = marks::write_sums(&self.tree, &in_the_tree)
-            {
-                log::warn!(
-                    "cannot store the metadata checksums, so the next start cannot detect lost rows: {error}"
-                );
-                return Ok(());
-            }
-            *self.sums() = Some(in_the_tree);
             return Ok(());
         }
-        // The old checksums stay stored until the rebuild is complete, so that a crash restarts it.
-        self.sums().clone_from(&known);
+        // The journal must not overwrite the marks. The old checksums stay until the end, so that a crash starts over.
         self.checkpoint()?;
-        restore(&self.tree, &lost)?;
-        let restored = self.digests.rebuild_from(&self.snapshot()?)?;
-        let after = self.sums().take().unwrap_or_default();
-        let lost = after.differing(&restored.sums);
         for shard in &lost {
             log::error!("the disk lost a part of shard {shard}: it will recover from its other replicas");
         }
-        mark_lost(&self.tree, &lost)?;
-        let MetadataScan { sums, unreadable } = self.digests.rebuild_from(&self.snapshot()?)?;
+        marks::mark_lost(&self.tree, &lost)?;
+        let sums = ShardSums::of(&self.tree.view()?)?;
         marks::write_sums(&self.tree, &sums)?;
         *self.sums() = Some(sums);
-        unreadable.map_or(Ok(()), |error| Err(error.into()))
-    }
-
-    /// Turns the checksums of a snapshot into those of the tree alone.
-    fn without_memtables(&self, mut sums: MetadataSums) -> Result<MetadataSums, StoreError> {
-        let (tables, view) = (self.tables.load(), self.tree.view()?);
-        let everything = (Bound::Unbounded, Bound::Unbounded);
-        for keyspace in [Keyspace::Partitions, Keyspace::Shards, Keyspace::Names] {
-            for table in tables.layers() {
-                sums.follow(&view, table.range(keyspace, &everything, false))?;
-            }
-        }
-        Ok(sums)
+        Ok(())
     }
 
     /// The tree's checksums after `changes`; `None` if they are not maintained.
     fn sums_after<'r>(
         &self,
         changes: impl Iterator<Item = RowChange<'r>>,
-    ) -> Result<Option<MetadataSums>, CommitError> {
+    ) -> Result<Option<ShardSums>, CommitError> {
         let mut sums = self.sums().clone();
         if let Some(sums) = &mut sums {
             sums.follow(&self.tree.view()?, changes)?;
@@ -757,7 +779,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     /// Only the holder of the `checkpoint` lock changes them.
-    fn sums(&self) -> MutexGuard<'_, Option<MetadataSums>> {
+    fn sums(&self) -> MutexGuard<'_, Option<ShardSums>> {
         self.sums.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

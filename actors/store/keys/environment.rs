@@ -9,7 +9,8 @@
 //! "opening" →  u64 BE                        how often it was opened since it has a journal
 //! "applied" →  u64 BE opening ‖ u64 BE sequence ‖ u64 BE written
 //!                                            the last record that the tree holds whole; it holds rows up to `written`
-//! "sums"                                     see [`metadata_sums`](crate::integrity::metadata_sums)
+//! "sums"                                     see [`shard_sums`](crate::integrity::shard_sums)
+//! "segments", "totals"                       see [`summary`](super::summary)
 //! ```
 
 pub(crate) const NAME: &str = "environment";
@@ -27,7 +28,7 @@ pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
 
 /// The only format that this version reads and writes.
-pub(crate) const FORMAT: u32 = 6;
+pub(crate) const FORMAT: u32 = 7;
 
 /// The slice of the shards that an environment holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FORMAT), [0, 0, 0, 6]);
+        assert_eq!(encode_format(FORMAT), [0, 0, 0, 7]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
         assert_eq!(encode_lane(LaneId { lane: 1, lanes: 0x0203 }), [0, 1, 2, 3]);

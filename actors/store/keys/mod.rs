@@ -10,6 +10,7 @@ pub(crate) mod items;
 pub(crate) mod names;
 pub(crate) mod partitions;
 pub(crate) mod shards;
+pub(crate) mod summary;
 pub(crate) mod values;
 
 use super::range::{KeyRange, successor_of_prefix};
@@ -30,6 +31,19 @@ fn raw_bounds(prefix: &[u8], key_bytes_max: usize, range: &KeyRange) -> (Bound<V
         Bound::Unbounded => successor_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded),
     };
     (low, high)
+}
+
+/// The checksum of a row of a partition: the low half of the CRC32C of its key and content. These rows are many, and can
+/// be rebuilt from the items.
+fn short_checksum(key: &[u8], content: &[u8]) -> [u8; 2] {
+    let [.., high, low] = crc32c::crc32c_append(crc32c::crc32c(key), content).to_be_bytes();
+    [high, low]
+}
+
+/// The content of a row that ends with its [`short_checksum`]; `None` if it is damaged.
+fn verified<'r>(key: &[u8], row: &'r [u8]) -> Option<&'r [u8]> {
+    let (content, checksum) = row.split_last_chunk()?;
+    (*checksum == short_checksum(key, content)).then_some(content)
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@
 //!                                                                            it holds only tombstones, and has no such row
 //! ```
 //!
-//! A write to a partition that stays listed changes no row here. A listing never visits partitions with only
+//! Two bytes of checksum follow. A write to a partition that stays listed changes no row here. A listing never visits partitions with only
 //! tombstones, such as those a queue leaves behind.
 
-use super::partitions;
+use super::{partitions, short_checksum, verified};
 use crate::StoreError;
 use crate::counters::PartitionCounters;
 use crate::partition::{PartitionState, StoredPartition};
@@ -29,8 +29,24 @@ pub(crate) struct NamesRow {
     pub(crate) unlisted: Option<PartitionState>,
 }
 
+impl NamesRow {
+    /// The partition's state as it is stored; `None` if its row in the index is missing or damaged.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub(crate) fn stored_state(&self, view: &impl RowView) -> Result<Option<PartitionState>, StoreError> {
+        if self.unlisted.is_some() {
+            return Ok(self.unlisted);
+        }
+        let mut key = Vec::with_capacity(64);
+        partitions::write_key(&mut key, &self.partition);
+        Ok(view.row(Keyspace::Partitions, &key)?.and_then(|row| partitions::decode(&key, row)))
+    }
+}
+
 /// Appends the row's content to `row`. The state's counters are zero, and are not stored.
 pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, row: &mut Vec<u8>) {
+    let start = row.len();
     row.extend_from_slice(&partition.bucket.0);
     match unlisted {
         None => row.push(LISTED),
@@ -42,11 +58,12 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
         }
     }
     row.extend_from_slice(partition.key.as_str().as_bytes());
+    row.extend(short_checksum(&partition.hash.0, &row[start..]));
 }
 
-/// The inverse of [`encode`]; `None` if the row is malformed.
+/// The inverse of [`encode`]; `None` if the row is damaged.
 pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<NamesRow> {
-    let (bucket, row) = row.split_first_chunk::<32>()?;
+    let (bucket, row) = verified(&hash.0, row)?.split_first_chunk::<32>()?;
     let (unlisted, name) = split_state(row)?;
     let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
     Some(NamesRow { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
@@ -85,7 +102,9 @@ pub(crate) fn read_state(
     let mut key = Vec::with_capacity(64);
     partitions::write_key(&mut key, partition);
     if let Some(row) = view.row(Keyspace::Partitions, &key)? {
-        return partitions::decode(row).map(Some).ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
+        return partitions::decode(&key, row)
+            .map(Some)
+            .ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
     }
     let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
     match decode(partition.hash, row) {
@@ -94,7 +113,7 @@ pub(crate) fn read_state(
     }
 }
 
-/// Decodes a row of `names`, and reads the partition's state.
+/// Decodes a row of `names`, and reads the partition's state. Without a row in the index, it counts the items.
 ///
 /// # Errors
 /// [`StoreError`].
@@ -104,11 +123,10 @@ pub(crate) fn read_partition(
     row: &[u8],
 ) -> Result<StoredPartition, StoreError> {
     let names = decode(hash, row).ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
-    let state = match names.unlisted {
-        Some(state) => Some(state),
-        None => read_state(view, &names.partition)?,
+    let state = match names.stored_state(view)? {
+        Some(state) => state,
+        None => PartitionState::count(view, hash)?,
     };
-    let state = state.ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
     Ok(StoredPartition { partition: names.partition, state })
 }
 
@@ -127,10 +145,11 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("mail").unwrap());
         let bucket = "07".repeat(32);
-        assert_eq!(hex::encode(row(&partition, None)), format!("{bucket}006d61696c"));
+        let content = |row: Vec<u8>| hex::encode(verified(&partition.hash.0, &row).unwrap());
+        assert_eq!(content(row(&partition, None)), format!("{bucket}006d61696c"));
         let state = PartitionState { rows: 0x0102, digest: 3, stored_bytes: 4, ..PartitionState::default() };
         assert_eq!(
-            hex::encode(row(&partition, Some(state))),
+            content(row(&partition, Some(state))),
             format!("{bucket}020000000000000102000000000000000300000000000000046d61696c")
         );
     }

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! bucket[32] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
-//!                                ‖ stored bytes as a varint
+//!                                ‖ stored bytes as a varint ‖ checksum[2]
 //! ```
 //!
 //! A partition whose counters are all zero has no row here and is never listed. Its state is then in
 //! [`names`](super::names).
 
-use super::raw_bounds;
+use super::{raw_bounds, short_checksum, verified};
 use crate::partition::PartitionState;
 use crate::range::KeyRange;
 use std::ops::Bound;
@@ -20,7 +20,7 @@ pub(crate) const NAME: &str = "partitions";
 const BUCKET_BYTES: usize = 32;
 
 /// Six varints of up to ten bytes, and the digest.
-pub(crate) const ROW_BYTES_MAX: usize = 68;
+const STATE_BYTES_MAX: usize = 68;
 
 /// Replaces the content of `key` with a partition's key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
@@ -52,15 +52,18 @@ pub(crate) fn bounds(bucket: BucketId, range: &KeyRange) -> (Bound<Vec<u8>>, Bou
     raw_bounds(&bucket.0, PARTITION_KEY_BYTES_MAX, range)
 }
 
-/// The row's content, written into `row`.
-pub(crate) fn encode(state: PartitionState, row: &mut [u8; ROW_BYTES_MAX]) -> &[u8] {
+/// Appends the content of the row `key` to `row`.
+pub(crate) fn encode(key: &[u8], state: PartitionState, row: &mut Vec<u8>) {
+    let mut buffer = [0; STATE_BYTES_MAX];
     // The buffer holds the longest encoding, so that serialising into it cannot fail.
-    postcard::to_slice(&state, row).map_or(&[], |row| row)
+    let content: &[u8] = postcard::to_slice(&state, &mut buffer).map_or(&[], |content| content);
+    row.extend_from_slice(content);
+    row.extend(short_checksum(key, content));
 }
 
-/// The inverse of [`encode`]; `None` if the row is malformed.
-pub(crate) fn decode(row: &[u8]) -> Option<PartitionState> {
-    let (state, rest) = postcard::take_from_bytes(row).ok()?;
+/// The inverse of [`encode`]; `None` if the row is damaged.
+pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<PartitionState> {
+    let (state, rest) = postcard::take_from_bytes(verified(key, row)?).ok()?;
     rest.is_empty().then_some(state)
 }
 
@@ -76,16 +79,20 @@ mod tests {
         key
     }
 
+    fn row(key: &[u8], state: PartitionState) -> Vec<u8> {
+        let mut row = Vec::new();
+        encode(key, state, &mut row);
+        row
+    }
+
     #[test]
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(32)));
         let counters = PartitionCounters { entries: 1, conflicts: 0, values: 300, bytes: 70_000 };
         let state = PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300 };
-        assert_eq!(
-            hex::encode(encode(state, &mut [0; ROW_BYTES_MAX])),
-            "0100ac02f0a204c8010201000000000000ac02"
-        );
-        assert_eq!(decode(&[1, 0, 1, 1]), None, "a truncated row");
+        let row = row(b"key", state);
+        assert_eq!(hex::encode(&row[..row.len() - 2]), "0100ac02f0a204c8010201000000000000ac02");
+        assert_eq!(decode(b"kez", &row), None, "it is another partition's");
     }
 
     proptest! {
@@ -101,7 +108,7 @@ mod tests {
             let [entries, conflicts, values, bytes, rows, digest, stored_bytes] = numbers;
             let counters = PartitionCounters { entries, conflicts, values, bytes };
             let state = PartitionState { counters, rows, digest, stored_bytes };
-            prop_assert_eq!(decode(encode(state, &mut [0; ROW_BYTES_MAX])), Some(state));
+            prop_assert_eq!(decode(&key, &row(&key, state)), Some(state));
         }
 
         #[test]

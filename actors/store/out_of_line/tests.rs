@@ -78,7 +78,7 @@ fn adding_a_small_sibling_rewrites_no_large_value() {
     store.commit(&mut [put(&Item::empty(), &full)].iter()).unwrap();
     let write = put(&full, &with(&full, 17, 1, false));
     let group = Group::of(&mut std::iter::once(&write)).unwrap();
-    let rows = WriteSet::of(&group, &store.snapshot().unwrap()).unwrap();
+    let rows = WriteSet::of(&group, &store.snapshot().unwrap(), store.digests()).unwrap();
     let bytes: usize = rows.iter().map(|row| row.key.len() + row.value.map_or(0, <[u8]>::len)).sum();
     assert!(bytes < 1000, "{bytes} bytes are written");
 }

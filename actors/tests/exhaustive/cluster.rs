@@ -363,7 +363,10 @@ impl Cluster {
                 }
                 Write::RemoveItem { .. } => disk.row = None,
                 Write::PutShardMeta { meta, .. } => disk.meta = Some(meta),
-                Write::PutRegister { .. } | Write::PutControl { .. } | Write::Recount { .. } => {}
+                Write::PutRegister { .. }
+                | Write::PutControl { .. }
+                | Write::Recount { .. }
+                | Write::Rebuild { .. } => {}
             }
         }
         self.feed(at, Event::Persisted { batch, outcome: Ok(()) });
@@ -413,6 +416,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
         | Write::PutControl { .. }
-        | Write::Recount { .. } => None,
+        | Write::Recount { .. }
+        | Write::Rebuild { .. } => None,
     })
 }

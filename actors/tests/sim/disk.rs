@@ -393,7 +393,8 @@ impl Disk {
             other @ (Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
             | Write::PutControl { .. }
-            | Write::Recount { .. }) => other,
+            | Write::Recount { .. }
+            | Write::Rebuild { .. }) => other,
         };
         writes.iter().map(strip).collect()
     }

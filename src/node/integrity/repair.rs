@@ -29,7 +29,7 @@ use troupe_store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
 use troupe_store::journalled::NodeStore;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_store::lmdb::CompactionStep;
-use troupe_store::segments::Segment;
+use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::set::StoreSet;
 use troupe_store::{Snapshot, StoreError, Write};
 
@@ -296,7 +296,7 @@ impl RepairRun<'_> {
     ) -> Result<ControlFlow<()>, String> {
         let RepairsInner { partition_lock, parts: RepairParts { runtime, shards, .. }, .. } = self.shared;
         let _guard = partition_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        runtime.block_on(shards.verify_rows(partition.shard()));
+        runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
         let mut is_replaced = false;
         loop {
             let audit = match self.audit(store, partition)? {

@@ -17,7 +17,8 @@ pub fn rows_of(
 ) -> Result<Vec<(Partition, SortKey)>, StoreError> {
     let store = shards.store(shard);
     let digests = store.digests().segments(shard);
-    let snapshot = store.snapshot()?;
+    // The row check gives every item a partition. Otherwise some would stay behind.
+    let snapshot = shards.view(shard)?.snapshot;
     let mut keys: Vec<ItemKey> = Vec::new();
     let take = |keys: &mut Vec<ItemKey>, partition, name: &str| {
         keys.extend(SortKey::new(name).map(|sort_key| ItemKey { partition, sort_key }));

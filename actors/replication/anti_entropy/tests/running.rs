@@ -17,6 +17,7 @@ use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, 
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
+use troupe_store::segments::SegmentSet;
 use troupe_store::{Epoch, ShardState, Snapshot, Store};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::store::{MemoryStore, memory_store};
@@ -205,7 +206,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         until_layout_is_seen(&nodes[..2]).await;
         write_all(&nodes[0], &WritePlan::majority_of(&[id(0), id(1)])).await;
         let shard = write(0).partition.shard();
-        let minting = nodes[0].shards.view(shard).unwrap().writer;
+        let minting = nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer;
         *layout.write().unwrap() = Layout::new(second);
         until("the shard's row is left", || !holds(&nodes[0], &write(0))).await;
         until("the shard does not begin anew", || {
@@ -213,7 +214,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
             meta.is_some_and(|meta| meta.clock == Context::empty() && meta.state == ShardState::Receiving)
         })
         .await;
-        assert_ne!(nodes[0].shards.view(shard).unwrap().writer, minting);
+        assert_ne!(nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer, minting);
         assert!((0..ITEMS).all(|number| holds(&nodes[1], &write(number))), "the other replica keeps it");
     });
 }

@@ -6,6 +6,7 @@ use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::{ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
 use troupe_shard::may_collect;
 use troupe_store::range::KeyRange;
+use troupe_store::segments::SegmentSet;
 use troupe_store::{Position, Snapshot, StoreError};
 
 /// The result of one step of a [`Sweep`].
@@ -40,7 +41,7 @@ impl Sweep {
     /// # Errors
     /// [`StoreError`].
     pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
-        let meta = shards.view(shard)?.snapshot.shard_meta(shard)?;
+        let meta = shards.store(shard).snapshot()?.shard_meta(shard)?;
         let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
         Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
     }
@@ -50,7 +51,11 @@ impl Sweep {
     /// # Errors
     /// [`StoreError`].
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
-        let view = shards.view(self.shard)?;
+        if !shards.store(self.shard).digests().buckets().has_tombstones(self.shard) {
+            return Ok(SweepPage { is_last: true, ..SweepPage::default() });
+        }
+        // A sweep relies only on rows that it finds. The shard verifies their segments before it removes them.
+        let view = shards.view_of(self.shard, SegmentSet::NONE)?;
         let (mut page, mut rows_left) = (SweepPage::default(), TOMBSTONE_STEP_ROWS);
         while rows_left > 0 && page.rows.len() < ENTROPY_REMOVED_ROWS {
             let Some((partition, rest)) = &mut self.current else {

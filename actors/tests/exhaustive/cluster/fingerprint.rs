@@ -83,7 +83,8 @@ impl Replica {
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
                     | Write::PutControl { .. }
-                    | Write::Recount { .. } => {
+                    | Write::Recount { .. }
+                    | Write::Rebuild { .. } => {
                         0.hash(&mut hasher);
                     }
                 }

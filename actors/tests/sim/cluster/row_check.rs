@@ -4,26 +4,28 @@
 use super::invariants::context;
 use super::shards::Origin;
 use super::world::Cluster;
-use crate::invariants::Violation;
+use crate::invariants::{Violation, require};
 use crate::keyspace::{ItemIndex, SHARDS};
 use troupe_base::coverage::{self, Situation};
-use troupe_shard::{Effect, Event, verify_rows};
+use troupe_shard::{Effect, Event};
 use troupe_store::Write;
+use troupe_store::integrity::row_check::plan_repair;
 
 const ROWS_VERIFIED: &str = "a shard that lacks rows fails its row check, and stores that";
 
 impl Cluster {
-    /// Verifies the rows of every shard that has other replicas against the stored partition totals.
+    /// Verifies the rows of every shard that has other replicas against the stored summary.
     pub(super) fn run_row_check(&mut self, node: usize) -> Result<(), Violation> {
         let shared: Vec<usize> =
             (0..SHARDS.len()).filter(|shard| !self.is_sole_replica(node, *shard)).collect();
         for shard in shared {
-            let found = verify_rows(&*self.machines[node].disk.store, SHARDS[shard]);
-            let recounts =
+            let found = plan_repair(&*self.machines[node].disk.store, SHARDS[shard], true);
+            let repair =
                 found.map_err(|error| Violation { invariant: ROWS_VERIFIED, what: error.to_string() })?;
-            if !recounts.is_empty() {
+            if let Some(repair) = repair {
+                require(ROWS_VERIFIED, repair.is_loss, || format!("only items were lost: {repair:?}"))?;
                 coverage::reach(Situation::RowCheckFindsMissingRows);
-                self.lacks(node, shard, recounts)?;
+                self.lacks(node, shard, repair.writes)?;
             }
         }
         Ok(())

@@ -380,7 +380,8 @@ fn removed(writes: &[Write]) -> Vec<ItemKey> {
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
         | Write::PutControl { .. }
-        | Write::Recount { .. } => None,
+        | Write::Recount { .. }
+        | Write::Rebuild { .. } => None,
     };
     writes.iter().filter_map(key).collect()
 }

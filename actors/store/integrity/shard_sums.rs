@@ -1,8 +1,8 @@
-//! Checksums over each shard's metadata: its rows in `partitions`, `names` and `shards`.
+//! Checksums over each shard's rows in `shards`: its metadata and its register.
 //!
-//! Most of these rows have no checksum of their own, and a hidden row leaves no trace. The tree therefore keeps the XOR
-//! of the rows' checksums for each shard, and updates it in the transaction that changes them. Opening the store reads
-//! these rows anyway, and verifies them. The sums are valid only if the row `sums` equals the row `applied`, with which
+//! A hidden row leaves no trace. The tree therefore keeps the XOR of the rows' checksums for each shard, and updates it
+//! in the transaction that changes them. Opening the store reads these rows anyway, and verifies them. The sums are
+//! valid only if the row `sums` equals the row `applied`, with which
 //! they are always written.
 //!
 //! ```text
@@ -14,41 +14,43 @@
 
 use crate::StoreError;
 use crate::keys::environment::SUMS_KEY;
-use crate::keys::{names, partitions, shards};
+use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
 use std::collections::BTreeSet;
-use troupe_base::ids::{PartitionHash, ShardIndex};
+use std::ops::Bound;
+use troupe_base::ids::ShardIndex;
 use troupe_base::limits::SHARD_COUNT;
 
 const GROUP_SHARDS: usize = 64;
 
 /// One sum for each shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct MetadataSums(Vec<u64>);
+pub(crate) struct ShardSums(Vec<u64>);
 
-impl Default for MetadataSums {
-    fn default() -> MetadataSums {
-        MetadataSums(vec![0; SHARD_COUNT])
+impl Default for ShardSums {
+    fn default() -> ShardSums {
+        ShardSums(vec![0; SHARD_COUNT])
     }
 }
 
-impl MetadataSums {
-    /// Adds a row to its shard's sum, or removes it again. Item rows have their own checksums, and control rows exist
-    /// on every node, so both are ignored. So is the schedule of expiries, which reads of items do not rely on.
-    pub(crate) fn toggle(&mut self, keyspace: Keyspace, key: &[u8], row: &[u8]) {
-        let shard = match keyspace {
-            Keyspace::Partitions => partitions::hash_of(key).map(PartitionHash::shard),
-            Keyspace::Names => names::hash_of(key).map(PartitionHash::shard),
-            Keyspace::Shards => shards::shard_of(key),
-            Keyspace::Items
-            | Keyspace::Control
-            | Keyspace::Environment
-            | Keyspace::Values
-            | Keyspace::DeletedRuns
-            | Keyspace::Expiries => None,
-        };
-        if let Some(shard) = shard {
-            let of_key = crc32c::crc32c_append(keyspace as u32, key);
+impl ShardSums {
+    /// The sums of the rows that `view` returns.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`].
+    pub(crate) fn of(view: &impl RowView) -> Result<ShardSums, StoreError> {
+        let mut sums = ShardSums::default();
+        for row in view.range(Keyspace::Shards, (Bound::Unbounded, Bound::Unbounded), false)? {
+            let (key, row) = row?;
+            sums.toggle(key, row);
+        }
+        Ok(sums)
+    }
+
+    /// Adds a row to its shard's sum, or removes it again.
+    fn toggle(&mut self, key: &[u8], row: &[u8]) {
+        if let Some(shard) = shards::shard_of(key) {
+            let of_key = crc32c::crc32c_append(Keyspace::Shards as u32, key);
             self.0[shard.index()] ^= u64::from(of_key) << 32 | u64::from(crc32c::crc32c_append(of_key, row));
         }
     }
@@ -63,21 +65,21 @@ impl MetadataSums {
         changes: impl Iterator<Item = RowChange<'r>>,
     ) -> Result<(), StoreError> {
         for RowChange { keyspace, key, value } in changes {
-            if matches!(keyspace, Keyspace::Partitions | Keyspace::Names | Keyspace::Shards) {
+            if keyspace == Keyspace::Shards {
                 let old = view.row(keyspace, key)?;
-                old.into_iter().chain(value).for_each(|row| self.toggle(keyspace, key, row));
+                old.into_iter().chain(value).for_each(|row| self.toggle(key, row));
             }
         }
         Ok(())
     }
 
     /// The shards whose sums differ.
-    pub(crate) fn differing(&self, other: &MetadataSums) -> BTreeSet<ShardIndex> {
+    pub(crate) fn differing(&self, other: &ShardSums) -> BTreeSet<ShardIndex> {
         ShardIndex::all().filter(|shard| self.0[shard.index()] != other.0[shard.index()]).collect()
     }
 
     /// Encodes the rows that differ from `before`, or all rows without it.
-    pub(crate) fn rows_since(&self, before: Option<&MetadataSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(crate) fn rows_since(&self, before: Option<&ShardSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
         let before = |first: usize| before.map(|before| &before.0[first..first + GROUP_SHARDS]);
         let groups = self.0.chunks_exact(GROUP_SHARDS).zip((0..).step_by(GROUP_SHARDS));
         let changed = groups.filter(|(sums, first)| before(*first) != Some(*sums));
@@ -88,13 +90,13 @@ impl MetadataSums {
     ///
     /// # Errors
     /// [`StoreError::Unreadable`].
-    pub(crate) fn read(view: &impl RowView) -> Result<MetadataSums, StoreError> {
+    pub(crate) fn read(view: &impl RowView) -> Result<ShardSums, StoreError> {
         let mut sums = Vec::with_capacity(SHARD_COUNT);
         for group in 0..(SHARD_COUNT / GROUP_SHARDS) as u8 {
             let row = view.row(Keyspace::Environment, &key(group))?;
             sums.extend(row.and_then(decode).unwrap_or([u64::MAX; GROUP_SHARDS]));
         }
-        Ok(MetadataSums(sums))
+        Ok(ShardSums(sums))
     }
 }
 
@@ -123,10 +125,9 @@ mod tests {
     use crate::tree::Tree;
     use proptest::prelude::*;
 
-    fn sums(rows: &[(u16, u8)]) -> MetadataSums {
-        let mut sums = MetadataSums::default();
-        rows.iter()
-            .for_each(|(shard, row)| sums.toggle(Keyspace::Shards, &(shard % 1024).to_be_bytes(), &[*row]));
+    fn sums(rows: &[(u16, u8)]) -> ShardSums {
+        let mut sums = ShardSums::default();
+        rows.iter().for_each(|(shard, row)| sums.toggle(&(shard % 1024).to_be_bytes(), &[*row]));
         sums
     }
 
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&MetadataSums::default()));
+        let rows = sums(&[(1, 7), (0x0302, 8)]).rows_since(Some(&ShardSums::default()));
         // A sum that is 0 as a point.
         let scanned = |row: &[u8]| hex::encode(row).replace(&"0".repeat(16), ".");
         let rows: Vec<_> = rows.iter().map(|(key, row)| (hex::encode(key), scanned(row))).collect();
@@ -159,10 +160,10 @@ mod tests {
             let tree = MemoryTree::new(Epoch(1));
             let first = sums(&rows);
             write(&tree, &first.rows_since(None));
-            prop_assert_eq!(&MetadataSums::read(&tree.view().unwrap()), &Ok(first.clone()));
+            prop_assert_eq!(&ShardSums::read(&tree.view().unwrap()), &Ok(first.clone()));
             let second = sums(&[rows, more].concat());
             write(&tree, &second.rows_since(Some(&first)));
-            prop_assert_eq!(MetadataSums::read(&tree.view().unwrap()), Ok(second));
+            prop_assert_eq!(ShardSums::read(&tree.view().unwrap()), Ok(second));
         }
 
         #[test]
