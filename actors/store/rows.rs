@@ -26,11 +26,13 @@ pub enum Keyspace {
     DeletedRuns = 8,
     /// The schedule of expiries.
     Expiries = 9,
+    /// The id of each bucket, by its first bytes.
+    Buckets = 10,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 9] = [
+    pub const ALL: [Keyspace; 10] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -40,6 +42,7 @@ impl Keyspace {
         Keyspace::Values,
         Keyspace::DeletedRuns,
         Keyspace::Expiries,
+        Keyspace::Buckets,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].

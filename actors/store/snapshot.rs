@@ -130,7 +130,9 @@ impl<V: RowView> Snapshot for V {
             let state = match partitions::decode(key, row) {
                 Some(state) => Some(state),
                 // The items tell what the row held. A damaged key names a partition that has none.
-                None => partitions::hash_of(key).map(|hash| PartitionState::count(self, hash)).transpose()?,
+                None => partitions::partition_of(self, key)?
+                    .map(|at| PartitionState::count(self, at.hash))
+                    .transpose()?,
             };
             let listed = partitions::partition_key(key).zip(state.filter(PartitionState::is_listed));
             let Some((name, state)) = listed else { continue };

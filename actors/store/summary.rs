@@ -171,7 +171,8 @@ fn count(
     shards.iter().for_each(|shard| change.clear(digests, *shard));
     for row in view.range(Keyspace::Partitions, (Bound::Unbounded, Bound::Unbounded), false)? {
         let (key, row) = row?;
-        let partition = partitions::partition_of(key).filter(|partition| shards.contains(&partition.shard()));
+        let partition =
+            partitions::partition_of(view, key)?.filter(|partition| shards.contains(&partition.shard()));
         if let Some((partition, state)) = partition.zip(partitions::decode(key, row)) {
             change.count(digests, &partition, state);
         }
@@ -179,8 +180,10 @@ fn count(
     for &shard in shards {
         for row in view.range(Keyspace::Names, Segment::bounds(shard, 0..=u8::MAX), false)? {
             let (key, row) = row?;
-            let named = names::hash_of(key).and_then(|hash| names::decode(hash, row));
-            if let Some(names::NamesRow { partition, unlisted: Some(state) }) = named {
+            let Some(hash) = names::hash_of(key) else { continue };
+            if let Some(names::NamesRow { partition, unlisted: Some(state) }) =
+                names::decode(view, hash, row)?
+            {
                 change.count(digests, &partition, state);
             }
         }

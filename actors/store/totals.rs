@@ -141,6 +141,11 @@ impl BucketTotals {
         self.in_shard(shard).iter().any(|(_, total)| total.stored_items > total.counters.entries)
     }
 
+    /// Whether any item of a bucket is stored.
+    pub(super) fn has(&self, bucket: BucketId) -> bool {
+        self.read().0.contains_key(&bucket)
+    }
+
     /// What is stored of a bucket in a shard.
     pub(super) fn stored(&self, bucket: BucketId, shard: ShardIndex) -> BucketTotal {
         self.read()

@@ -3,7 +3,7 @@
 use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
 use super::integrity::rebuild::{Corrections, rebuild};
-use super::keys::{self, expiries, items, names, partitions, shards};
+use super::keys::{self, buckets, expiries, items, names, partitions, shards};
 use super::out_of_line;
 use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
@@ -62,6 +62,7 @@ impl<'w> WriteSet<'w> {
             values.extend(split.values);
         }
         rows.push_partitions(group, view, digests)?;
+        rows.push_buckets(group, view, digests)?;
         for (shard, meta) in &group.shards {
             let value = rows.encode(|buffer| buffer.extend_from_slice(&shards::encode(*shard, meta)));
             rows.push(Keyspace::Shards, &shards::key(*shard), value);
@@ -130,6 +131,23 @@ impl<'w> WriteSet<'w> {
         for (key, row) in runs {
             let value = row.map_or(PendingValue::Removed, |row| self.encode(|buffer| buffer.extend(row)));
             self.push(Keyspace::DeletedRuns, &key, value);
+        }
+        Ok(())
+    }
+
+    /// Records the ids of the buckets that had no items here.
+    fn push_buckets(
+        &mut self,
+        group: &Group<'w>,
+        view: &impl RowView,
+        digests: &SegmentDigests,
+    ) -> Result<(), StoreError> {
+        for same in group.partitions.chunk_by(|(a, _), (b, _)| a.bucket == b.bucket) {
+            let bucket = same[0].0.bucket;
+            if !digests.buckets().has(bucket) && buckets::read(view, buckets::tag(&bucket))?.is_none() {
+                let value = self.encode(|buffer| buffer.extend(buckets::encode(bucket)));
+                self.push(Keyspace::Buckets, buckets::tag(&bucket), value);
+            }
         }
         Ok(())
     }

@@ -78,7 +78,7 @@ fn a_partition_that_a_disk_hides_with_all_its_metadata_comes_back() {
     let meta = cluster.home(1).path().join("meta");
     let place = place(&meta);
     // Its items, its names, and its row in the index, which lies under its bucket and its key.
-    let is_hidden = |key: &[u8]| key.starts_with(&place) || (key.len() == 34 && key.ends_with(b"pk"));
+    let is_hidden = |key: &[u8]| key.starts_with(&place) || (key.len() == 10 && key.ends_with(b"pk"));
     assert!(hide_rows(&meta, is_hidden) >= 6);
     nothing_is_lost(cluster);
 }
@@ -90,7 +90,7 @@ fn a_partition_whose_names_or_counters_a_disk_hides_stays_readable_and_writable(
         let meta = cluster.home(1).path().join("meta");
         let place = place(&meta);
         let is_hidden =
-            |key: &[u8]| if hides_names { key == place } else { key.len() == 34 && key.ends_with(b"pk") };
+            |key: &[u8]| if hides_names { key == place } else { key.len() == 10 && key.ends_with(b"pk") };
         assert!(hide_rows(&meta, is_hidden) >= 1);
         nothing_is_lost(cluster);
     }

@@ -171,11 +171,12 @@ fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partiti
             let (key, row) = row?;
             // A damaged key is no place to continue from.
             last = partitions::decode(key, row).map(|_| key).or(last);
-            let Some(partition) = partitions::partition_of(key).filter(|at| at.shard() == shard) else {
+            let Some(partition) = partitions::partition_of(&view, key)?.filter(|at| at.shard() == shard)
+            else {
                 continue;
             };
             let row = view.row(Keyspace::Names, &partition.hash.0)?;
-            if row.and_then(|row| names::decode(partition.hash, row)).is_none() {
+            if names::decode(&view, partition.hash, row.unwrap_or_default())?.is_none() {
                 found.push(partition);
             }
         }

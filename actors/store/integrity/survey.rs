@@ -94,7 +94,7 @@ pub(super) fn read(
         let (key, row) = row?;
         let Some(hash) = names::hash_of(key) else { continue };
         let found = survey.partitions.entry(hash).or_default();
-        found.names = names::decode(hash, row);
+        found.names = names::decode(view, hash, row)?;
         found.has_damaged_names = found.names.is_none();
     }
     // A damaged page may return rows from anywhere.

@@ -11,6 +11,7 @@ use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
 use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
+use crate::keys::buckets;
 use crate::keys::summary::{CHANGE_KEY, encode_change};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
@@ -182,6 +183,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         };
         store.load_shard_sums()?;
         store.load_summary()?;
+        store.restore_buckets()?;
         Ok(store)
     }
 
@@ -732,6 +734,26 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             log::warn!("cannot store the summary, so the next start counts the partitions again: {error}");
         }
         Ok(())
+    }
+
+    /// Writes the rows of buckets again that the disk has lost. Without its row, no partition of a bucket has a name.
+    fn restore_buckets(&self) -> Result<(), CommitError> {
+        let (snapshot, mut lost) = (self.snapshot()?, Vec::new());
+        for (bucket, _) in self.digests.buckets().all() {
+            if buckets::read(&snapshot, buckets::tag(&bucket))?.is_none() {
+                lost.push((bucket, buckets::encode(bucket)));
+            }
+        }
+        drop(snapshot);
+        if lost.is_empty() {
+            return Ok(());
+        }
+        log::warn!("the disk lost the ids of {} buckets: they are restored from the summary", lost.len());
+        self.tree.apply(&mut lost.iter().map(|(bucket, row)| RowChange {
+            keyspace: Keyspace::Buckets,
+            key: buckets::tag(bucket),
+            value: Some(row),
+        }))
     }
 
     /// Verifies the shards' rows against their checksums, and marks the shards that lost one. Afterwards each

@@ -3,6 +3,7 @@
 //! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`environment::FORMAT`] counts
 //! the changes of these layouts.
 
+pub(crate) mod buckets;
 pub(crate) mod deleted_runs;
 pub(crate) mod environment;
 pub(crate) mod expiries;
@@ -51,6 +52,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use std::ops::RangeBounds;
+
+    /// The CRC32C of these nine digits is `e3069283`.
+    #[test]
+    fn the_short_checksum_never_changes() {
+        assert_eq!(short_checksum(b"1234", b"56789"), [0x92, 0x83]);
+    }
 
     fn bound() -> impl Strategy<Value = Bound<Vec<u8>>> {
         let key = prop::collection::vec(prop_oneof![Just(0), Just(b'a'), Just(0xff)], 0..7);

@@ -1,20 +1,20 @@
 //! The bucket and key of every partition that has rows (tombstones included), by hash.
 //!
 //! ```text
-//! hash[16]  →  bucket[32] ‖ 0 ‖ partition key                                the rest is in its row in `partitions`
-//!              bucket[32] ‖ 2 ‖ rows u64 BE ‖ digest u64 BE ‖ stored bytes u64 BE ‖ partition key
-//!                                                                            it holds only tombstones, and has no such row
+//! hash[16]  →  bucket tag[8] ‖ 0 ‖ partition key        the rest is in its row in `partitions`
+//!              bucket tag[8] ‖ 2 ‖ rows u64 BE ‖ digest u64 BE ‖ stored bytes u64 BE ‖ partition key
+//!                                                       it holds only tombstones, and has no such row
 //! ```
 //!
 //! Two bytes of checksum follow. A write to a partition that stays listed changes no row here. A listing never visits partitions with only
 //! tombstones, such as those a queue leaves behind.
 
-use super::{partitions, short_checksum, verified};
+use super::{buckets, partitions, short_checksum, verified};
 use crate::StoreError;
 use crate::counters::PartitionCounters;
 use crate::partition::{PartitionState, StoredPartition};
 use crate::rows::{Keyspace, RowView};
-use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
+use troupe_base::ids::{Partition, PartitionHash, PartitionKey};
 
 pub(crate) const NAME: &str = "names";
 
@@ -47,7 +47,7 @@ impl NamesRow {
 /// Appends the row's content to `row`. The state's counters are zero, and are not stored.
 pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, row: &mut Vec<u8>) {
     let start = row.len();
-    row.extend_from_slice(&partition.bucket.0);
+    row.extend_from_slice(buckets::tag(&partition.bucket));
     match unlisted {
         None => row.push(LISTED),
         Some(state) => {
@@ -61,12 +61,23 @@ pub(crate) fn encode(partition: &Partition, unlisted: Option<PartitionState>, ro
     row.extend(short_checksum(&partition.hash.0, &row[start..]));
 }
 
-/// The inverse of [`encode`]; `None` if the row is damaged.
-pub(crate) fn decode(hash: PartitionHash, row: &[u8]) -> Option<NamesRow> {
-    let (bucket, row) = verified(&hash.0, row)?.split_first_chunk::<32>()?;
-    let (unlisted, name) = split_state(row)?;
-    let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
-    Some(NamesRow { partition: Partition { bucket: BucketId(*bucket), key, hash }, unlisted })
+/// The inverse of [`encode`]; `None` if the row is damaged or its bucket is unknown.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub(crate) fn decode(
+    view: &impl RowView,
+    hash: PartitionHash,
+    row: &[u8],
+) -> Result<Option<NamesRow>, StoreError> {
+    let parts = || {
+        let (tag, row) = verified(&hash.0, row)?.split_at_checked(buckets::TAG_BYTES)?;
+        let (unlisted, name) = split_state(row)?;
+        Some((tag, unlisted, PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?))
+    };
+    let Some((tag, unlisted, key)) = parts() else { return Ok(None) };
+    Ok(buckets::read(view, tag)?
+        .map(|bucket| NamesRow { partition: Partition { bucket, key, hash }, unlisted }))
 }
 
 /// The partition hash in a row's key.
@@ -107,7 +118,7 @@ pub(crate) fn read_state(
             .ok_or_else(|| StoreError::corrupt(partitions::NAME, &key));
     }
     let Some(row) = view.row(Keyspace::Names, &partition.hash.0)? else { return Ok(None) };
-    match decode(partition.hash, row) {
+    match decode(view, partition.hash, row)? {
         Some(NamesRow { unlisted: Some(state), .. }) => Ok(Some(state)),
         Some(NamesRow { unlisted: None, .. }) | None => Err(StoreError::corrupt(NAME, &partition.hash.0)),
     }
@@ -122,7 +133,7 @@ pub(crate) fn read_partition(
     hash: PartitionHash,
     row: &[u8],
 ) -> Result<StoredPartition, StoreError> {
-    let names = decode(hash, row).ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
+    let names = decode(view, hash, row)?.ok_or_else(|| StoreError::corrupt(NAME, &hash.0))?;
     let state = match names.stored_state(view)? {
         Some(state) => state,
         None => PartitionState::count(view, hash)?,
@@ -133,7 +144,9 @@ pub(crate) fn read_partition(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use buckets::tests::view_with;
     use proptest::prelude::*;
+    use troupe_base::ids::BucketId;
 
     fn row(partition: &Partition, unlisted: Option<PartitionState>) -> Vec<u8> {
         let mut row = Vec::new();
@@ -144,7 +157,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("mail").unwrap());
-        let bucket = "07".repeat(32);
+        let bucket = "07".repeat(8);
         let content = |row: Vec<u8>| hex::encode(verified(&partition.hash.0, &row).unwrap());
         assert_eq!(content(row(&partition, None)), format!("{bucket}006d61696c"));
         let state = PartitionState { rows: 0x0102, digest: 3, stored_bytes: 4, ..PartitionState::default() };
@@ -163,13 +176,13 @@ mod tests {
             let unlisted = state.map(|(rows, digest, stored_bytes)| PartitionState { rows, digest, stored_bytes, ..PartitionState::default() });
             let row = row(&partition, unlisted);
             let hash = partition.hash;
-            prop_assert_eq!(decode(hash, &row), Some(NamesRow { partition, unlisted }));
+            prop_assert_eq!(decode(&view_with(partition.bucket), hash, &row), Ok(Some(NamesRow { partition, unlisted })));
             prop_assert_eq!(hash_of(&hash.0), Some(hash));
         }
 
         #[test]
         fn no_bytes_make_the_row_decoder_panic(row in prop::collection::vec(any::<u8>(), 0..80)) {
-            let _ = (decode(PartitionHash([0; 16]), &row), hash_of(&row));
+            let _ = (decode(&view_with(BucketId([0; 32])), PartitionHash([0; 16]), &row), hash_of(&row));
         }
     }
 }

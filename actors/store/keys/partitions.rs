@@ -1,23 +1,24 @@
 //! The index: the state of each partition that holds a value or a conflict.
 //!
 //! ```text
-//! bucket[32] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
+//! bucket tag[8] ‖ partition key  →  postcard(PartitionState): entries, conflicts, values, bytes, rows as varints ‖ digest u64 LE
 //!                                ‖ stored bytes as a varint ‖ checksum[2]
 //! ```
 //!
 //! A partition whose counters are all zero has no row here and is never listed. Its state is then in
 //! [`names`](super::names).
 
+use super::buckets::{self, TAG_BYTES};
 use super::{raw_bounds, short_checksum, verified};
+use crate::StoreError;
 use crate::partition::PartitionState;
 use crate::range::KeyRange;
+use crate::rows::RowView;
 use std::ops::Bound;
-use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey};
+use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 
 pub(crate) const NAME: &str = "partitions";
-
-const BUCKET_BYTES: usize = 32;
 
 /// Six varints of up to ten bytes, and the digest.
 const STATE_BYTES_MAX: usize = 68;
@@ -25,31 +26,30 @@ const STATE_BYTES_MAX: usize = 68;
 /// Replaces the content of `key` with a partition's key.
 pub(crate) fn write_key(key: &mut Vec<u8>, partition: &Partition) {
     key.clear();
-    key.extend_from_slice(&partition.bucket.0);
+    key.extend_from_slice(buckets::tag(&partition.bucket));
     key.extend_from_slice(partition.key.as_str().as_bytes());
 }
 
 /// The partition key in a row's key; `None` if the key is malformed.
 pub(crate) fn partition_key(key: &[u8]) -> Option<&str> {
-    let name = std::str::from_utf8(key.get(BUCKET_BYTES..)?).ok()?;
+    let name = std::str::from_utf8(key.get(TAG_BYTES..)?).ok()?;
     (1..=PARTITION_KEY_BYTES_MAX).contains(&name.len()).then_some(name)
 }
 
-/// The partition that a row's key names; `None` as for [`partition_key`].
-pub(crate) fn partition_of(key: &[u8]) -> Option<Partition> {
-    let (bucket, name) = key.split_first_chunk::<BUCKET_BYTES>()?;
-    let key = PartitionKey::new(std::str::from_utf8(name).ok()?).ok()?;
-    Some(Partition::new(BucketId(*bucket), key))
-}
-
-/// The hash of the partition in a row's key; `None` as for [`partition_key`].
-pub(crate) fn hash_of(key: &[u8]) -> Option<PartitionHash> {
-    partition_key(key).map(|_| PartitionHash::of_bytes(key))
+/// The partition that a row's key names; `None` if the key is malformed or its bucket is unknown.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub(crate) fn partition_of(view: &impl RowView, key: &[u8]) -> Result<Option<Partition>, StoreError> {
+    let Some(name) = partition_key(key).and_then(|name| PartitionKey::new(name).ok()) else {
+        return Ok(None);
+    };
+    Ok(buckets::read(view, &key[..TAG_BYTES])?.map(|bucket| Partition::new(bucket, name)))
 }
 
 /// The rows of a bucket's partitions in `range`.
 pub(crate) fn bounds(bucket: BucketId, range: &KeyRange) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    raw_bounds(&bucket.0, PARTITION_KEY_BYTES_MAX, range)
+    raw_bounds(buckets::tag(&bucket), PARTITION_KEY_BYTES_MAX, range)
 }
 
 /// Appends the content of the row `key` to `row`.
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(32)));
+        assert_eq!(hex::encode(key([7; 32], "mail")), format!("{}6d61696c", "07".repeat(8)));
         let counters = PartitionCounters { entries: 1, conflicts: 0, values: 300, bytes: 70_000 };
         let state = PartitionState { counters, rows: 200, digest: 0x0102, stored_bytes: 300 };
         let row = row(b"key", state);
@@ -103,8 +103,7 @@ mod tests {
             let key = key(bucket, &name);
             prop_assert_eq!(partition_key(&key), Some(name.as_str()));
             let partition = Partition::new(BucketId(bucket), PartitionKey::new(&name).unwrap());
-            prop_assert_eq!(hash_of(&key), Some(partition.hash));
-            prop_assert_eq!(partition_of(&key), Some(partition));
+            prop_assert_eq!(partition_of(&buckets::tests::view_with(partition.bucket), &key), Ok(Some(partition)));
             let [entries, conflicts, values, bytes, rows, digest, stored_bytes] = numbers;
             let counters = PartitionCounters { entries, conflicts, values, bytes };
             let state = PartitionState { counters, rows, digest, stored_bytes };

@@ -1,7 +1,7 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
 use super::error::OpenAbort;
-use crate::keys::{deleted_runs, environment, expiries, items, names, partitions, shards, values};
+use crate::keys::{buckets, deleted_runs, environment, expiries, items, names, partitions, shards, values};
 use crate::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, RwTxn, WithoutTls};
@@ -62,5 +62,6 @@ pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
         Keyspace::Values => values::NAME,
         Keyspace::DeletedRuns => deleted_runs::NAME,
         Keyspace::Expiries => expiries::NAME,
+        Keyspace::Buckets => buckets::NAME,
     }
 }

@@ -24,7 +24,7 @@ fn item_key(partition: &Partition, sort_key: &str) -> Vec<u8> {
 
 /// The key of a partition's row in the index.
 fn index_key(partition: &Partition) -> Vec<u8> {
-    [&partition.bucket.0[..], partition.key.as_str().as_bytes()].concat()
+    [&partition.bucket.0[..8], partition.key.as_str().as_bytes()].concat()
 }
 
 fn planned(store: &impl Store, shard: ShardIndex) -> Option<Repair> {
@@ -268,6 +268,17 @@ fn losing_the_row_of_a_shard_marks_it_as_incomplete() {
     for _ in 0..2 {
         let store = open_journalled(dir.path(), 1);
         assert!(is_unknown(&store, "r") && !is_unknown(&store, "p"));
+    }
+}
+
+#[test]
+fn a_start_restores_the_id_of_a_bucket() {
+    for is_hidden in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, model) = journalled(dir.path());
+        spoil(&store, Keyspace::Buckets, &partition("p").bucket.0[..8], is_hidden);
+        drop(store);
+        model.check(&open_journalled(dir.path(), 1));
     }
 }
 

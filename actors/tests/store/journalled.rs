@@ -174,7 +174,8 @@ fn a_checkpoint_reports_each_step_and_then_idles() {
     let mut model = Model::default();
     assert_eq!(store.checkpoint_step(9), Ok(CheckpointStep::Idle));
     commit(&store, &[model.put("p", "s", Some(b"v"))]);
-    // The item, its partition, and the partition's names.
+    // The item, its partition, the partition's names, and its bucket.
+    assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Partial));
     assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Partial));
     assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Partial));
     assert_eq!(store.checkpoint_step(1), Ok(CheckpointStep::Finished));
