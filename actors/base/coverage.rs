@@ -114,6 +114,12 @@ situations! {
         PeerChangesWriterDuringRound,
         /// A difference between two replicas is gone when a round checks it again.
         DifferenceGoneAtRecheck,
+        /// A round asks for the next page of a copy while the one before it is being merged.
+        CopyContinues,
+        /// A round is aborted while a page that it copied is being merged.
+        CopyInterrupted,
+        /// A segment still differs after it was copied, so the round narrows it down.
+        CopiedSegmentDiffers,
         /// A node restarts before its peers have confirmed that it lost nothing.
         RestartBeforeLossIsDecided,
         /// An acceptor refuses a ballot because it promised a higher one.

@@ -604,7 +604,7 @@ pub const ENTROPY_RECHECK_MS: u64 = 100;
 /// round ends, and another one begins later.
 pub const ENTROPY_ASK_MS: u64 = 30_000;
 
-/// Shards that this node repairs at the same time. Each holds a page of states in memory.
+/// Shards that this node repairs at the same time. Each holds up to [`ENTROPY_COPY_PAGES`] pages of states.
 pub const ENTROPY_ROUNDS_MAX: usize = 8;
 
 /// Rounds in progress, including those that pause before they recheck a difference. Each holds its keys: 200 KiB, or 2
@@ -621,7 +621,7 @@ pub const ENTROPY_SCAN_ROWS_MAX: usize = 8_192;
 /// Spans in one request.
 pub const ENTROPY_SPANS_MAX: usize = 64;
 
-/// Keys in one request for items: 2 MiB with the longest keys.
+/// Keys in one request for items, and states in one message: 2 MiB with the longest keys.
 pub const ENTROPY_KEYS_MAX: usize = 2_048;
 
 /// Keys in one answer about spans: 2 MiB with the longest keys. The remaining spans are requested again.
@@ -630,12 +630,33 @@ pub const ENTROPY_LISTED_KEYS_MAX: usize = 2_048;
 /// Bytes of states in one message, unless a single one is larger.
 pub const ENTROPY_STATES_BYTES_MAX: usize = 1 << 20;
 
-/// Average bytes per second of the anti-entropy traffic that a node causes: a quarter of a gigabit. Handing over a
-/// terabyte takes nine hours.
-pub const ENTROPY_BYTES_PER_S: u64 = 32 << 20;
+/// Pages of a round's copy that are on their way or being merged: one is read while the one before it is stored.
+pub const ENTROPY_COPY_PAGES: usize = 2;
 
-/// Average items per second that anti-entropy sends or stores. It leaves most of a lane's throughput to clients.
-pub const ENTROPY_ITEMS_PER_S: u64 = 20_000;
+/// Reads of anti-entropy that may wait for the disk at the same time. Each builds a page of states. The others wait, so
+/// that most readers stay free for clients.
+pub const ENTROPY_READS_MAX: usize = 8;
+
+/// Milliseconds after a client's request for which anti-entropy yields to clients.
+pub const ENTROPY_YIELD_MS: u64 = 1_000;
+
+/// Items that anti-entropy merges at a time while it yields: about a millisecond of a shard's thread, which is how long
+/// a client's write waits behind them.
+pub const ENTROPY_SLICE_ITEMS: usize = 256;
+
+/// The same in bytes, unless a single state is larger.
+pub const ENTROPY_SLICE_BYTES: usize = 256 << 10;
+
+/// While it yields, anti-entropy rests as long as a step took for each client request that arrived during the step, and
+/// at most this many times. So it keeps a quarter of the time.
+pub const ENTROPY_RESTS_MAX: u32 = 3;
+
+/// Milliseconds for which a page of states yields. After that it goes ahead, so that a repair ends under any load: with
+/// [`ENTROPY_ROUNDS_MAX`] rounds, at 4,000 items or 2 MiB a second or more. Well below [`ENTROPY_ASK_MS`].
+pub const ENTROPY_PAGE_YIELD_MS_MAX: u64 = 4_000;
+
+/// Milliseconds over which the rate of a fill is averaged, for the time that is left.
+pub const ENTROPY_RATE_WINDOW_MS: u64 = 30_000;
 
 /// Queued anti-entropy requests of other replicas. Beyond it: refused as busy, and retried later.
 pub const ENTROPY_INBOX_MAX: usize = 256;

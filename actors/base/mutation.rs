@@ -154,6 +154,8 @@ mutations! {
     ClocklessRowsTakenForEqual,
     /// A replica with a full disk counts as up to date once the other replica has its rows.
     FullReplicaTakenForEqual,
+    /// A segment counts as equal once the peer's items in it were copied.
+    CopyTakenForEqual,
     /// Replicas count as equal if their items have the same contexts.
     ContextTakenForState,
     /// A tombstone is dropped although the shard clock does not cover its whole context.

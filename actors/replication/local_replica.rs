@@ -33,6 +33,7 @@ pub(super) struct Vote<T> {
 
 impl<T> Vote<T> {
     fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
+        shards.count_client_request();
         Vote { counts: shards.may_vote(shard), reply }
     }
 

@@ -76,6 +76,8 @@ struct ShardsInner {
     /// Hashes `drawn` into random numbers.
     random: SipHasher13,
     drawn: AtomicU64,
+    /// Apart from the fields that every request reads.
+    client_requests: Box<AtomicU64>,
 }
 
 /// What the shards depend on.
@@ -135,6 +137,7 @@ impl Shards {
             proposal_accepted: Arc::default(),
             random: SipHasher13::new_with_keys(rng.next_u64(), rng.next_u64()),
             drawn: AtomicU64::new(0),
+            client_requests: Box::default(),
         };
         let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
@@ -195,6 +198,7 @@ impl Shards {
         writes: Arc<Vec<ItemWrite>>,
         plan: WritePlan,
     ) -> Result<Vec<Receipt>, WriteError> {
+        self.count_client_request();
         self.admit_write(shard, ItemWrite::segments(&writes)).await?;
         in_memory(self.fetch_writes(shard, &writes)).await?;
         let expiry_time = self.time().now();
@@ -215,6 +219,7 @@ impl Shards {
         parts: &[BatchPart],
         plan: WritePlan,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
+        self.count_client_request();
         let fetches = parts.iter().map(|part| self.fetch_writes(part.shard, &part.writes)).collect();
         if let Err(error) = all_in_memory(fetches).await {
             return parts.iter().map(|_| Err(error.clone())).collect();
@@ -302,6 +307,7 @@ impl Shards {
     /// Like [`Shards::merge`] for several shards, but wakes the caller only once. Returns the outcomes in the order of
     /// the merges.
     pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
+        self.count_client_request();
         let fetches = merges.iter().map(|(shard, states)| self.fetch_states(*shard, states)).collect();
         if let Err(error) = all_in_memory(fetches).await {
             return merges.iter().map(|_| Err(error.clone())).collect();
@@ -423,6 +429,7 @@ impl Shards {
         shard: ShardIndex,
         request: RegisterRequest,
     ) -> Result<RegisterReply, WriteError> {
+        self.count_client_request();
         self.admit_write(shard, request.segments()).await?;
         if let RegisterRequest::Prepare { items, .. } = &request {
             let rehearsal = |items: &Vec<(ItemKey, Option<u64>)>, snapshot: &StoreSnapshot<'_>| {
@@ -629,6 +636,16 @@ impl Shards {
     pub fn waiting(&self) -> (usize, usize) {
         let waiting = self.inner.queues.iter().map(|queue| SHARD_REQUESTS_MAX - queue.capacity());
         waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
+    }
+
+    /// Records that a replica of this node works for a client, of this node or of another one.
+    pub fn count_client_request(&self) {
+        self.inner.client_requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of such requests since the start. Anti-entropy yields while it grows.
+    pub fn client_requests(&self) -> u64 {
+        self.inner.client_requests.load(Ordering::Relaxed)
     }
 
     fn published(&self, shard: ShardIndex) -> &PublishedShard {

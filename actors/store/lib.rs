@@ -51,7 +51,7 @@ use range::KeyRange;
 use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
 use segments::{Segment, SegmentDigests};
 use serde::{Deserialize, Serialize};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::AtomicBool;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
@@ -282,6 +282,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Whether any read can wait for a disk.
+    fn has_disk(&self) -> bool {
+        false
+    }
+
     /// Applies the writes in order and atomically. Blocks until they are as durable as configured.
     ///
     /// # Errors
@@ -375,6 +380,19 @@ pub trait Snapshot {
     fn scan_segment<'s>(
         &'s self,
         segment: Segment,
+        after: Option<&ItemKey>,
+        visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.scan_segments(segment..=segment, after, visit)
+    }
+
+    /// Like [`Snapshot::scan_segment`], for consecutive segments. One long scan reads further ahead than many short ones.
+    ///
+    /// # Errors
+    /// [`StoreError`]; a damaged row is passed to `visit` instead.
+    fn scan_segments<'s>(
+        &'s self,
+        segments: RangeInclusive<Segment>,
         after: Option<&ItemKey>,
         visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;

@@ -10,7 +10,7 @@ use super::schedule::{self, ScheduleKey, ScheduleRow};
 use super::segments::Segment;
 use super::{ControlRows, ScannedItem, ShardMeta, Snapshot, StoreError, StoredItem};
 use std::borrow::Cow;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex};
 
@@ -66,21 +66,21 @@ impl<V: RowView> Snapshot for V {
         }
     }
 
-    fn scan_segment<'s>(
+    fn scan_segments<'s>(
         &'s self,
-        segment: Segment,
+        segments: RangeInclusive<Segment>,
         after: Option<&ItemKey>,
         visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let low = after.map_or_else(
-            || Bound::Included(segment.first().0.to_vec()),
+            || Bound::Included(segments.start().first().0.to_vec()),
             |after| {
                 let mut key = Vec::with_capacity(64);
                 items::write_key(&mut key, after.partition, after.sort_key.as_str());
                 Bound::Excluded(key)
             },
         );
-        scan_rows(self, (low, segment.high()), false, visit)
+        scan_rows(self, (low, segments.end().high()), false, visit)
     }
 
     fn scan_shard<'s>(

@@ -58,9 +58,9 @@ struct BucketEntry {
     shards: BTreeMap<ShardIndex, BucketTotal>,
 }
 
-/// By bucket.
+/// By bucket, and the stored items of each shard.
 #[derive(Debug, Default)]
-struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>);
+struct TotalsByBucket(BTreeMap<BucketId, BucketEntry>, BTreeMap<ShardIndex, u64>);
 
 /// Whether a commit adds a partition to the index or removes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +93,11 @@ impl BucketTotals {
         let shards = totals.0.get(&bucket).into_iter().flat_map(|of_bucket| &of_bucket.shards);
         let asked = shards.filter(|(shard, _)| is_asked(**shard)).map(|(_, total)| *total);
         self.without_expired(bucket, asked.fold(BucketTotal::default(), BucketTotal::and), &is_asked)
+    }
+
+    /// The items that a shard stores in all buckets, including deleted ones.
+    pub fn items_of(&self, shard: ShardIndex) -> u64 {
+        self.read().1.get(&shard).copied().unwrap_or(0)
     }
 
     /// Leaves these expired values out of the totals from now on.
@@ -178,6 +183,9 @@ impl BucketTotals {
             if of_bucket.shards.is_empty() {
                 totals.0.remove(&bucket);
             }
+            let items = totals.1.entry(shard).or_default();
+            *items =
+                items.saturating_sub(old.unwrap_or_default().stored_items).saturating_add(total.stored_items);
         }
     }
 

@@ -22,6 +22,11 @@ pub trait Tree: Send + Sync + 'static {
         None
     }
 
+    /// Whether any read can wait for a disk.
+    fn has_disk(&self) -> bool {
+        false
+    }
+
     /// Applies rows in one durable transaction. Fastest if they ascend by keyspace and key.
     ///
     /// # Errors

@@ -16,11 +16,11 @@ use troupe_replication::anti_entropy::{Entropy, Rate};
 const FILE: &str = "variables";
 
 const BYTES_PER_S: &str = "anti-entropy-bytes-per-second";
-const ITEMS_PER_S: &str = "anti-entropy-items-per-second";
 const REPAIR_PER_S: &str = "repair-bytes-per-second";
 
 const A_RATE_OF_BYTES: &str = "a positive number of bytes, such as 32MiB";
-const A_RATE_OF_ITEMS: &str = "a positive whole number";
+const A_LIMIT_OF_BYTES: &str = "a positive number of bytes, such as 32MiB, or `unlimited`";
+const UNLIMITED: &str = "unlimited";
 
 /// The variables of a running node.
 #[derive(Clone)]
@@ -89,33 +89,26 @@ impl Variables {
 }
 
 fn formatted(rates: Rates) -> BTreeMap<&'static str, String> {
-    let Rates { entropy: Rate { bytes_per_s, items_per_s }, repair_bytes_per_s } = rates;
-    let numbers =
-        [(BYTES_PER_S, bytes_per_s), (ITEMS_PER_S, items_per_s), (REPAIR_PER_S, repair_bytes_per_s)];
-    numbers.map(|(name, number)| (name, number.to_string())).into()
+    let entropy = match rates.entropy {
+        Rate::UNLIMITED => UNLIMITED.to_owned(),
+        Rate { bytes_per_s } => bytes_per_s.to_string(),
+    };
+    [(BYTES_PER_S, entropy), (REPAIR_PER_S, rates.repair_bytes_per_s.to_string())].into()
 }
 
 fn changed(rates: Rates, name: &str, value: &str) -> Result<Rates, VariableError> {
-    let entropy = rates.entropy;
     let wrong = |expected| VariableError::Value { name: name.to_owned(), value: value.to_owned(), expected };
     match name {
+        BYTES_PER_S if value == UNLIMITED => Ok(Rates { entropy: Rate::UNLIMITED, ..rates }),
         BYTES_PER_S => match value.parse() {
-            Ok(Bytes(bytes_per_s)) if bytes_per_s > 0 => {
-                Ok(Rates { entropy: Rate { bytes_per_s, ..entropy }, ..rates })
-            }
-            _ => Err(wrong(A_RATE_OF_BYTES)),
+            Ok(Bytes(bytes_per_s)) if bytes_per_s > 0 => Ok(Rates { entropy: Rate { bytes_per_s }, ..rates }),
+            _ => Err(wrong(A_LIMIT_OF_BYTES)),
         },
         REPAIR_PER_S => match value.parse() {
             Ok(Bytes(repair_bytes_per_s)) if repair_bytes_per_s > 0 => {
                 Ok(Rates { repair_bytes_per_s, ..rates })
             }
             _ => Err(wrong(A_RATE_OF_BYTES)),
-        },
-        ITEMS_PER_S => match value.parse() {
-            Ok(items_per_s) if items_per_s > 0 => {
-                Ok(Rates { entropy: Rate { items_per_s, ..entropy }, ..rates })
-            }
-            _ => Err(wrong(A_RATE_OF_ITEMS)),
         },
         _ => Err(VariableError::Unknown { name: name.to_owned() }),
     }
@@ -125,29 +118,29 @@ fn changed(rates: Rates, name: &str, value: &str) -> Result<Rates, VariableError
 mod tests {
     use super::*;
 
-    const RATE: Rate = Rate { bytes_per_s: 10, items_per_s: 20 };
-    const RATES: Rates = Rates { entropy: RATE, repair_bytes_per_s: 30 };
+    const RATES: Rates = Rates { entropy: Rate { bytes_per_s: 10 }, repair_bytes_per_s: 30 };
 
     #[test]
-    fn a_rate_is_given_in_bytes_or_items_and_the_others_stay() {
+    fn a_rate_is_given_in_bytes_and_the_other_stays() {
         let with = |entropy| Rates { entropy, ..RATES };
-        assert_eq!(changed(RATES, BYTES_PER_S, "2MiB").unwrap(), with(Rate { bytes_per_s: 2 << 20, ..RATE }));
-        assert_eq!(changed(RATES, ITEMS_PER_S, "7").unwrap(), with(Rate { items_per_s: 7, ..RATE }));
+        assert_eq!(changed(RATES, BYTES_PER_S, "2MiB").unwrap(), with(Rate { bytes_per_s: 2 << 20 }));
+        assert_eq!(changed(RATES, BYTES_PER_S, "unlimited").unwrap(), with(Rate::UNLIMITED));
         assert_eq!(changed(RATES, REPAIR_PER_S, "1k").unwrap(), Rates { repair_bytes_per_s: 1000, ..RATES });
     }
 
     #[test]
     fn every_displayed_value_can_be_set() {
-        let all = formatted(RATES);
-        let other = Rates { entropy: Rate::default(), repair_bytes_per_s: 1 };
-        let set = all.iter().try_fold(other, |rates, (name, value)| changed(rates, name, value));
-        assert_eq!(set.unwrap(), RATES);
+        let other = Rates { entropy: Rate::UNLIMITED, repair_bytes_per_s: 1 };
+        for (from, to) in [(other, RATES), (RATES, other)] {
+            let set = formatted(to).iter().try_fold(from, |rates, (name, value)| changed(rates, name, value));
+            assert_eq!(set.unwrap(), to);
+        }
     }
 
     #[test]
     fn a_zero_rate_and_an_unknown_name_are_refused() {
         for (name, value) in
-            [(BYTES_PER_S, "0"), (BYTES_PER_S, "fast"), (ITEMS_PER_S, "-1"), (REPAIR_PER_S, "0")]
+            [(BYTES_PER_S, "0"), (BYTES_PER_S, "fast"), (BYTES_PER_S, "-1"), (REPAIR_PER_S, "0")]
         {
             let error = changed(RATES, name, value).unwrap_err().to_string();
             assert!(error.contains(name) && error.contains("a positive"), "{error}");

@@ -7,11 +7,12 @@ use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
+use troupe_config::duration::duration;
 use troupe_control as control;
 use troupe_control::membership::{MemberState, Membership};
-use troupe_replication::anti_entropy::EntropyProgress;
 use troupe_replication::anti_entropy::expiries::ExpiryProgress;
 use troupe_replication::anti_entropy::tombstones::CollectionProgress;
+use troupe_replication::anti_entropy::{EntropyProgress, FillProgress};
 use troupe_store::journalled::JournalStats;
 
 /// Lists all workers. The comparisons with other nodes come last, so the ids of all other workers are stable while the
@@ -85,8 +86,8 @@ fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
 fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
     let EntropyProgress { held, receiving, recovering, dropping, .. } = *progress;
     let mut worker = worker(WorkerInfoResp::HAND_OVER, progress.is_handing_over());
-    worker.progress =
-        Some(format!("{}/{held} shards complete", held - (receiving + recovering + dropping).min(held)));
+    let complete = held - (receiving + recovering + dropping).min(held);
+    worker.progress = Some(format!("{complete}/{held} shards complete{}", filled(&progress.fill)));
     worker.queue_length = Some((receiving + recovering + dropping) as u64);
     worker.freeform = vec![
         format!("{receiving} shards are being received from their previous replicas"),
@@ -96,6 +97,18 @@ fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
         format!("{dropping} shards are being removed"),
     ];
     worker
+}
+
+/// The items of a fill, its rate and the time that is left, as far as they are known.
+fn filled(fill: &FillProgress) -> String {
+    let FillProgress { items, stored, items_per_s, .. } = *fill;
+    match fill.seconds_left() {
+        Some(left) => {
+            format!(", {stored}/{items} items, {items_per_s} a second, about {} left", duration(left))
+        }
+        None if items > 0 => format!(", {stored}/{items} items"),
+        None => String::new(),
+    }
 }
 
 /// The worker for tombstone collection.

@@ -39,9 +39,9 @@ fn filled_cluster() -> Cluster {
     cluster
 }
 
-fn set_repair_rate(cluster: &Cluster, items_per_second: &str) {
+fn set_repair_rate(cluster: &Cluster, bytes_per_second: &str) {
     for at in (0..cluster.members.len()).filter(|at| cluster.is_running(*at)) {
-        cluster.command(at, &["worker", "set", "anti-entropy-items-per-second", items_per_second]);
+        cluster.command(at, &["worker", "set", "anti-entropy-bytes-per-second", bytes_per_second]);
     }
 }
 
@@ -65,7 +65,7 @@ fn a_replacement_is_ready_only_when_another_node_can_be_spared() {
     cluster.command(0, &["layout", "replace", &dead, &new_id, "--yes", "--no-wait"]);
     wait_until_it_only_lacks_shards(&cluster, new);
     (0..2).for_each(|at| wait_until_ready(&cluster, at));
-    set_repair_rate(&cluster, "1000000");
+    set_repair_rate(&cluster, "unlimited");
     cluster.command(0, &["layout", "replace", &dead, &new_id, "--yes"]);
     check_that_a_node_can_be_spared(&mut cluster, [0, 1, new]);
 }
@@ -82,7 +82,11 @@ fn a_node_that_lost_its_disk_is_ready_only_when_another_node_can_be_spared() {
     std::fs::write(meta.join("variables"), variables).unwrap();
     cluster.start_node(2);
     wait_until_it_only_lacks_shards(&cluster, 2);
-    set_repair_rate(&cluster, "1000000");
+    wait_until("another node shows how many items are missing", || {
+        let status = cluster.try_command(0, &["status"]).text();
+        if status.contains("/2000 items") { Ok(()) } else { Err(status) }
+    });
+    set_repair_rate(&cluster, "unlimited");
     check_that_a_node_can_be_spared(&mut cluster, [0, 1, 2]);
 }
 

@@ -37,7 +37,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
     assert!(cluster.command(0, &["worker", "list", "-a", "--busy"]).contains("Anti-entropy"));
 
     // At this rate, queued rounds wait for minutes.
-    cluster.command(1, &["worker", "set", "-a", RATE, "32MiB"]);
+    cluster.command(1, &["worker", "set", "-a", RATE, "unlimited"]);
     cluster.command(1, &["repair", "-a", "clear-resync-queue"]);
     wait_until("the repair ends", || {
         let text = cluster.command(0, &["status"]);

@@ -46,6 +46,8 @@ pub struct ComparisonSide {
     pub wants_register: bool,
     /// Its register, if the peer requested it and the response has room for it.
     pub register: Option<Box<Register>>,
+    /// The items that it stores. This chooses between copying and narrowing, and shows progress. It proves nothing.
+    pub items: u64,
 }
 
 /// The start of a round in the responder's logical time. Returned in [`EntropyRequest::Finish`].
@@ -83,6 +85,8 @@ pub enum EntropyRequest {
         /// The responder's side at the start of the round.
         asked: ComparisonSide,
     },
+    /// The states of all items in these spans, which ascend by segment.
+    Copy(ShardIndex, Vec<Span>),
 }
 
 /// The response to a [`EntropyRequest`].
@@ -113,6 +117,17 @@ pub enum EntropyResponse {
     Declined,
     /// To [`EntropyRequest::Push`]: nothing was stored, because the disk is full.
     DiskFull(WriterId),
+    /// To [`EntropyRequest::Copy`].
+    Copied(WriterId, CopiedPage),
+}
+
+/// The first states of some spans.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct CopiedPage {
+    /// As many states as fit, in key order, with the clock of their snapshot.
+    pub states: States,
+    /// Whether the spans have more items after the last of them.
+    pub is_cut: bool,
 }
 
 /// The contents of a span, or of a prefix of it.
@@ -175,6 +190,7 @@ impl EntropyRequest {
             | EntropyRequest::Digests(shard, _)
             | EntropyRequest::Fetch(shard, _)
             | EntropyRequest::Push(shard, _)
+            | EntropyRequest::Copy(shard, _)
             | EntropyRequest::Finish { shard, .. } => Some(*shard),
         }
     }
@@ -194,6 +210,11 @@ impl EntropyRequest {
             EntropyRequest::List(shard, spans) => {
                 is_shard(*shard)
                     && (1..=ENTROPY_SPANS_MAX).contains(&spans.len())
+                    && spans.iter().all(|span| span.is_well_formed(*shard))
+            }
+            EntropyRequest::Copy(shard, spans) => {
+                is_shard(*shard)
+                    && spans.is_sorted_by(|a, b| a.segment < b.segment)
                     && spans.iter().all(|span| span.is_well_formed(*shard))
             }
             EntropyRequest::Digests(shard, keys) | EntropyRequest::Fetch(shard, keys) => {
@@ -231,6 +252,7 @@ impl EntropyResponse {
             | EntropyResponse::Listed(writer, _)
             | EntropyResponse::Digests(writer, _)
             | EntropyResponse::Fetched { writer, .. }
+            | EntropyResponse::Copied(writer, _)
             | EntropyResponse::Pushed(writer)
             | EntropyResponse::DiskFull(writer) => Some(*writer),
             EntropyResponse::Compared(..) | EntropyResponse::Finished | EntropyResponse::Declined => None,
@@ -246,6 +268,7 @@ impl EntropyResponse {
             }
             EntropyResponse::Digests(_, digests) => digests.len() <= ENTROPY_KEYS_MAX,
             EntropyResponse::Fetched { states, .. } => states.len() <= ENTROPY_KEYS_MAX,
+            EntropyResponse::Copied(_, page) => page.states.items.len() <= ENTROPY_KEYS_MAX,
             EntropyResponse::Pushed(_)
             | EntropyResponse::DiskFull(_)
             | EntropyResponse::Finished

@@ -5,6 +5,8 @@
 //!                          │ different twice in a row
 //!                          ▼
 //!   round:     segments ─▶ spans ─▶ items ─▶ states, merged on both sides ─▶ durable: raise the shard clock
+//!               ▲   │ (almost) empty here
+//!               └ copy
 //! ```
 //!
 //! Digests cover live dots and not contexts, so replicas with different clocks can be equal. At the start of a round, each
@@ -36,14 +38,15 @@ pub mod tombstones;
 pub use catch_up::{ShardTask, ShardView};
 pub use compare::{
     AskId, CompareNow, Effect, Entropy, EntropyCore, EntropyLimits, EntropyParts, EntropyProgress,
-    EntropyService, EntropyView, Event, IncomingId, MergeId, MergeOutcome, PeerProgress, Rate, RoundFailure,
+    EntropyService, EntropyView, Event, FillProgress, IncomingId, MergeId, MergeOutcome, PeerProgress, Rate,
+    RoundFailure,
 };
 pub use message::{
-    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage, RoundStart,
-    SpanListing,
+    ComparisonSide, CopiedPage, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage,
+    RoundStart, SpanListing,
 };
 pub use removal::rows_of;
 pub use replica::{FetchedStates, LocalReplica, ShardSummary};
-pub use round::ResponseLimits;
+pub use round::{ResponseLimits, respond};
 pub use span::Span;
 pub use stored::{StoredReplica, StoredShards};

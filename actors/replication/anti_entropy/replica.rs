@@ -51,6 +51,9 @@ pub trait LocalReplica {
     /// [`StoreError`].
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError>;
 
+    /// The number of items that a shard stores, including deleted ones. Reads no rows.
+    fn items(&self, shard: ShardIndex) -> u64;
+
     /// The digests of a shard's segments, [`troupe_base::limits::SHARD_SEGMENTS`] of them.
     ///
     /// # Errors
@@ -85,4 +88,16 @@ pub trait LocalReplica {
         keys: &[ItemKey],
         bytes_max: usize,
     ) -> Result<FetchedStates, StoreError>;
+
+    /// Visits the state of each item in the spans that holds a value or a tombstone, in order, until `visit` breaks.
+    /// Returns the clock that fills them.
+    ///
+    /// # Errors
+    /// [`StoreError`], also for a damaged row.
+    fn scan_states(
+        &self,
+        shard: ShardIndex,
+        spans: &[Span],
+        visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
+    ) -> Result<Context, StoreError>;
 }

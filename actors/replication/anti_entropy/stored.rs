@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use troupe_base::ids::{ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
 use troupe_store::digest::item_digest;
 use troupe_store::segments::{Segment, SegmentSet};
@@ -147,6 +148,10 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         Ok(ShardSummary { writer, committed, learned, may_vote, digest, under_way, finished })
     }
 
+    fn items(&self, shard: ShardIndex) -> u64 {
+        self.shards.store(shard).digests().buckets().items_of(shard)
+    }
+
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
         let digests: [u64; SHARD_SEGMENTS] = self.shards.store(shard).digests().segments(shard);
         Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
@@ -219,4 +224,53 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         }
         Ok(FetchedStates { clock: view.clock, states })
     }
+
+    fn scan_states(
+        &self,
+        shard: ShardIndex,
+        spans: &[Span],
+        visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
+    ) -> Result<Context, StoreError> {
+        let View { snapshot, clock, .. } = self.shards.view(shard)?;
+        let mut named = None;
+        let adjoin = |a: &Span, b: &Span| {
+            a.segment.checked_add(1) == Some(b.segment) && a.last.is_none() && b.after.is_none()
+        };
+        for spans in spans.chunk_by(adjoin) {
+            let (Some(first), Some(last)) = (spans.first(), spans.last()) else { continue };
+            let mut flow = Ok(ControlFlow::Continue(()));
+            let segments = Segment { shard, index: first.segment }..=Segment { shard, index: last.segment };
+            snapshot.scan_segments(segments, first.after.as_ref(), &mut |partition, name, scanned| {
+                let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
+                let key = ItemKey { partition, sort_key };
+                if last.last.as_ref().is_some_and(|last| key > *last) {
+                    return ControlFlow::Break(());
+                }
+                let state = state_of(&snapshot, &mut named, key, scanned);
+                flow = state.map(|state| state.map_or(ControlFlow::Continue(()), &mut *visit));
+                *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+            })?;
+            if flow?.is_break() {
+                break;
+            }
+        }
+        Ok(clock)
+    }
+}
+
+/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or its partition does not exist.
+/// `named` keeps the partition from one row to the next.
+fn state_of(
+    snapshot: &impl Snapshot,
+    named: &mut Option<Partition>,
+    key: ItemKey,
+    scanned: ScannedItem<'_>,
+) -> Result<Option<ItemState>, StoreError> {
+    if named.as_ref().is_none_or(|partition| partition.hash != key.partition) {
+        *named = snapshot.partition(key.partition)?.map(|stored| stored.partition);
+    }
+    let Some(partition) = named else { return Ok(None) };
+    let item = scanned?.item;
+    Ok((item.sibling_count() > 0)
+        .then(|| ItemState::own(partition.clone(), key.sort_key, item.encode().into())))
 }

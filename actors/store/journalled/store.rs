@@ -262,6 +262,10 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
         Some(Box::new(JournalledSnapshot::over(self.tables.load_full(), tree, self.deleted_run_rows_min)))
     }
 
+    fn has_disk(&self) -> bool {
+        self.tree.has_disk()
+    }
+
     fn commit(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
         if is_on(Mutation::BatchSplitOverTransactions) {
             let writes: Vec<&Write> = writes.collect();

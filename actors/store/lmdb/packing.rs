@@ -10,6 +10,8 @@
 //! with b1 taken out      a1 a2 a3 a4 a5 | a6 a7 a8 a9 aA b1
 //! ```
 //!
+//! The names of partitions lie in the order of the items, so a shard that is copied from a peer is a run in both.
+//!
 //! A key without order that happens to be its page's last one has the opposite problem: it would begin a page that stays
 //! nearly empty for long. So it is written before the row that precedes it.
 //!
@@ -36,32 +38,33 @@ pub(super) fn apply<'r>(
     page_bytes: usize,
     rows: impl Iterator<Item = RowChange<'r>>,
 ) -> heed::Result<()> {
-    let pages = Pages { items: tables.of(Keyspace::Items), before, page_bytes };
+    let pages = |keyspace| Pages { table: tables.of(keyspace), before, page_bytes };
     let mut run: Option<Run<'_, 'r>> = None;
     for row in rows {
         if let Some(ended) = run.take_if(|run| !run.is_continued_by(&row)) {
-            ended.put_back(pages.items, txn)?;
+            ended.put_back(tables, txn)?;
         }
         if run.is_none() {
-            run = pages.begin_run(&row)?;
+            run = pages(row.keyspace).begin_run(&row)?;
         }
         match (&mut run, row.value) {
-            (Some(run), Some(value)) => run.put(&pages, txn, row.key, value)?,
+            (Some(run), Some(value)) => run.put(&pages(row.keyspace), txn, row.key, value)?,
             (None, _) | (_, None) => tables.apply(txn, &row)?,
         }
     }
-    run.map_or(Ok(()), |run| run.put_back(pages.items, txn))
+    run.map_or(Ok(()), |run| run.put_back(tables, txn))
 }
 
-/// The pages of the items as they were before the transaction.
+/// The pages of a table as they were before the transaction.
 struct Pages<'t> {
-    items: &'t RowTable<'static>,
+    table: &'t RowTable<'static>,
     before: &'t RoTxn<'t>,
     page_bytes: usize,
 }
 
-/// New items with ascending keys, and no stored row between them.
+/// New rows with ascending keys, and no stored row between them.
 struct Run<'t, 'r> {
+    keyspace: Keyspace,
     last_key: &'r [u8],
     /// The stored row behind the run.
     next_key: &'t [u8],
@@ -84,21 +87,24 @@ enum RunState<'t> {
 }
 
 impl<'t> Pages<'t> {
-    /// `None` unless `row` is a new item that some stored row follows.
+    /// `None` unless `row` is a new item or name that some stored row follows.
     fn begin_run<'r>(&self, row: &RowChange<'r>) -> heed::Result<Option<Run<'t, 'r>>> {
-        if row.keyspace != Keyspace::Items || row.value.is_none() {
+        if !matches!(row.keyspace, Keyspace::Items | Keyspace::Names) || row.value.is_none() {
             return Ok(None);
         }
-        let next = self.items.get_greater_than_or_equal_to(self.before, row.key)?;
+        let next = self.table.get_greater_than_or_equal_to(self.before, row.key)?;
         let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else { return Ok(None) };
         let partition = hash_of(row.key);
-        let (earlier_bytes, is_last_by_chance) = if hash_of(next_key) == partition {
-            let previous = self.items.get_lower_than(self.before, next_key)?;
+        let (earlier_bytes, is_last_by_chance) = if row.keyspace == Keyspace::Names {
+            (0, false)
+        } else if hash_of(next_key) == partition {
+            let previous = self.table.get_lower_than(self.before, next_key)?;
             (0, previous.is_some_and(|(key, _)| !self.share_a_page(key, next_key)))
         } else {
             (self.bytes_before(next_key, |key| hash_of(key) == partition)?, false)
         };
         Ok(Some(Run {
+            keyspace: row.keyspace,
             last_key: row.key,
             next_key,
             bytes: 0,
@@ -116,7 +122,7 @@ impl<'t> Pages<'t> {
             return Ok(RunState::Last(Vec::new()));
         }
         let mut last_key = next_key;
-        for row in self.items.range(self.before, &(Bound::Included(next_key), Bound::Unbounded))? {
+        for row in self.table.range(self.before, &(Bound::Included(next_key), Bound::Unbounded))? {
             let (key, value) = row?;
             if !self.share_a_page(key, next_key) {
                 break;
@@ -132,7 +138,7 @@ impl<'t> Pages<'t> {
     /// The bytes of the rows before `stored_key` on its page, back to the first that does not count.
     fn bytes_before(&self, stored_key: &'t [u8], counts: impl Fn(&[u8]) -> bool) -> heed::Result<usize> {
         let mut bytes = 0;
-        for row in self.items.rev_range(self.before, &(Bound::Unbounded, Bound::Excluded(stored_key)))? {
+        for row in self.table.rev_range(self.before, &(Bound::Unbounded, Bound::Excluded(stored_key)))? {
             let (key, value) = row?;
             if !self.share_a_page(key, stored_key) || !counts(key) {
                 break;
@@ -159,7 +165,7 @@ impl<'t> Pages<'t> {
 
 impl<'t, 'r> Run<'t, 'r> {
     fn is_continued_by(&self, row: &RowChange<'_>) -> bool {
-        row.keyspace == Keyspace::Items
+        row.keyspace == self.keyspace
             && row.value.is_some()
             && self.last_key < row.key
             && row.key < self.next_key
@@ -184,17 +190,17 @@ impl<'t, 'r> Run<'t, 'r> {
         let mut taken = Vec::new();
         if matches!(self.state, RunState::Short)
             && self.is_last_by_chance
-            && let Some(previous) = pages.items.get_lower_than(txn, key)?.map(|(key, _)| key.to_vec())
+            && let Some(previous) = pages.table.get_lower_than(txn, key)?.map(|(key, _)| key.to_vec())
         {
             taken = take_out(pages, txn, &previous, &previous)?;
         }
-        pages.items.put(txn, key, value)?;
-        taken.iter().try_for_each(|(key, value)| pages.items.put(txn, key, value))
+        pages.table.put(txn, key, value)?;
+        taken.iter().try_for_each(|(key, value)| pages.table.put(txn, key, value))
     }
 
-    fn put_back(self, items: &RowTable<'static>, txn: &mut RwTxn<'_>) -> heed::Result<()> {
+    fn put_back(self, tables: &Databases, txn: &mut RwTxn<'_>) -> heed::Result<()> {
         let RunState::Last(taken) = self.state else { return Ok(()) };
-        taken.iter().try_for_each(|(key, value)| items.put(txn, key, value))
+        taken.iter().try_for_each(|(key, value)| tables.of(self.keyspace).put(txn, key, value))
     }
 }
 
@@ -206,7 +212,7 @@ fn take_out(
     last: &[u8],
 ) -> heed::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut rows = Vec::new();
-    for row in pages.items.range(txn, &(Bound::Included(first), Bound::Included(last)))? {
+    for row in pages.table.range(txn, &(Bound::Included(first), Bound::Included(last)))? {
         let (key, value) = row?;
         if pages.is_large(key, value) {
             return Ok(Vec::new());
@@ -216,7 +222,7 @@ fn take_out(
     let mut taken = Vec::new();
     for (key, value) in rows {
         // A row whose key the disk damaged is not found, and stays where it is.
-        if pages.items.delete(txn, &key)? {
+        if pages.table.delete(txn, &key)? {
             taken.push((key, value));
         }
     }
@@ -225,14 +231,17 @@ fn take_out(
 
 #[cfg(test)]
 mod tests {
+    use crate::journalled::{Durability, JournalOptions, NodeStore};
     use crate::lmdb::{LmdbOptions, LmdbTree};
     use crate::rows::{Keyspace, RowChange, RowView};
     use crate::tree::Tree;
-    use crate::{Epoch, LaneId};
+    use crate::{Epoch, LaneId, Position, Store, Write};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
     use std::ops::Bound;
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
+    use troupe_causality::{Context, Dot, Item, Value};
 
     type Change = (Vec<u8>, Option<Vec<u8>>);
 
@@ -286,6 +295,79 @@ mod tests {
         let bytes_per_row = stats.used_bytes / stats.items;
         // Left to itself, LMDB takes about 507.
         assert!(bytes_per_row < 498, "{bytes_per_row} bytes a row");
+    }
+
+    /// The writes of `count` items, in the order of their keys.
+    fn items(count: usize, each_partition: usize) -> Vec<Write> {
+        let mut item = Item::empty();
+        item.write(
+            Dot { writer: WriterId(1), time: 1 },
+            &Context::empty(),
+            Value::Bytes(vec![7; 256].into()),
+        );
+        let named = |number| PartitionKey::new(&format!("session{number:09}")).unwrap();
+        let mut partitions: Vec<_> = (0..count / each_partition)
+            .map(|number| Partition::new(BucketId([1; 32]), named(number)))
+            .collect();
+        partitions.sort_by_key(|partition| partition.hash);
+        let put = |partition: &Partition, number| {
+            let sort_key = SortKey::new(&format!("k{number:06}")).unwrap();
+            Write::put_item(partition.clone(), sort_key, Position(1), &Item::empty(), &item)
+        };
+        partitions
+            .iter()
+            .flat_map(|partition| (0..each_partition).map(|number| put(partition, number)))
+            .collect()
+    }
+
+    /// The share of their pages that the rows of a keyspace fill, in percent.
+    fn percent_full(tree: &LmdbTree, keyspace: Keyspace) -> usize {
+        let (view, page_bytes) = (tree.view().unwrap(), 4096);
+        let (mut pages, mut bytes) = (BTreeSet::new(), 0);
+        for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false).unwrap() {
+            let (key, value) = row.unwrap();
+            pages.insert(key.as_ptr().addr() / page_bytes);
+            bytes += super::ROW_HEADER_BYTES + key.len() + value.len();
+        }
+        bytes * 100 / (pages.len() * page_bytes)
+    }
+
+    /// As a new replica is filled: eight shards at a time, each in key order, between the rows that clients have written.
+    #[test]
+    fn shards_that_are_copied_side_by_side_fill_their_pages() {
+        // Splits in the middle would leave half of each page empty. The names of a few large partitions fit on one page.
+        let cases =
+            [(1, usize::MAX, [80, 80]), (1, 100, [75, 65]), (500, usize::MAX, [80, 0]), (500, 100, [75, 0])];
+        for (each_partition, written_every, percent_min) in cases {
+            let dir = tempfile::tempdir().unwrap();
+            let options = LmdbOptions {
+                map_size: 256 << 20,
+                fresh_epoch: Epoch(1),
+                lane: LaneId { lane: 0, lanes: 1 },
+            };
+            let journal = JournalOptions { bytes_max: 8 << 20, durability: Durability::Relaxed };
+            let store = NodeStore::open(dir.path(), &options, journal).unwrap();
+            let (mut written, mut copied) = (Vec::new(), Vec::new());
+            for (number, write) in (1..).zip(items(8_000, each_partition)) {
+                if number % written_every == 0 { written.push(write) } else { copied.push(write) }
+            }
+            let shards: Vec<_> = copied.chunks(500).collect();
+            let pages = shards.chunks(8).flat_map(|shards| {
+                (0..2).map(move |page| {
+                    shards.iter().filter_map(|shard| shard.chunks(250).nth(page)).flatten().collect()
+                })
+            });
+            for writes in [written.iter().collect::<Vec<_>>()].into_iter().chain(pages) {
+                store.commit(&mut writes.into_iter()).unwrap();
+                store.checkpoint().unwrap();
+            }
+            let full =
+                [Keyspace::Items, Keyspace::Names].map(|keyspace| percent_full(store.tree(), keyspace));
+            assert!(
+                full[0] >= percent_min[0] && full[1] >= percent_min[1],
+                "{full:?} %, {each_partition} items a partition, one of {written_every} written before"
+            );
+        }
     }
 
     /// Consecutive keys that are all written with one length, or all removed.

@@ -224,6 +224,10 @@ impl Tree for LmdbTree {
         self.cache.is_check_due().then(|| Some(self.view().ok()?.into_probe(has_missed))).flatten()
     }
 
+    fn has_disk(&self) -> bool {
+        true
+    }
+
     fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
         let rows: Vec<RowChange<'_>> = rows.collect();
         if self.cache.is_cold() {

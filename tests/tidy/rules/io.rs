@@ -22,6 +22,10 @@ const ADDITIONS: &[(&str, &str)] = &[
         "actors/replication/anti_entropy/tombstones/shell.rs",
         "the task that collects tombstones, on the same thread",
     ),
+    (
+        "actors/replication/anti_entropy/compare/pace.rs",
+        "times the steps of repairs, and the rests between them",
+    ),
     ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     ("actors/base/machine.rs", "the limits of the process's control groups"),

@@ -5,23 +5,28 @@ use super::event::{AskId, CompareNow, Effect, EntropyView, Event, IncomingId, Me
 use super::handle::{Entropy, EntropyService, IncomingIds, IncomingRequest};
 use super::limits::EntropyLimits;
 use super::notifier::{NotifierAction, PendingUpdates, ShardNotifier};
+use super::pace::Pace;
 use super::progress::EntropyProgress;
 use super::throttle::Rate;
 use crate::anti_entropy::catch_up::ShardTask;
 use crate::anti_entropy::message::{EntropyRequest, EntropyResponse};
 use crate::anti_entropy::removal::remove;
+use crate::anti_entropy::round::{ResponseLimits, respond};
 use crate::anti_entropy::stored::StoredReplica;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use futures_util::future::{OptionFuture, join};
 use futures_util::stream::{poll_fn, unfold};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
-    ENTROPY_BUSY_TICK_MS, ENTROPY_IDLE_TICK_MS, ENTROPY_INBOX_MAX, ENTROPY_PROGRESS_MS, ENTROPY_TICK_MS,
+    ENTROPY_BUSY_TICK_MS, ENTROPY_IDLE_TICK_MS, ENTROPY_INBOX_MAX, ENTROPY_KEYS_MAX, ENTROPY_PROGRESS_MS,
+    ENTROPY_READS_MAX, ENTROPY_TICK_MS,
 };
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_shard::{Shards, States};
@@ -71,7 +76,7 @@ impl Entropy {
         let core = EntropyCore::new(parts.node, parts.boot, EntropyLimits::default(), stored);
         let progress = Arc::new(ArcSwap::from_pointee(EntropyProgress::default()));
         let published = Arc::clone(&progress);
-        let rate = Arc::new(ArcSwap::from_pointee(Rate::default()));
+        let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
         let wanted = Arc::clone(&rate);
         let manual_comparisons = Arc::new(Mutex::new(Vec::new()));
         let requested = Arc::clone(&manual_comparisons);
@@ -80,7 +85,10 @@ impl Entropy {
             context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
             context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
             context.add_stream(changes);
+            let shards = parts.shards.clone();
             EntropyActor {
+                pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
+                reads: Rc::new(Semaphore::new(ENTROPY_READS_MAX)),
                 core,
                 replica: StoredReplica { shards: parts.shards.clone() },
                 parts,
@@ -93,7 +101,7 @@ impl Entropy {
                 layout: None,
                 last_tick_ms: 0,
                 progress: published,
-                rate: Rate::default(),
+                rate: Rate::UNLIMITED,
                 wanted,
                 manual_comparisons: requested,
             }
@@ -129,6 +137,9 @@ struct EntropyActor {
     replica: StoredReplica<Shards>,
     parts: EntropyParts,
     started: Instant,
+    pace: Rc<Pace>,
+    /// A permit for each read that may run.
+    reads: Rc<Semaphore>,
     /// Peers' requests that wait for a response.
     responders: BTreeMap<IncomingId, oneshot::Sender<EntropyResponse>>,
     requests: IncomingIds,
@@ -226,14 +237,13 @@ impl EntropyActor {
     }
 
     fn tick(&mut self, context: &mut Context<Self>) {
+        self.pace.has_clients();
         self.check_layout();
         self.check_links();
         self.check_operator_requests();
         self.tick_core();
         if self.last_tick_ms >= self.progress.load().now_ms + ENTROPY_PROGRESS_MS {
-            let progress = Arc::new(self.core.progress(self.now_ms()));
-            let before = self.progress.swap(Arc::clone(&progress));
-            progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
+            self.publish_progress();
             self.check_voided();
             self.report_synced();
             // Drop the requests of peers that disconnected or timed out.
@@ -244,6 +254,13 @@ impl EntropyActor {
         let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ENTROPY_IDLE_TICK_MS);
         let pause_ms = if is_idle { ENTROPY_IDLE_TICK_MS } else { ENTROPY_TICK_MS };
         context.run_later(Duration::from_millis(pause_ms), EntropyActor::tick);
+    }
+
+    fn publish_progress(&self) {
+        let (before, mut progress) = (self.progress.load(), self.core.progress(self.now_ms(), &self.replica));
+        progress.fill = progress.fill.with_rate(&before.fill, progress.now_ms.saturating_sub(before.now_ms));
+        progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
+        self.progress.store(Arc::new(progress));
     }
 
     fn check_layout(&mut self) {
@@ -299,13 +316,14 @@ impl EntropyActor {
 
     fn run(&mut self, effect: Effect) {
         match effect {
-            Effect::Ask { ask, peer, question } => self.ask(ask, peer, &question),
+            Effect::Ask { ask, peer, question } => self.ask(ask, peer, question),
             Effect::Reply { request, answer } => {
                 if let Some(responder) = self.responders.remove(&request) {
                     // The requester may have disconnected.
                     let _ = responder.send(answer);
                 }
             }
+            Effect::Read { request, question } => self.answer(request, question),
             Effect::Merge { merge, shard, states, .. } => self.merge(merge, shard, states),
             Effect::RoundStored { shard, end } => {
                 let next = self.notifier.round_ended(shard, end);
@@ -345,23 +363,69 @@ impl EntropyActor {
         }
     }
 
-    fn ask(&self, ask: AskId, peer: NodeId, question: &EntropyRequest) {
+    fn ask(&self, ask: AskId, peer: NodeId, question: EntropyRequest) {
         let body = question.encode();
         let sent = body.len() as u64;
         let deadline = Duration::from_millis(EntropyLimits::default().ask_ms);
         let asked = self.parts.peers.request(peer, Link::Bulk, Subsystem::AntiEntropy, body.into(), deadline);
+        // The core compares a listing with the same spans here. Reading them meanwhile keeps it from waiting for the disk.
+        let own_rows = matches!(question, EntropyRequest::List(..)).then(|| self.read(question));
         self.spawn(async move {
-            let reply = asked.await;
+            let (reply, _) = join(asked, OptionFuture::from(own_rows)).await;
             let received = reply.as_ref().map_or(0, |body| body.len() as u64);
             let answer = reply.ok().and_then(|body| EntropyResponse::decode(&body).ok());
             TaskResult::Event(Box::new(Event::Answered { ask, answer, bytes: sent + received }))
         });
     }
 
+    /// Answers a peer's request that only reads. Pages of states yield to clients.
+    fn answer(&mut self, request: IncomingId, question: EntropyRequest) {
+        let Some(mut responder) = self.responders.remove(&request) else { return };
+        let states = match &question {
+            // The digests are in memory.
+            EntropyRequest::Segments(_) => {
+                let _ = responder.send(respond(&self.replica, &question, ResponseLimits::default()));
+                return;
+            }
+            EntropyRequest::Copy(..) => ENTROPY_KEYS_MAX,
+            EntropyRequest::Fetch(_, keys) => keys.len(),
+            EntropyRequest::List(..)
+            | EntropyRequest::Digests(..)
+            | EntropyRequest::Compare(_)
+            | EntropyRequest::Push(..)
+            | EntropyRequest::Finish { .. } => 0,
+        };
+        let (pace, read) = (Rc::clone(&self.pace), self.read(question));
+        actix::spawn(async move {
+            tokio::select! {
+                biased;
+                // The peer has disconnected or timed out.
+                () = responder.closed() => {}
+                answer = pace.read(states, read) => drop(responder.send(answer)),
+            }
+        });
+    }
+
+    /// Reads the answer to `question`, on the pool of readers if it can wait for a disk.
+    fn read(&self, question: EntropyRequest) -> impl Future<Output = EntropyResponse> + use<> {
+        let (reads, shards) = (Rc::clone(&self.reads), self.parts.shards.clone());
+        async move {
+            let Some(shard) = question.shard() else { return EntropyResponse::Declined };
+            let replica = StoredReplica { shards: shards.clone() };
+            let read = move || respond(&replica, &question, ResponseLimits::default());
+            if !shards.store(shard).has_disk() {
+                return read();
+            }
+            // The semaphore is never closed.
+            let _permit = reads.acquire().await;
+            shards.readers().run(shard, read).await.unwrap_or(EntropyResponse::Declined)
+        }
+    }
+
     fn merge(&self, merge: MergeId, shard: ShardIndex, states: States) {
-        let shards = self.parts.shards.clone();
+        let (shards, pace) = (self.parts.shards.clone(), Rc::clone(&self.pace));
         self.spawn(async move {
-            let outcome = shards.merge(shard, states).await.into();
+            let outcome = pace.merge(states, async |slice| shards.merge(shard, slice).await).await.into();
             TaskResult::Event(Box::new(Event::Merged { merge, outcome }))
         });
     }

@@ -2,7 +2,7 @@
 
 use super::event::{AskId, CompareNow, Effect, EntropyView, Event, IncomingId, MergeId, MergeOutcome};
 use super::limits::EntropyLimits;
-use super::progress::{EntropyProgress, RoundFailure};
+use super::progress::{EntropyProgress, FillProgress, RoundFailure};
 use super::round_queue::{
     ComparisonStart, FinishedComparison, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
 };
@@ -11,13 +11,13 @@ use super::throttle::Throttle;
 use crate::anti_entropy::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
 use crate::anti_entropy::message::{ComparisonSide, EntropyRequest, EntropyResponse, RoundStart};
 use crate::anti_entropy::replica::{LocalReplica, ShardSummary};
-use crate::anti_entropy::round::responder::{fetched, list, states};
 use crate::anti_entropy::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::ENTROPY_PUSHES_MAX;
+use troupe_base::limits::{ENTROPY_COPY_PAGES, ENTROPY_PUSHES_MAX};
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd};
+use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
 use troupe_store::StoreError;
 
 /// The state machine of anti-entropy on one node.
@@ -41,6 +41,8 @@ pub struct EntropyCore {
     acked_at: BTreeMap<u64, u64>,
     /// For each peer, the moment since which it has voided the acknowledgements from before this node's last data loss.
     voided_at: BTreeMap<NodeId, u64>,
+    /// For each shard that was incomplete since the node last had none: the most items that a peer reported.
+    to_fill: BTreeMap<ShardIndex, u64>,
 }
 
 /// A shard that this node holds or has held.
@@ -89,6 +91,7 @@ impl EntropyCore {
             full: BTreeMap::new(),
             acked_at: BTreeMap::new(),
             voided_at: BTreeMap::new(),
+            to_fill: BTreeMap::new(),
         }
     }
 
@@ -101,16 +104,19 @@ impl EntropyCore {
             Event::Layout(view) => {
                 self.layout_changed(view, &mut effects);
                 self.follow_shards(replica, &mut effects);
+                self.abort_stale_rounds(now_ms);
             }
             Event::Link { peer, is_up } => self.schedule.link(peer, is_up),
             Event::Answered { ask, answer, bytes } => {
                 self.answered(now_ms, ask, answer, bytes, replica, &mut effects);
+                self.begin_rounds(now_ms, replica, &mut effects);
             }
             Event::Asked { request, from, question } => {
                 self.asked(now_ms, request, from, question, replica, &mut effects);
             }
             Event::Merged { merge, outcome } => {
                 self.merged(now_ms, merge, outcome, replica, &mut effects);
+                self.begin_rounds(now_ms, replica, &mut effects);
             }
             Event::Removed(shard) => self.removed(shard, replica, &mut effects),
             Event::StatusChanged => self.follow_shards(replica, &mut effects),
@@ -122,7 +128,7 @@ impl EntropyCore {
     }
 
     /// A snapshot of the counters and queues.
-    pub fn progress(&self, now_ms: u64) -> EntropyProgress {
+    pub fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> EntropyProgress {
         let count = |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
         let (never_compared, oldest) = self.schedule.ages();
         EntropyProgress {
@@ -137,7 +143,20 @@ impl EntropyCore {
             never_compared,
             oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
             peers: self.schedule.by_peer(now_ms),
+            fill: self.fill(replica),
             ..self.progress.clone()
+        }
+    }
+
+    fn fill(&self, replica: &dyn LocalReplica) -> FillProgress {
+        let stored = |(shard, items): (&ShardIndex, &u64)| match urgency(self.shards.get(shard)) {
+            Urgency::Routine => *items,
+            Urgency::Receiving | Urgency::Recovering => replica.items(*shard).min(*items),
+        };
+        FillProgress {
+            stored: self.to_fill.iter().map(stored).fold(0, u64::saturating_add),
+            items: self.to_fill.values().copied().fold(0, u64::saturating_add),
+            ..FillProgress::default()
         }
     }
 
@@ -258,6 +277,7 @@ impl EntropyCore {
             finished: summary.finished,
             wants_register: false,
             register: None,
+            items: replica.items(shard),
         }))
     }
 
@@ -273,7 +293,7 @@ impl EntropyCore {
         let (index, peer, began) = (*index, *peer, *began);
         let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
         if replica.summary(index)?.writer != own.writer {
-            return Ok(false);
+            return Ok(shard.catch_up.waits_for(peer, self.me, &shard.view));
         }
         let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
         let since = match shard.catch_up.task() {
@@ -390,6 +410,10 @@ impl EntropyCore {
                 self.schedule.failed(pair, now_ms, &self.limits);
                 continue;
             };
+            if !own.is_complete {
+                let items = self.to_fill.entry(shard).or_default();
+                *items = theirs.items.max(*items);
+            }
             let is_equal = own.digest == theirs.digest;
             let start = ComparisonStart { pair, own, theirs, own_moment: moment, their_moment };
             if is_equal {
@@ -407,12 +431,19 @@ impl EntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        if self.schedule.found_different(start.pair, now_ms, &self.limits) {
+        let (held, peer) = (self.shards.get(&start.pair.shard), start.pair.peer);
+        let is_awaited = held.is_some_and(|held| held.catch_up.waits_for(peer, self.me, &held.view));
+        let urgency = urgency(held);
+        // An incomplete peer fetches from one replica. If all of them pushed, it would receive each item several times.
+        if start.own.is_complete && !start.theirs.is_complete && !is_awaited && !self.full.contains_key(&peer)
+        {
+            self.schedule.left_to_peer(start.pair, now_ms, &self.limits);
+        } else if self.schedule.found_different(start.pair, now_ms, &self.limits) {
             if is_on(Mutation::ClockRaisedBeforeTheRound) {
                 // A read error is retried by the next comparison.
                 let _ = self.compared(&start.outcome(), replica, effects);
             }
-            self.rounds.wait(urgency(self.shards.get(&start.pair.shard)), start);
+            self.rounds.wait(urgency, start);
         }
     }
 
@@ -482,12 +513,16 @@ impl EntropyCore {
     /// Starts the comparisons that are due and advances the rounds.
     fn tick(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         self.abort_stale_rounds(now_ms);
+        let is_filled = |shard: &ShardIndex| urgency(self.shards.get(shard)) == Urgency::Routine;
+        if self.rounds.waiting() == 0 && self.to_fill.keys().all(is_filled) {
+            self.to_fill.clear();
+        }
         // A replica with a full disk could not store what it fetches. Its peers still fetch from it.
         if self.has_disk_space(now_ms, self.me) {
             self.compare_due(now_ms, replica, effects);
         }
         self.resume(now_ms, replica, effects);
-        self.begin_rounds(now_ms, effects);
+        self.begin_rounds(now_ms, replica, effects);
     }
 
     /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
@@ -507,7 +542,8 @@ impl EntropyCore {
     }
 
     fn abort(&mut self, now_ms: u64, pair: ReplicaPair) {
-        if self.rounds.running.remove(&pair).is_some() {
+        if let Some(running) = self.rounds.running.remove(&pair) {
+            coverage::reach_if(Situation::CopyInterrupted, || !running.pages.is_empty());
             self.progress.failures += 1;
             self.progress.consecutive_failures += 1;
             let ReplicaPair { shard, peer } = pair;
@@ -534,18 +570,18 @@ impl EntropyCore {
         }
     }
 
-    fn begin_rounds(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+    fn begin_rounds(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         while self.has_free_slot()
             && self.rounds.running.len() < self.limits.running_max
             && self.throttle.is_free(now_ms)
             && self.has_disk_space(now_ms, self.me)
         {
             let Some(start) = self.rounds.next() else { return };
-            // An incomplete replica lacks more than writes in flight, so a recheck would only waste time.
             let ComparisonStart { pair, own, theirs, .. } = &start;
             let pair = *pair;
-            let rechecks = own.is_complete && theirs.is_complete;
-            let mut round = Round::new(pair.shard, theirs.writer, self.limits.answers, rechecks);
+            // A round with another peer may have filled the shard since the comparison.
+            let own = ComparisonSide { items: replica.items(pair.shard), ..own.clone() };
+            let mut round = Round::new(pair.shard, &own, theirs, self.limits.answers);
             if !self.has_disk_space(now_ms, pair.peer) {
                 round.stop_pushing();
             }
@@ -559,7 +595,8 @@ impl EntropyCore {
             let first = round.begin();
             let waiting = RoundWait::Pause { until_ms: u64::MAX };
             let deadline_ms = self.deadline_ms(now_ms);
-            self.rounds.running.insert(pair, RunningRound { start, round, waiting, deadline_ms });
+            let pages = BTreeSet::new();
+            self.rounds.running.insert(pair, RunningRound { start, round, waiting, pages, deadline_ms });
             self.run_output(now_ms, pair, first, effects);
         }
     }
@@ -587,7 +624,8 @@ impl EntropyCore {
                 RoundWait::Pause { .. }
                 | RoundWait::Throttled(_)
                 | RoundWait::Response(_)
-                | RoundWait::Merge(_) => {}
+                | RoundWait::Merge(_)
+                | RoundWait::Pages(_) => {}
             }
         }
     }
@@ -606,7 +644,7 @@ impl EntropyCore {
         match self.rounds.asks.remove(&ask) {
             Some(RequestPurpose::Compare(sent)) => self.compared_with(now_ms, sent, answer, replica, effects),
             Some(RequestPurpose::Round(pair)) => {
-                self.throttle.spend(now_ms, bytes, answer.as_ref().map_or(0, items_of));
+                self.throttle.spend(now_ms, bytes);
                 let is_awaited = self.rounds.running.get(&pair).is_some_and(
                     |running| matches!(running.waiting, RoundWait::Response(awaited) if awaited == ask),
                 );
@@ -638,12 +676,16 @@ impl EntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         let Some(pair) = self.rounds.merges.remove(&merge) else { return };
-        let waits =
-            |running: &RunningRound| matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge);
-        if !self.rounds.running.get(&pair).is_some_and(waits) {
+        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        let is_page = running.pages.remove(&merge);
+        if !is_page && !matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge) {
             return;
         }
         match outcome {
+            MergeOutcome::Stored if is_page => {
+                self.disk_has_space(self.me);
+                self.ask_after_pages(now_ms, pair, effects);
+            }
             MergeOutcome::Stored => {
                 self.disk_has_space(self.me);
                 self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
@@ -690,11 +732,35 @@ impl EntropyCore {
             }
             RoundOutput::Merge(states) => {
                 running.waiting = RoundWait::Merge(merge_id);
-                self.rounds.merges.insert(merge_id, pair);
-                let ReplicaPair { shard, peer } = pair;
-                effects.push(Effect::Merge { merge: merge_id, shard, from: peer, states });
+                self.merge(merge_id, pair, states, effects);
+            }
+            RoundOutput::Store { page, next } => {
+                running.waiting = RoundWait::Pages(Box::new(next));
+                if !page.items.is_empty() {
+                    running.pages.insert(merge_id);
+                    self.merge(merge_id, pair, page, effects);
+                }
+                self.ask_after_pages(now_ms, pair, effects);
             }
             RoundOutput::Equal | RoundOutput::Abort => self.abort(now_ms, pair),
+        }
+    }
+
+    fn merge(&mut self, merge: MergeId, pair: ReplicaPair, states: States, effects: &mut Vec<Effect>) {
+        self.rounds.merges.insert(merge, pair);
+        effects.push(Effect::Merge { merge, shard: pair.shard, from: pair.peer, states });
+    }
+
+    /// Sends the request that waits for copied pages, if few enough of them are still being merged.
+    fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
+        let Some(RunningRound { waiting: RoundWait::Pages(next), pages, .. }) =
+            self.rounds.running.get(&pair)
+        else {
+            return;
+        };
+        let is_copy = matches!(**next, EntropyRequest::Copy(..));
+        if pages.is_empty() || (is_copy && pages.len() < ENTROPY_COPY_PAGES) {
+            self.run_output(now_ms, pair, RoundOutput::Ask((**next).clone()), effects);
         }
     }
 
@@ -775,13 +841,15 @@ impl EntropyCore {
                     FinishedComparison { shard, peer: from, own, theirs, began: began_at, is_answer: false };
                 self.finished(now_ms, began, &outcome, replica, effects)
             }
-            question @ (EntropyRequest::Segments(_)
-            | EntropyRequest::List(..)
-            | EntropyRequest::Digests(..)
-            | EntropyRequest::Fetch(..)) => {
-                let answer = self.read_for(from, &question, replica);
-                // A read error must not look like equal data.
-                answer.unwrap_or(EntropyResponse::Declined)
+            EntropyRequest::Segments(shard)
+            | EntropyRequest::List(shard, _)
+            | EntropyRequest::Digests(shard, _)
+            | EntropyRequest::Fetch(shard, _)
+            | EntropyRequest::Copy(shard, _) => {
+                if self.serves(shard, from) {
+                    return effects.push(Effect::Read { request, question });
+                }
+                EntropyResponse::Declined
             }
         };
         effects.push(Effect::Reply { request, answer });
@@ -833,32 +901,6 @@ impl EntropyCore {
         EntropyResponse::Finished
     }
 
-    fn read_for(
-        &self,
-        from: NodeId,
-        question: &EntropyRequest,
-        replica: &dyn LocalReplica,
-    ) -> Result<EntropyResponse, StoreError> {
-        let Some(shard) = question.shard().filter(|shard| self.serves(*shard, from)) else {
-            return Ok(EntropyResponse::Declined);
-        };
-        let writer = replica.summary(shard)?.writer;
-        let limits = self.limits.answers;
-        Ok(match question {
-            EntropyRequest::Segments(_) => EntropyResponse::Segments(writer, replica.segments(shard)?),
-            EntropyRequest::List(_, spans) => {
-                EntropyResponse::Listed(writer, list(replica, shard, spans, limits)?)
-            }
-            EntropyRequest::Digests(_, keys) => {
-                EntropyResponse::Digests(writer, replica.digests(shard, keys)?)
-            }
-            EntropyRequest::Fetch(_, keys) => fetched(writer, states(replica, shard, keys, limits)?),
-            EntropyRequest::Compare(_) | EntropyRequest::Push(..) | EntropyRequest::Finish { .. } => {
-                EntropyResponse::Declined
-            }
-        })
-    }
-
     /// Whether this node serves `shard` and `from` is one of its replicas.
     fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
         let shard = self.shards.get(&shard);
@@ -875,20 +917,5 @@ fn urgency(shard: Option<&TrackedShard>) -> Urgency {
         ShardTask::NotHeld | ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Remove => {
             Urgency::Routine
         }
-    }
-}
-
-/// The number of items in a response.
-fn items_of(answer: &EntropyResponse) -> u64 {
-    match answer {
-        EntropyResponse::Fetched { states, .. } => states.len() as u64,
-        EntropyResponse::Compared(..)
-        | EntropyResponse::Segments(..)
-        | EntropyResponse::Listed(..)
-        | EntropyResponse::Digests(..)
-        | EntropyResponse::Pushed(_)
-        | EntropyResponse::DiskFull(_)
-        | EntropyResponse::Finished
-        | EntropyResponse::Declined => 0,
     }
 }

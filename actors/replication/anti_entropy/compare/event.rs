@@ -115,7 +115,15 @@ pub enum Effect {
         /// The response.
         answer: EntropyResponse,
     },
-    /// Merge states through the shard, then report [`Event::Merged`].
+    /// Respond to a peer with the result of [`crate::anti_entropy::respond`], at any later time. It waits for the disk,
+    /// so it runs off the core's thread.
+    Read {
+        /// The id from [`Event::Asked`].
+        request: IncomingId,
+        /// The request.
+        question: EntropyRequest,
+    },
+    /// Merge states through the shard, in one transaction or several, then report [`Event::Merged`].
     Merge {
         /// Returned in [`Event::Merged`].
         merge: MergeId,

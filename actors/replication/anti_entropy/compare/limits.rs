@@ -1,7 +1,7 @@
 //! Concurrency and timing limits of anti-entropy.
 
 use super::throttle::Rate;
-use crate::anti_entropy::round::responder::ResponseLimits;
+use crate::anti_entropy::round::ResponseLimits;
 use troupe_base::limits::{
     ENTROPY_ASK_MS, ENTROPY_FULL_PAUSE_MS, ENTROPY_INTERVAL_MS, ENTROPY_RECHECK_MS, ENTROPY_RETRY_MS,
     ENTROPY_ROUNDS_BEGUN_MAX, ENTROPY_ROUNDS_MAX,
@@ -41,7 +41,7 @@ impl Default for EntropyLimits {
             rounds_max: ENTROPY_ROUNDS_MAX,
             running_max: ENTROPY_ROUNDS_BEGUN_MAX,
             answers: ResponseLimits::default(),
-            rate: Rate::default(),
+            rate: Rate::UNLIMITED,
         }
     }
 }

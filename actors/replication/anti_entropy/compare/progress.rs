@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::ENTROPY_RATE_WINDOW_MS;
 
 /// A snapshot of anti-entropy's counters and queues.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -36,12 +37,49 @@ pub struct EntropyProgress {
     pub recovering: usize,
     /// Shards that are being removed.
     pub dropping: usize,
+    /// The items of the shards that are being received or are recovering.
+    pub fill: FillProgress,
     /// Pairs of a shard and a replica that were not compared since the start.
     pub never_compared: usize,
     /// Milliseconds since the oldest comparison among the other pairs.
     pub oldest_ms: u64,
     /// The comparisons with each node that shares shards with this one.
     pub peers: BTreeMap<NodeId, PeerProgress>,
+}
+
+/// How far the incomplete shards are filled. All zero while there are none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FillProgress {
+    /// The items that their other replicas reported.
+    pub items: u64,
+    /// How many of them this node stores.
+    pub stored: u64,
+    /// The recent growth of `stored`, per second.
+    pub items_per_s: u64,
+    /// The time that `items_per_s` is the average of, in milliseconds.
+    pub measured_ms: u64,
+}
+
+impl FillProgress {
+    /// The seconds that the missing items take at the recent rate; `None` if none are missing, or none arrive.
+    pub fn seconds_left(&self) -> Option<u64> {
+        let missing = self.items.saturating_sub(self.stored);
+        (missing > 0 && self.items_per_s > 0).then(|| missing.div_ceil(self.items_per_s))
+    }
+
+    /// Adds the rate, as a moving average that continues the one of `before`.
+    pub(super) fn with_rate(self, before: &FillProgress, elapsed_ms: u64) -> FillProgress {
+        // A new total comes with the items that its shards had already.
+        let is_same_fill = before.items > 0 && self.items > 0;
+        let arrived = self.stored.saturating_sub(before.stored);
+        let earlier_ms = before.measured_ms.min(ENTROPY_RATE_WINDOW_MS);
+        let measured_ms = earlier_ms + elapsed_ms;
+        let sum = before.items_per_s.saturating_mul(earlier_ms).saturating_add(arrived.saturating_mul(1000));
+        match sum.checked_div(measured_ms) {
+            Some(items_per_s) if is_same_fill => FillProgress { items_per_s, measured_ms, ..self },
+            Some(_) | None => self,
+        }
+    }
 }
 
 /// An aborted round.
@@ -93,6 +131,20 @@ impl EntropyProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_left_follows_the_recent_rate_and_ignores_what_was_stored_before_a_restart() {
+        let at = |stored| FillProgress { items: 1_000_000, stored, ..FillProgress::default() };
+        let resumed = at(500_000).with_rate(&FillProgress::default(), 1000);
+        assert_eq!(resumed.seconds_left(), None);
+        let mut fill = at(501_000).with_rate(&resumed, 1000);
+        assert_eq!((fill.items_per_s, fill.seconds_left()), (1000, Some(499)));
+        for _ in 0..300 {
+            fill = at(fill.stored + 100).with_rate(&fill, 1000);
+        }
+        assert_eq!(fill.items_per_s, 100);
+        assert_eq!(at(1_000_000).with_rate(&fill, 1000).seconds_left(), None);
+    }
 
     #[test]
     fn the_start_and_end_of_a_hand_over_are_logged() {

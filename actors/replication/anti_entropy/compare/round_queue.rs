@@ -66,6 +66,8 @@ pub(super) enum RoundWait {
     },
     /// A merge.
     Merge(MergeId),
+    /// The merges of copied pages, before it sends this request.
+    Pages(Box<EntropyRequest>),
 }
 
 /// A running round.
@@ -73,6 +75,8 @@ pub(super) struct RunningRound {
     pub(super) start: ComparisonStart,
     pub(super) round: Round,
     pub(super) waiting: RoundWait,
+    /// The copied pages that are being merged.
+    pub(super) pages: BTreeSet<MergeId>,
     /// When the round is aborted unless it has advanced.
     pub(super) deadline_ms: u64,
 }
@@ -81,7 +85,7 @@ pub(super) struct RunningRound {
 #[derive(Default)]
 pub(super) struct Rounds {
     queue: BTreeSet<(Urgency, u64, ReplicaPair)>,
-    start: BTreeMap<ReplicaPair, ComparisonStart>,
+    start: BTreeMap<ReplicaPair, (Urgency, u64, ComparisonStart)>,
     pub(super) running: BTreeMap<ReplicaPair, RunningRound>,
     pub(super) asks: BTreeMap<AskId, RequestPurpose>,
     pub(super) merges: BTreeMap<MergeId, ReplicaPair>,
@@ -109,10 +113,20 @@ pub(super) enum RequestPurpose {
 impl Rounds {
     /// Queues a round.
     pub(super) fn wait(&mut self, urgency: Urgency, start: ComparisonStart) {
-        let (pair, moment) = (start.pair, start.own_moment);
-        if self.start.insert(pair, start).is_none() {
-            self.queue.insert((urgency, moment, pair));
-        }
+        self.enqueue(urgency, start.own_moment, start);
+    }
+
+    fn enqueue(&mut self, urgency: Urgency, place: u64, start: ComparisonStart) {
+        let pair = start.pair;
+        self.dequeue(pair);
+        self.start.insert(pair, (urgency, place, start));
+        self.queue.insert((urgency, place, pair));
+    }
+
+    fn dequeue(&mut self, pair: ReplicaPair) -> Option<(Urgency, ComparisonStart)> {
+        let (urgency, place, start) = self.start.remove(&pair)?;
+        self.queue.remove(&(urgency, place, pair));
+        Some((urgency, start))
     }
 
     pub(super) fn waiting(&self) -> usize {
@@ -120,11 +134,25 @@ impl Rounds {
     }
 
     /// Takes the most urgent queued round of a shard that has no running round.
+    ///
+    /// An incomplete replica is filled by its first round, so that one goes to the complete peer that serves the fewest
+    /// rounds. Its rounds with the other peers move to the front: they find little, and make the replica complete.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
         let is_free = |pair: &ReplicaPair| !self.running.keys().any(|running| running.shard == pair.shard);
-        let entry = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
-        self.queue.remove(&entry);
-        self.start.remove(&entry.2)
+        let (_, _, first) = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
+        if self.start.get(&first)?.2.own.is_complete {
+            return self.dequeue(first).map(|(_, start)| start);
+        }
+        let of_shard =
+            self.start.range(ReplicaPair { peer: NodeId([0; 32]), ..first }..).map(|(pair, _)| *pair);
+        let pairs: Vec<ReplicaPair> = of_shard.take_while(|pair| pair.shard == first.shard).collect();
+        let mut starts: Vec<_> = pairs.into_iter().filter_map(|pair| self.dequeue(pair)).collect();
+        let load = |peer| self.running.keys().filter(|running| running.peer == peer).count();
+        starts.sort_by_key(|(_, start)| (!start.theirs.is_complete, load(start.pair.peer)));
+        let mut starts = starts.into_iter();
+        let (_, source) = starts.next()?;
+        starts.for_each(|(urgency, start)| self.enqueue(urgency, 0, start));
+        Some(source)
     }
 
     /// Removes and returns the queued pairs for which `keep` is false.

@@ -1,20 +1,15 @@
-//! The rate limit of anti-entropy: traffic is a debt that is paid off at a fixed rate.
+//! An operator's rate limit for anti-entropy: traffic is a debt that is paid off at a fixed rate.
 
-use troupe_base::limits::{ENTROPY_BYTES_PER_S, ENTROPY_ITEMS_PER_S};
-
-/// A rate limit. A rate of zero counts as one.
+/// A limit on the traffic that a node's rounds cause, for a network that is metered or shared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rate {
-    /// Message bytes per second.
+    /// Message bytes per second. Zero counts as one.
     pub bytes_per_s: u64,
-    /// Items per second.
-    pub items_per_s: u64,
 }
 
-impl Default for Rate {
-    fn default() -> Rate {
-        Rate { bytes_per_s: ENTROPY_BYTES_PER_S, items_per_s: ENTROPY_ITEMS_PER_S }
-    }
+impl Rate {
+    /// The default.
+    pub const UNLIMITED: Rate = Rate { bytes_per_s: u64::MAX };
 }
 
 /// Decides when the next request may be sent.
@@ -30,10 +25,9 @@ impl Throttle {
         Throttle { rate, paid_us: 0 }
     }
 
-    /// Records traffic. The slower of the two rates applies.
-    pub(super) fn spend(&mut self, now_ms: u64, bytes: u64, items: u64) {
-        let time_us = |amount: u64, per_s: u64| amount.saturating_mul(1_000_000) / per_s.max(1);
-        let cost = time_us(bytes, self.rate.bytes_per_s).max(time_us(items, self.rate.items_per_s));
+    /// Records traffic.
+    pub(super) fn spend(&mut self, now_ms: u64, bytes: u64) {
+        let cost = bytes.saturating_mul(1_000_000) / self.rate.bytes_per_s.max(1);
         self.paid_us = self.paid_us.max(now_ms.saturating_mul(1000)).saturating_add(cost);
     }
 
@@ -58,33 +52,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slower_of_the_two_rates_applies() {
-        let mut throttle = Throttle::new(Rate { bytes_per_s: 1000, items_per_s: 10 });
+    fn without_a_limit_no_request_waits() {
+        let mut throttle = Throttle::new(Rate::UNLIMITED);
+        throttle.spend(5, 1 << 30);
         assert!(throttle.is_free(5));
-        throttle.spend(5, 100, 2);
-        assert!(!throttle.is_free(204) && throttle.is_free(205), "two items take 200 ms, 100 bytes 100 ms");
-        throttle.spend(205, 500, 0);
-        assert!(!throttle.is_free(704) && throttle.is_free(705));
     }
 
     #[test]
     fn a_new_rate_cancels_the_debt() {
-        let mut throttle = Throttle::new(Rate { bytes_per_s: 1, items_per_s: 1000 });
-        throttle.spend(0, 100_000, 0);
+        let mut throttle = Throttle::new(Rate { bytes_per_s: 1 });
+        throttle.spend(0, 100_000);
         assert_eq!(throttle.owed_ms(0), 100_000_000);
-        throttle.set_rate(Rate { bytes_per_s: 10, items_per_s: 1000 });
+        throttle.set_rate(Rate { bytes_per_s: 10 });
         assert!(throttle.is_free(0));
-        throttle.spend(100, 1, 0);
+        throttle.spend(100, 1);
         assert_eq!((throttle.owed_ms(100), throttle.owed_ms(150), throttle.owed_ms(900)), (100, 50, 0));
-        throttle.set_rate(Rate { bytes_per_s: 0, items_per_s: 0 });
-        throttle.spend(1000, 1, 0);
+        throttle.set_rate(Rate { bytes_per_s: 0 });
+        throttle.spend(1000, 1);
         assert_eq!(throttle.owed_ms(1000), 1000, "never a division by zero");
     }
 
     #[test]
     fn a_quiet_time_does_not_save_up_for_a_burst() {
-        let mut throttle = Throttle::new(Rate { bytes_per_s: 1000, items_per_s: 1000 });
-        throttle.spend(1_000_000, 1000, 1);
+        let mut throttle = Throttle::new(Rate { bytes_per_s: 1000 });
+        throttle.spend(1_000_000, 1000);
         assert!(!throttle.is_free(1_000_999) && throttle.is_free(1_001_000));
     }
 }

@@ -2,23 +2,26 @@
 //!
 //! ```text
 //! Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
-//!                ▲                                                                            │
-//!                └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
+//!  ▲   │ once    ▲                                                                            │
+//!  │   ▼         └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
+//!  Copy, page by page
 //! ```
 //!
 //! The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
 //! that it reported earlier, so the round is aborted.
 
+use super::copy::{Copying, rest};
 use super::diff::{Differences, differing};
 use super::merge::{MergePage, Suspect, local_merge, next_push};
 use super::responder::{ResponseLimits, states};
-use crate::anti_entropy::message::{EntropyRequest, EntropyResponse};
+use crate::anti_entropy::message::{ComparisonSide, CopiedPage, EntropyRequest, EntropyResponse};
 use crate::anti_entropy::replica::{FetchedStates, LocalReplica};
 use crate::anti_entropy::span::Span;
 use std::collections::VecDeque;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{ENTROPY_KEYS_MAX, ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
+use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::States;
 use troupe_store::StoreError;
 
@@ -42,6 +45,9 @@ pub(crate) enum RoundOutput {
     Pause,
     /// Merge into the local shard, then report [`RoundInput::Merged`].
     Merge(States),
+    /// Merge a page of a copy into the local shard, and send `next`. A request for another page need not wait for this
+    /// merge. Any other request waits until all pages are durable.
+    Store { page: States, next: EntropyRequest },
     /// No differences are left.
     Equal,
     /// Abort: the peer's writer id changed, or it broke the protocol.
@@ -50,6 +56,7 @@ pub(crate) enum RoundOutput {
 
 enum RoundPhase {
     Segments,
+    Copy(Vec<Span>),
     List(Vec<Span>),
     Pause,
     Digests(Vec<Suspect>),
@@ -66,6 +73,10 @@ pub(crate) struct Round {
     limits: ResponseLimits,
     /// Whether differences are rechecked after a pause, to skip writes in flight.
     rechecks: bool,
+    /// What the next comparison of segments copies.
+    copying: Copying,
+    /// The segments that were copied, ascending.
+    copied: Vec<u8>,
     phase: RoundPhase,
     spans: VecDeque<Span>,
     /// Items that differed in a listing.
@@ -83,13 +94,21 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// A round for `shard` with a peer whose writer id is `theirs`.
-    pub(crate) fn new(shard: ShardIndex, theirs: WriterId, limits: ResponseLimits, rechecks: bool) -> Round {
+    /// A round for `shard` with a peer whose side was `theirs` when the comparison began.
+    pub(crate) fn new(
+        shard: ShardIndex,
+        own: &ComparisonSide,
+        theirs: &ComparisonSide,
+        limits: ResponseLimits,
+    ) -> Round {
         Round {
             shard,
-            theirs,
+            theirs: theirs.writer,
             limits,
-            rechecks,
+            // An incomplete replica lacks more than writes in flight, so a recheck would only waste time.
+            rechecks: own.is_complete && theirs.is_complete,
+            copying: Copying::between(own, theirs),
+            copied: Vec::new(),
             phase: RoundPhase::Segments,
             spans: VecDeque::new(),
             suspects: Vec::new(),
@@ -108,7 +127,7 @@ impl Round {
 
     /// Starts with a single item, because one of the two disks was full recently.
     pub(crate) fn begin_with_one(&mut self) {
-        self.page = 1;
+        (self.page, self.copying) = (1, Copying::Nothing);
     }
 
     /// Whether the peer may still lack items when the round ends. This replica has all of the peer's.
@@ -160,10 +179,12 @@ impl Round {
     ) -> Result<RoundOutput, StoreError> {
         match (answer, phase) {
             (EntropyResponse::Segments(_, digests), RoundPhase::Segments) => {
-                let own = replica.segments(self.shard)?;
-                let pairs = own.iter().zip(&digests).take(SHARD_SEGMENTS);
-                let differing = (0..=u8::MAX).zip(pairs).filter(|(_, (own, theirs))| own != theirs);
-                self.spans.extend(differing.map(|(segment, _)| Span::segment(segment)));
+                if let Some(copy) = self.compare_segments(&replica.segments(self.shard)?, &digests) {
+                    return Ok(RoundOutput::Ask(copy));
+                }
+            }
+            (EntropyResponse::Copied(_, page), RoundPhase::Copy(asked)) => {
+                return Ok(self.copied(asked, page));
             }
             (EntropyResponse::Listed(_, parts), RoundPhase::List(asked)) => {
                 if parts.is_empty() || parts.len() > asked.len() {
@@ -197,6 +218,7 @@ impl Round {
                 | EntropyResponse::Listed(..)
                 | EntropyResponse::Digests(..)
                 | EntropyResponse::Fetched { .. }
+                | EntropyResponse::Copied(..)
                 | EntropyResponse::Pushed(_)
                 | EntropyResponse::DiskFull(_)
                 | EntropyResponse::Finished
@@ -205,6 +227,46 @@ impl Round {
             ) => return Ok(RoundOutput::Abort),
         }
         self.next(replica)
+    }
+
+    /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the segments that differ.
+    fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<EntropyRequest> {
+        let pairs = own.iter().zip(theirs).take(SHARD_SEGMENTS);
+        let differing = (0..=u8::MAX).zip(pairs).filter(|(_, (own, theirs))| own != theirs);
+        let copying = std::mem::replace(&mut self.copying, Copying::Nothing);
+        let to_copy = differing.clone().filter(|(_, (own, theirs))| copying.includes(**own, **theirs));
+        let to_copy: Vec<u8> = to_copy.map(|(segment, _)| segment).collect();
+        if !to_copy.is_empty() {
+            let spans = to_copy.iter().copied().map(Span::segment).collect();
+            self.copied = to_copy;
+            return Some(self.copy(spans));
+        }
+        for (segment, _) in differing {
+            let is_copied = self.copied.binary_search(&segment).is_ok();
+            coverage::reach_if(Situation::CopiedSegmentDiffers, || is_copied);
+            if !(is_copied && is_on(Mutation::CopyTakenForEqual)) {
+                self.spans.push_back(Span::segment(segment));
+            }
+        }
+        None
+    }
+
+    fn copy(&mut self, spans: Vec<Span>) -> EntropyRequest {
+        self.phase = RoundPhase::Copy(spans.clone());
+        EntropyRequest::Copy(self.shard, spans)
+    }
+
+    fn copied(&mut self, asked: Vec<Span>, page: CopiedPage) -> RoundOutput {
+        let Some(rest) = rest(self.shard, asked, &page) else { return RoundOutput::Abort };
+        self.items += page.states.items.len() as u64;
+        let next = if rest.is_empty() {
+            self.phase = RoundPhase::Segments;
+            EntropyRequest::Segments(self.shard)
+        } else {
+            coverage::reach(Situation::CopyContinues);
+            self.copy(rest)
+        };
+        RoundOutput::Store { page: page.states, next }
     }
 
     fn found(&mut self, found: Differences) {

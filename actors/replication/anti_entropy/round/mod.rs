@@ -2,10 +2,11 @@
 //!
 //! `core` is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
 
+mod copy;
 mod core;
 mod diff;
 mod merge;
-pub(super) mod responder;
+mod responder;
 
 pub(super) use self::core::{Round, RoundInput, RoundOutput};
-pub use responder::ResponseLimits;
+pub use responder::{ResponseLimits, respond};

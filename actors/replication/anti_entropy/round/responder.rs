@@ -1,15 +1,16 @@
 //! Responses that only read the local store.
 
-use crate::anti_entropy::message::{EntropyResponse, ListedRows, SpanListing};
+use crate::anti_entropy::message::{CopiedPage, EntropyRequest, EntropyResponse, ListedRows, SpanListing};
 use crate::anti_entropy::replica::{FetchedStates, LocalReplica};
 use crate::anti_entropy::span::Span;
 use std::ops::ControlFlow;
-use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
+use troupe_base::ids::{ItemKey, ShardIndex};
 use troupe_base::limits::{
     ENTROPY_LIST_ROWS, ENTROPY_LISTED_KEYS_MAX, ENTROPY_SCAN_ROWS_MAX, ENTROPY_STATES_BYTES_MAX,
 };
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_store::StoreError;
+use troupe_shard::States;
+use troupe_store::{ShardState, StoreError};
 
 /// Size limits of one response. The simulator lowers them so that every run reaches them.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +19,7 @@ pub struct ResponseLimits {
     pub list_rows: usize,
     /// Items that are scanned for one listing response.
     pub scan_rows: usize,
-    /// Keys that are returned in one listing response.
+    /// Keys that are returned in one listing response, and states in one page of a copy.
     pub response_rows: usize,
     /// Bytes of states in one message, unless a single one is larger.
     pub states_bytes: usize,
@@ -35,8 +36,70 @@ impl Default for ResponseLimits {
     }
 }
 
+/// Answers a request that only reads. It may wait for the disk, and runs on any thread.
+pub fn respond(
+    replica: &dyn LocalReplica,
+    question: &EntropyRequest,
+    limits: ResponseLimits,
+) -> EntropyResponse {
+    // A read error must not look like equal data.
+    read(replica, question, limits).unwrap_or(EntropyResponse::Declined)
+}
+
+fn read(
+    replica: &dyn LocalReplica,
+    question: &EntropyRequest,
+    limits: ResponseLimits,
+) -> Result<EntropyResponse, StoreError> {
+    let Some(shard) = question.shard() else { return Ok(EntropyResponse::Declined) };
+    let writer = replica.summary(shard)?.writer;
+    let answer = match question {
+        EntropyRequest::Segments(_) => EntropyResponse::Segments(writer, replica.segments(shard)?),
+        EntropyRequest::List(_, spans) => {
+            EntropyResponse::Listed(writer, list(replica, shard, spans, limits)?)
+        }
+        EntropyRequest::Digests(_, keys) => EntropyResponse::Digests(writer, replica.digests(shard, keys)?),
+        EntropyRequest::Fetch(_, keys) => {
+            let FetchedStates { clock, states } = states(replica, shard, keys, limits)?;
+            EntropyResponse::Fetched { writer, clock, states }
+        }
+        EntropyRequest::Copy(_, spans) => {
+            EntropyResponse::Copied(writer, page(replica, shard, spans, limits)?)
+        }
+        EntropyRequest::Compare(_) | EntropyRequest::Push(..) | EntropyRequest::Finish { .. } => {
+            EntropyResponse::Declined
+        }
+    };
+    // The layout may have taken the shard away meanwhile, and the clock covers the rows that its removal has deleted.
+    // A shard is `Dropping` before the first row goes, and has another writer id after the last.
+    let is_intact =
+        replica.status(shard).state != ShardState::Dropping && replica.summary(shard)?.writer == writer;
+    Ok(if is_intact { answer } else { EntropyResponse::Declined })
+}
+
+/// As many states of the spans as the limits allow, and at least one if there is any.
+fn page(
+    replica: &dyn LocalReplica,
+    shard: ShardIndex,
+    spans: &[Span],
+    limits: ResponseLimits,
+) -> Result<CopiedPage, StoreError> {
+    let (mut items, mut bytes, mut is_cut) = (Vec::new(), 0, false);
+    let clock = replica.scan_states(shard, spans, &mut |state| {
+        bytes += state.bytes();
+        is_cut = items.len() >= limits.response_rows || (bytes > limits.states_bytes && !items.is_empty());
+        if is_cut {
+            return ControlFlow::Break(());
+        }
+        items.push(state);
+        ControlFlow::Continue(())
+    })?;
+    let clock = if is_on(Mutation::StateSentStripped) { troupe_causality::Context::empty() } else { clock };
+    Ok(CopiedPage { states: States { clock, items }, is_cut })
+}
+
 /// Lists as many of the spans as the limits allow, in order, and at least a part of the first.
-pub(crate) fn list(
+fn list(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
     spans: &[Span],
@@ -102,7 +165,7 @@ fn run_of(rows: &mut Vec<(ItemKey, u64)>) -> Option<(ItemKey, u64)> {
 }
 
 /// Reads states for a peer, with the clock that fills them.
-pub(crate) fn states(
+pub(super) fn states(
     replica: &dyn LocalReplica,
     shard: ShardIndex,
     keys: &[ItemKey],
@@ -113,9 +176,4 @@ pub(crate) fn states(
         states.clock = troupe_causality::Context::empty();
     }
     Ok(states)
-}
-
-/// The response to [`EntropyRequest::Fetch`].
-pub(crate) fn fetched(writer: WriterId, states: FetchedStates) -> EntropyResponse {
-    EntropyResponse::Fetched { writer, clock: states.clock, states: states.states }
 }

@@ -1,8 +1,8 @@
 //! The bytes of anti-entropy's messages.
 
 use crate::anti_entropy::{
-    ComparisonSide, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage, RoundStart, Span,
-    SpanListing,
+    ComparisonSide, CopiedPage, EntropyRequest, EntropyResponse, ListedRows, MalformedEntropyMessage,
+    RoundStart, Span, SpanListing,
 };
 use proptest::prelude::*;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -23,6 +23,7 @@ fn side(seed: u64) -> ComparisonSide {
         finished: 0,
         wants_register: false,
         register: None,
+        items: 9,
     }
 }
 
@@ -52,11 +53,12 @@ fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
     vec![
         EntropyRequest::Compare(vec![(shard(), side(number))]),
         EntropyRequest::Segments(shard()),
-        EntropyRequest::List(shard(), vec![span]),
+        EntropyRequest::List(shard(), vec![span.clone()]),
         EntropyRequest::Digests(shard(), vec![key(name)]),
         EntropyRequest::Fetch(shard(), vec![key(name)]),
         EntropyRequest::Push(shard(), States { clock, items: vec![state(name)] }),
         EntropyRequest::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
+        EntropyRequest::Copy(shard(), vec![span]),
     ]
 }
 
@@ -65,6 +67,7 @@ fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
     let began = RoundStart { boot: 1, moment: number };
     let clock = Context::from_ascending(vec![(writer, 9)]).unwrap();
     let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
+    let states = States { clock: clock.clone(), items: vec![state(name)] };
     let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
     vec![
         EntropyResponse::Compared(began, vec![Some(side(number)), None]),
@@ -76,21 +79,23 @@ fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
         EntropyResponse::Finished,
         EntropyResponse::Declined,
         EntropyResponse::DiskFull(writer),
+        EntropyResponse::Copied(writer, CopiedPage { states, is_cut: true }),
     ]
 }
 
-const QUESTIONS: [&str; 7] = [
-    "00019c0707ac0200050601040000000000",
+const QUESTIONS: [&str; 8] = [
+    "00019c0707ac020005060104000000000009",
     "019c07",
     "029c07019901PLACE017300",
     "039c0701PLACE0173",
     "049c0701PLACE0173",
     "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f010100000000000000000102010176",
-    "069c07070207ac020005060104000000000003ac0200050601040100000000",
+    "069c07070207ac02000506010400000000000903ac020005060104010000000009",
+    "079c07019901PLACE017300",
 ];
 
-const ANSWERS: [&str; 8] = [
-    "000107020107ac020005060104000000000000",
+const ANSWERS: [&str; 9] = [
+    "000107020107ac02000506010400000000000900",
     "0207020001PLACE017307000101PLACE01730701PLACE0173",
     "030702010700",
     "040701070902010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017600",
@@ -98,6 +103,7 @@ const ANSWERS: [&str; 8] = [
     "06",
     "07",
     "0807",
+    "0907010709010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017601",
 ];
 
 #[test]
@@ -125,6 +131,7 @@ fn what_lies_outside_of_its_bounds_is_refused() {
         EntropyRequest::Fetch(elsewhere, vec![key("s")]),
         EntropyRequest::Fetch(shard(), Vec::new()),
         EntropyRequest::List(shard(), vec![Span::segment(0); 65]),
+        EntropyRequest::Copy(shard(), vec![Span::segment(3); 2]),
         EntropyRequest::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
     ];
     for question in outside {

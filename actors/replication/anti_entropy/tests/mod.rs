@@ -1,5 +1,6 @@
 mod clients;
 mod clockless;
+mod copies;
 mod faults;
 mod messages;
 mod replica;

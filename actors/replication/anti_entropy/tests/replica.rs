@@ -244,6 +244,23 @@ impl LocalReplica for TestReplica {
         })
     }
 
+    fn items(&self, _: ShardIndex) -> u64 {
+        self.disk.rows.len() as u64
+    }
+
+    fn scan_states(
+        &self,
+        shard: ShardIndex,
+        spans: &[Span],
+        visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
+    ) -> Result<Context, StoreError> {
+        let is_asked = |key| spans.iter().any(|span| span.contains(shard, key));
+        let mut rows =
+            self.disk.rows.iter().filter(|(key, row)| is_asked(key) && digest(key, &row.item) != 0);
+        let _ = rows.try_for_each(|(key, row)| visit(encoded(&row.partition, key, &row.item)));
+        Ok(self.clock.advertised())
+    }
+
     fn segments(&self, _: ShardIndex) -> Result<Vec<u64>, StoreError> {
         let mut digests = vec![0; SHARD_SEGMENTS];
         for (key, row) in &self.disk.rows {

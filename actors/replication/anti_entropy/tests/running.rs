@@ -169,7 +169,9 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         let plan = WritePlan::majority_of(&[id(0), id(1), id(2)]);
         write_all(&nodes[0], &plan).await;
         assert!(!holds(&nodes[2], &write(0)));
-        let slow = Rate { bytes_per_s: 1, items_per_s: 1 };
+        let served = || nodes.iter().map(|node| node.shards.client_requests() > 0).collect::<Vec<_>>();
+        assert_eq!(served(), [true, true, false]);
+        let slow = Rate { bytes_per_s: 1 };
         nodes.iter().for_each(|node| node.entropy.set_rate(slow));
         network.reconnect(id(0), id(2));
         network.reconnect(id(1), id(2));
@@ -178,7 +180,7 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         })
         .await;
         assert!(!are_equal(&nodes[0], &nodes[2]));
-        nodes.iter().for_each(|node| node.entropy.set_rate(Rate::default()));
+        nodes.iter().for_each(|node| node.entropy.set_rate(Rate::UNLIMITED));
         until("the node does not catch up", || are_equal(&nodes[0], &nodes[2])).await;
         until("the progress does not show that everything is compared", || {
             let progress = nodes[2].entropy.progress();
@@ -188,6 +190,7 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         })
         .await;
         assert!((0..ITEMS).all(|number| holds(&nodes[2], &write(number))));
+        assert_eq!(served(), [true, true, false], "anti-entropy would yield to itself");
         until("nobody repaired anything", || {
             nodes.iter().map(|node| node.entropy.progress().items).sum::<u64>() >= ITEMS as u64
         })

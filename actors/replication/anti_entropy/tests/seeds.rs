@@ -218,7 +218,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Mutations that take hundreds of runs to catch, each with the seed at which the search begins.
 const RARE: [(Mutation, u64); 3] = [
-    (Mutation::ClockRaisedToTheEndOfTheRound, 268),
+    (Mutation::ClockRaisedToTheEndOfTheRound, 293),
     (Mutation::UnknownTombstoneDropped, 292),
     (Mutation::RecoveringReplicaVotes, 32),
 ];
@@ -231,8 +231,8 @@ fn every_mutation_of_anti_entropy_is_caught() {
         turn_on(Some(*mutation));
         let rare = RARE.iter().find(|(rare, _)| rare == mutation);
         let first = rare.map_or(0, |(_, seed)| *seed);
-        let is_caught = (first..first + seeds(2_000)).any(|seed| run(seed, 120).is_err());
+        let caught = (first..first + seeds(2_000)).find(|seed| run(*seed, 120).is_err());
         turn_on(None);
-        assert!(is_caught, "{mutation:?} is not caught");
+        println!("{mutation:?}: seed {}", caught.unwrap_or_else(|| panic!("{mutation:?} is not caught")));
     }
 }

@@ -3,7 +3,7 @@
 use super::replica::{Disk, TestReplica, shard};
 use crate::anti_entropy::{
     AskId, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView, Event,
-    IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView,
+    IncomingId, MergeId, MergeOutcome, Rate, ResponseLimits, ShardView, respond,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -27,7 +27,7 @@ pub(super) fn limits() -> EntropyLimits {
         rounds_max: 2,
         running_max: 2,
         answers: ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 },
-        rate: Rate { bytes_per_s: 1 << 20, items_per_s: 1_000 },
+        rate: Rate { bytes_per_s: 1 << 20 },
     }
 }
 
@@ -50,6 +50,10 @@ pub(super) struct Node {
     pub(super) is_being_removed: bool,
     /// Its disk is full, so it merges nothing.
     pub(super) is_full: bool,
+    /// The states that it has sent in copies.
+    pub(super) copied: usize,
+    /// The states that rounds have made it merge.
+    pub(super) merged: usize,
 }
 
 enum Payload {
@@ -123,6 +127,8 @@ impl World {
                 acks: Vec::new(),
                 is_being_removed: false,
                 is_full: false,
+                copied: 0,
+                merged: 0,
             });
         }
         world.lay_out();
@@ -221,12 +227,20 @@ impl World {
                     self.send(asked, asker, Payload::Response { ask, answer: Some((answer, bytes)) });
                 }
             }
+            Effect::Read { request, question } => {
+                let answer = respond(&self.nodes[node].replica, &question, self.limits.answers);
+                if let EntropyResponse::Copied(_, page) = &answer {
+                    self.nodes[node].copied += page.states.items.len();
+                }
+                self.run(node, Effect::Reply { request, answer });
+            }
             Effect::Merge { merge, .. } if self.nodes[node].is_full => {
                 self.step(node, Event::Merged { merge, outcome: MergeOutcome::DiskFull });
             }
             Effect::Merge { merge, states, .. } => {
                 let names: Vec<_> = states.items.iter().map(|state| state.sort_key.as_str()).collect();
                 self.history.push(format!("{} node {node} merges {names:?} in a round", self.now_ms));
+                self.nodes[node].merged += states.items.len();
                 let batch = self.nodes[node].replica.merge(&states);
                 self.nodes[node].merges.push((batch, merge));
             }

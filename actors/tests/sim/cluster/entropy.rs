@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_replication::anti_entropy::{
     AskId, ComparisonSide, Effect, EntropyCore, EntropyLimits, EntropyRequest, EntropyResponse, EntropyView,
-    Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask, StoredReplica,
+    Event, IncomingId, MergeId, Rate, ResponseLimits, ShardTask, StoredReplica, respond,
 };
 use troupe_shard::{self as shard, PeerSide, ReplicaStatus, RoundEnd, States, Transition};
 
@@ -26,6 +26,10 @@ const SIDES_MAX: usize = 64;
 
 /// How many microseconds anti-entropy runs after a request has woken it.
 const AWAKE_US: [u64; 2] = [10_000, 400_000];
+
+/// Sizes so small that listings and copies are cut in every run.
+const ANSWERS: ResponseLimits =
+    ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 };
 
 /// Anti-entropy of one process.
 pub(crate) struct Entropy {
@@ -76,8 +80,8 @@ pub(super) fn limits(random: &mut Random, ask_ms: u64) -> EntropyLimits {
         ask_ms,
         rounds_max: *random.pick(&[1, 2]),
         running_max: 0,
-        answers: ResponseLimits { list_rows: 2, scan_rows: 4, response_rows: 3, states_bytes: 120 },
-        rate: Rate { bytes_per_s: 1 << 20, items_per_s: 1_000 },
+        answers: ANSWERS,
+        rate: Rate { bytes_per_s: 1 << 20 },
     };
     EntropyLimits { running_max: limits.rounds_max, ..limits }
 }
@@ -282,7 +286,14 @@ impl Cluster {
         };
         let shards = LocalShards { store: &machine.disk.store, shards: &process.shards, votes: &votes };
         let replica = StoredReplica { shards };
-        for effect in process.entropy.core.step(now_ms, event, &replica) {
+        let effects =
+            process.entropy.core.step(now_ms, event, &replica).into_iter().map(|effect| match effect {
+                Effect::Read { request, question } => {
+                    Effect::Reply { request, answer: respond(&replica, &question, ANSWERS) }
+                }
+                other => other,
+            });
+        for effect in effects.collect::<Vec<_>>() {
             match effect {
                 Effect::Ask { ask, peer, question } => {
                     let asked = match &question {
@@ -336,6 +347,7 @@ impl Cluster {
                     self.trace.explain(|| format!("node {node}, shard {shard}: {transition:?}"));
                     self.send_to_shard(node, shard, ShardInput::Transition(transition));
                 }
+                Effect::Read { .. } => unreachable!("it was read above"),
                 Effect::Remove { shard } => self.send_to_shard(node, shard, ShardInput::Remove),
             }
         }
