@@ -136,9 +136,9 @@ impl Readers {
         state.threads += usize::from(needs_thread);
         drop(state);
         if needs_thread {
-            self.add_thread()
+            self.add_thread();
         } else {
-            self.0.to_reader.notify_one()
+            self.0.to_reader.notify_one();
         }
         done
     }

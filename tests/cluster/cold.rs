@@ -34,9 +34,7 @@ fn call_once_each(client: &Client) {
             0 | 1 => assert!(client.read(pk, sk).holds(&[Some(&value(item))])),
             2 => _ = client.put(pk, sk, None, "sibling").expect(204),
             3 => {
-                _ = client
-                    .call(client.put_request(pk, sk, None, "new").with("if-none-match", "*"))
-                    .expect(412)
+                client.call(client.put_request(pk, sk, None, "new").with("if-none-match", "*")).expect(412);
             }
             4 => assert_eq!(client.list(&range).len(), 8),
             5 => _ = client.poll_range(pk, &json!({})).expect(200),

@@ -77,7 +77,7 @@ async fn read_quorum(
         for effect in effects {
             match effect {
                 Effect::AskState(node) if node == own => {
-                    pending.push(Box::pin(local_state(router, key, bytes_max)))
+                    pending.push(Box::pin(local_state(router, key, bytes_max)));
                 }
                 Effect::AskHash(node) if node == own => pending.push(Box::pin(local_hash(router, key))),
                 Effect::AskState(node) => {
