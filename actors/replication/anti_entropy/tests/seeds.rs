@@ -219,8 +219,8 @@ fn the_same_seed_gives_the_same_run() {
 /// Mutations that take hundreds of runs to catch, each with the seed at which the search begins.
 const RARE: [(Mutation, u64); 3] = [
     (Mutation::ClockRaisedToTheEndOfTheRound, 293),
-    (Mutation::UnknownTombstoneDropped, 292),
-    (Mutation::RecoveringReplicaVotes, 32),
+    (Mutation::UnknownTombstoneDropped, 4_161),
+    (Mutation::RecoveringReplicaVotes, 139),
 ];
 
 #[test]
