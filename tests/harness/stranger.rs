@@ -86,7 +86,7 @@ impl Stranger {
         let mut proof = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length");
         proof.update(b"troupe rpc dialer");
         proof.update(&session);
-        let mut hello = vec![0, 6, 6];
+        let mut hello = vec![0, 7, 7];
         hello.extend_from_slice(&proof.finalize().into_bytes());
         match cluster {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
