@@ -16,6 +16,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+const WIRE_VERSION: u8 = 7;
+
 /// What comes before the 32 bytes of an Ed25519 key (RFC 8410).
 const PUBLIC_KEY_PREFIX: &str = "302a300506032b6570032100";
 const PRIVATE_KEY_PREFIX: &str = "302e020100300506032b657004220420";
@@ -86,7 +88,7 @@ impl Stranger {
         let mut proof = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length");
         proof.update(b"troupe rpc dialer");
         proof.update(&session);
-        let mut hello = vec![0, 7, 7];
+        let mut hello = vec![0, WIRE_VERSION, WIRE_VERSION];
         hello.extend_from_slice(&proof.finalize().into_bytes());
         match cluster {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
@@ -103,7 +105,7 @@ impl Stranger {
     /// Sends a frame with this content.
     pub fn say(&mut self, message: &[u8]) {
         let length = u32::try_from(message.len() + 1).expect("a short frame");
-        self.write(&[&length.to_be_bytes()[..], &[6], message].concat());
+        self.write(&[&length.to_be_bytes()[..], &[WIRE_VERSION], message].concat());
     }
 
     /// Sends these bytes. The node may have disconnected already.

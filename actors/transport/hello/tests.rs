@@ -1,6 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
+const VERSION: u8 = *WIRE_VERSIONS.end();
 const OWN: NodeId = NodeId([1; 32]);
 const PEER: NodeId = NodeId([2; 32]);
 const SESSION: [u8; 32] = [3; 32];
@@ -12,8 +13,8 @@ fn secret() -> RpcSecret {
 
 fn hello() -> Hello {
     Hello {
-        version_oldest: 6,
-        version_newest: 6,
+        version_oldest: VERSION,
+        version_newest: VERSION,
         proof: secret().prove(ConnectionSide::Dialer, &SESSION),
         cluster: Some(CLUSTER),
         boot: 1,
@@ -38,8 +39,8 @@ fn check(change: impl FnOnce(&mut Hello), expected: Result<u8, Goodbye>) {
 
 #[test]
 fn a_node_that_knows_the_secret_is_admitted_to_its_own_cluster() {
-    check(|_| (), Ok(6));
-    check(|hello| hello.cluster = None, Ok(6));
+    check(|_| (), Ok(VERSION));
+    check(|hello| hello.cluster = None, Ok(VERSION));
     check(|hello| hello.cluster = Some(ClusterId([5; 32])), Err(Goodbye::OtherCluster));
 }
 
@@ -73,7 +74,7 @@ fn nodes_link_if_they_have_one_secret_in_common() {
 #[test]
 fn a_hello_beyond_the_limits_is_rejected() {
     let environment = Environment { id: 1, sequence: 1 };
-    check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX], Ok(6));
+    check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX], Ok(VERSION));
     check(|hello| hello.environments = vec![environment; PEER_ENVIRONMENTS_MAX + 1], Err(Goodbye::Malformed));
     check(|hello| hello.public_addr = Some("x".repeat(PEER_ADDR_BYTES_MAX + 1)), Err(Goodbye::Malformed));
 }
@@ -83,7 +84,11 @@ fn a_node_does_not_link_with_itself() {
     let secret = secret();
     let hello_check = |run| HelloCheck { own: OWN, run, secret: &secret, cluster: None, session: SESSION };
     assert_eq!(hello_check(5).admit(OWN, ConnectionSide::Dialer, &hello()), Err(Goodbye::Oneself));
-    assert_eq!(hello_check(6).admit(OWN, ConnectionSide::Dialer, &hello()), Ok(6), "that is a copy of it");
+    assert_eq!(
+        hello_check(6).admit(OWN, ConnectionSide::Dialer, &hello()),
+        Ok(VERSION),
+        "that is a copy of it"
+    );
 }
 
 #[test]
@@ -92,9 +97,15 @@ fn a_version_and_the_one_before_it_understand_each_other() {
     assert_eq!(common_version(2..=3, 1..=2), Some(2));
     assert_eq!(common_version(2..=3, 2..=3), Some(3));
     assert_eq!(common_version(1..=2, 3..=4), None);
-    check(|hello| (hello.version_oldest, hello.version_newest) = (5, 6), Ok(6));
-    check(|hello| (hello.version_oldest, hello.version_newest) = (4, 5), Err(Goodbye::OtherVersion));
-    check(|hello| (hello.version_oldest, hello.version_newest) = (7, 8), Err(Goodbye::OtherVersion));
+    check(|hello| (hello.version_oldest, hello.version_newest) = (VERSION - 1, VERSION), Ok(VERSION));
+    check(
+        |hello| (hello.version_oldest, hello.version_newest) = (VERSION - 2, VERSION - 1),
+        Err(Goodbye::OtherVersion),
+    );
+    check(
+        |hello| (hello.version_oldest, hello.version_newest) = (VERSION + 1, VERSION + 2),
+        Err(Goodbye::OtherVersion),
+    );
 }
 
 proptest! {

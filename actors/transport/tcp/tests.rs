@@ -13,6 +13,8 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
 use troupe_base::limits::{FRAME_BYTES_MAX, HANDSHAKE_MS_MAX};
 
+const VERSION: u8 = *crate::hello::WIRE_VERSIONS.end();
+
 /// A timeout that no expected event reaches.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -111,8 +113,8 @@ impl RawPeer {
 
     fn hello(&self) -> Hello {
         Hello {
-            version_oldest: 6,
-            version_newest: 6,
+            version_oldest: VERSION,
+            version_newest: VERSION,
             proof: secret().prove(ConnectionSide::Dialer, &self.session),
             cluster: None,
             boot: 1,
@@ -136,7 +138,7 @@ impl RawPeer {
 
     async fn send(&mut self, frames: &[(Head, &[u8])]) {
         let mut bytes = Vec::new();
-        frames.iter().for_each(|(head, body)| frame::write(&mut bytes, 6, head, body));
+        frames.iter().for_each(|(head, body)| frame::write(&mut bytes, VERSION, head, body));
         self.send_bytes(&bytes).await;
     }
 
@@ -232,15 +234,17 @@ async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
     let target = NodeUnderTest::start();
     let too_long = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
     let mut other_version = Vec::new();
-    frame::write(&mut other_version, 9, &request(), b"x");
+    frame::write(&mut other_version, VERSION + 1, &request(), b"x");
     let mut nested = Vec::new();
     frame::write(
         &mut nested,
-        6,
+        VERSION,
         &Head::Piece { is_last: true },
         &frame::head_bytes(&Head::Piece { is_last: true }),
     );
-    for bytes in [&too_long[..], &[0xff; 9], &[0, 0, 0, 0], &[0, 0, 0, 2, 6, 2], &other_version, &nested] {
+    for bytes in
+        [&too_long[..], &[0xff; 9], &[0, 0, 0, 0], &[0, 0, 0, 2, VERSION, 2], &other_version, &nested]
+    {
         let mut peer = RawPeer::linked(&target, 2).await;
         peer.send_bytes(bytes).await;
         peer.is_cut_off().await;
@@ -290,16 +294,16 @@ async fn a_request_that_crosses_the_goodbye_of_a_stopping_peer_is_refused_and_no
 async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     let target = NodeUnderTest::start();
     let mut peer = RawPeer::connect(&target, 2).await;
-    let newer = Hello { version_newest: 7, ..peer.hello() };
+    let newer = Hello { version_newest: VERSION + 1, ..peer.hello() };
     peer.send(&[(Head::Hello(Box::new(newer)), b"a field of a later version")]).await;
     peer.receive_until(|head| matches!(head, Head::Hello(_))).await;
-    peer.send_bytes(&[0, 0, 0, 4, 6, 100, 1, 2]).await;
+    peer.send_bytes(&[0, 0, 0, 4, VERSION, 100, 1, 2]).await;
     peer.receive_until(|head| *head == Head::NotUnderstood { kind: 100 }).await;
     peer.send(&[(Head::Request { id: 5, deadline_ms: 1000, subsystem: 77 }, b"")]).await;
     peer.receive_until(|head| *head == Head::Refused { id: 5, refusal: Refusal::NotServed }).await;
 
     let mut newest = RawPeer::connect(&target, 3).await;
-    let hello = Hello { version_oldest: 7, version_newest: 8, ..newest.hello() };
+    let hello = Hello { version_oldest: VERSION + 1, version_newest: VERSION + 2, ..newest.hello() };
     newest.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
     assert_eq!(newest.receive().await, Some(Head::Goodbye(Goodbye::OtherVersion)));
 }
