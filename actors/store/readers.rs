@@ -10,8 +10,9 @@
 use crate::{FailureCause, Store, StoreError, StoreSnapshot};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -38,7 +39,13 @@ pub struct ReaderStats {
 
 /// Rows on their way into memory. The job is queued already, and dropping this withdraws it.
 #[must_use]
-pub struct Fetch(Option<oneshot::Receiver<()>>);
+pub struct Fetch(Option<Queued<()>>);
+
+/// Owns a job until its turn. So a caller that gives up on a silent disk leaves nothing of its request in the queue.
+struct Queued<T> {
+    done: oneshot::Receiver<T>,
+    _job: Arc<Job>,
+}
 
 struct Pool {
     state: Mutex<PoolState>,
@@ -49,7 +56,7 @@ struct Pool {
 #[derive(Default)]
 struct PoolState {
     /// None is empty.
-    queues: BTreeMap<QueueOwner, VecDeque<Job>>,
+    queues: BTreeMap<QueueOwner, VecDeque<Weak<Job>>>,
     last_served: Option<QueueOwner>,
     threads: usize,
     stats: ReaderStats,
@@ -62,7 +69,10 @@ enum QueueOwner {
 }
 
 /// Returns how long ago it was queued.
-type Job = Box<dyn FnOnce() -> Duration + Send>;
+type Work = Box<dyn FnOnce() -> Duration + Send>;
+
+/// Empty once it runs.
+type Job = Mutex<Option<Work>>;
 
 impl Default for Readers {
     fn default() -> Readers {
@@ -108,8 +118,8 @@ impl Readers {
         shard: ShardIndex,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let done = self.queue(QueueOwner::current(shard), work);
-        done.await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
+        let queued = self.queue(QueueOwner::current(shard), work);
+        queued.result().await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
     }
 
     /// What the pool has done.
@@ -121,17 +131,18 @@ impl Readers {
         &self,
         owner: QueueOwner,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> oneshot::Receiver<T> {
+    ) -> Queued<T> {
         let ((answer, done), queued) = (oneshot::channel(), monotonic_now());
-        let job = move || {
-            if !answer.is_closed() {
-                let _ = answer.send(work());
-            }
+        let job: Arc<Job> = Arc::new(Mutex::new(Some(Box::new(move || {
+            let _ = answer.send(work());
             queued.elapsed()
-        };
+        }))));
         let mut state = self.0.state();
-        state.queues.entry(owner).or_default().push_back(Box::new(job));
-        state.stats.in_flight += 1;
+        let queue = state.queues.entry(owner).or_default();
+        let withdrawn = queue.iter().take_while(|job| job.strong_count() == 0).count();
+        queue.drain(..withdrawn);
+        queue.push_back(Arc::downgrade(&job));
+        state.stats.in_flight = state.stats.in_flight + 1 - withdrawn;
         let needs_thread = state.stats.in_flight > state.threads && state.threads < self.0.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
@@ -140,7 +151,7 @@ impl Readers {
         } else {
             self.0.to_reader.notify_one();
         }
-        done
+        Queued { done, _job: job }
     }
 
     fn add_thread(&self) {
@@ -160,12 +171,19 @@ impl Fetch {
     /// # Errors
     /// [`StoreError::Unreadable`] after [`DISK_READ_TIMEOUT_S`].
     pub async fn done(self) -> Result<(), StoreError> {
-        let Some(done) = self.0 else { return Ok(()) };
+        let Some(queued) = self.0 else { return Ok(()) };
         let began = monotonic_now();
         // Boxed, so that a read that need not wait carries no timer.
-        let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), done)).await;
+        let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), queued.result())).await;
         RequestTiming::waited_for_disk(began.elapsed());
         waited.map(drop).map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
+    }
+}
+
+impl<T> Queued<T> {
+    /// Fails if the job panics.
+    async fn result(mut self) -> Result<T, oneshot::error::RecvError> {
+        (&mut self.done).await
     }
 }
 
@@ -193,7 +211,8 @@ impl Pool {
                 return;
             };
             drop(state);
-            let waited = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or_default();
+            let work = job.upgrade().and_then(|job| job.lock().ok()?.take());
+            let waited = work.and_then(|work| catch_unwind(AssertUnwindSafe(work)).ok()).unwrap_or_default();
             state = self.state();
             state.stats.in_flight -= 1;
             state.stats.reads += 1;
@@ -207,7 +226,7 @@ impl Pool {
 }
 
 impl PoolState {
-    fn next_job(&mut self) -> Option<Job> {
+    fn next_job(&mut self) -> Option<Weak<Job>> {
         let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
         let owner = *self.queues.range((after, Bound::Unbounded)).chain(&self.queues).next()?.0;
         let queue = self.queues.get_mut(&owner)?;
@@ -226,7 +245,7 @@ mod tests {
     use std::sync::{Barrier, mpsc};
 
     /// A pool of one thread, which is busy until the sender is dropped.
-    fn busy_pool() -> (Readers, mpsc::Sender<()>, oneshot::Receiver<()>) {
+    fn busy_pool() -> (Readers, mpsc::Sender<()>, Queued<()>) {
         let (readers, (release, released), (start, started)) =
             (Readers::with_threads(1), mpsc::channel::<()>(), mpsc::channel());
         let done = readers.queue(QueueOwner::Key([0; 12]), move || {
@@ -245,7 +264,7 @@ mod tests {
             readers.queue(QueueOwner::Key([1; 12]), move || _ = all.wait())
         };
         for done in (0..2 * READER_THREADS_MAX).map(wait).collect::<Vec<_>>() {
-            done.await.unwrap();
+            done.result().await.unwrap();
         }
         assert_eq!(readers.0.state().threads, READER_THREADS_MAX);
     }
@@ -262,7 +281,7 @@ mod tests {
         assert!(!readers.0.is_backlogged(QueueOwner::Key([3; 12])));
         drop(release);
         for job in jobs {
-            job.await.unwrap();
+            job.result().await.unwrap();
         }
         assert_eq!(order.try_iter().collect::<Vec<_>>(), [1, 2, 1, 2, 1, 1]);
     }
@@ -275,6 +294,16 @@ mod tests {
         assert!(readers.run(ShardIndex::FIRST, || panic!("on purpose")).await.is_err());
         assert_eq!(readers.run(ShardIndex::FIRST, || 7).await, Ok(7));
         assert!(ran.try_recv().is_err());
+    }
+
+    #[test]
+    fn requests_that_give_up_on_a_silent_disk_leave_nothing_behind() {
+        let ((readers, _release, _busy), body) = (busy_pool(), Arc::new(()));
+        for _ in 0..100 {
+            let body = Arc::clone(&body);
+            drop(readers.queue(QueueOwner::Key([1; 12]), move || drop(body)));
+        }
+        assert_eq!((Arc::strong_count(&body), readers.stats().in_flight), (1, 2));
     }
 
     #[tokio::test(start_paused = true)]
