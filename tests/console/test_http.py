@@ -218,7 +218,7 @@ class Contents(unittest.TestCase):
         impatient = Node(self.addCleanup, TROUPE_SLOW_REQUEST_MS="1")
         impatient.put("dev", [("personal data", f"{number}", b"v") for number in range(5000)])
         for text in [Session(impatient).get("/console/activity").text, impatient.command("activity")]:
-            self.assertRegex(text, r"ueue \d+ ms, journal \d+ ms")
+            self.assertRegex(text, r"ueue \d+ ms, disk \d+ ms, journal \d+ ms")
             self.assertNotIn("personal data", text)
 
     def test_quotas_are_set_and_only_an_empty_bucket_is_deleted(self):
