@@ -55,7 +55,7 @@ fuzzing() {
 benchmarks() {
     local why troupe=$built/debug/troupe
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10)
-    cargo test --workspace --no-run --bench gateway --bench lanes --bench neighbours --bench scale
+    cargo test --workspace --no-run --bench gateway --bench lane --bench neighbours --bench scale
     # The benchmark installs etcd and Redis itself, with apt.
     "${gateway[@]}" --others --threads --items 1000 --deleted 1000 | tee "$scratch/gateway"
     "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
@@ -68,9 +68,9 @@ benchmarks() {
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"
     done < <(sed -n 's/^skipped: //p' "$scratch/gateway" | sort -u)
-    cargo test --workspace --bench lanes -- --milliseconds 10
-    cargo test --workspace --bench lanes -- --milliseconds 10 --sizes 10000
-    cargo test --workspace --bench lanes -- --partitions 1000
+    cargo test --workspace --bench lane -- --milliseconds 10
+    cargo test --workspace --bench lane -- --milliseconds 10 --sizes 10000
+    cargo test --workspace --bench lane -- --partitions 1000
     cargo test --workspace --bench neighbours -- --writes 20
     cargo test --workspace --bench scale -- 10
 }

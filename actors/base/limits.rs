@@ -118,7 +118,7 @@ pub const MERGES_PER_MESSAGE_MAX: usize = 1024;
 /// Pollers that may be subscribed to one shard. Beyond it: 503.
 pub const SHARD_POLLERS_MAX: usize = 65_536;
 
-// ---- Lanes ----
+// ---- The lane ----
 
 /// Bytes of rows that one transaction takes from the lane's queue in addition to its oldest batch. A small write waits
 /// for the running transaction and for its own. This limit bounds both, and also LMDB's dirty pages in memory.
@@ -127,11 +127,11 @@ pub const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Batches that one transaction takes from the lane's queue before it commits.
 pub const GROUP_BATCHES_MAX: usize = 1024;
 
-/// Bytes of batches that one lane holds between arrival and answer: the memory that a hung disk can cost. Beyond it:
+/// Bytes of batches that the lane holds between arrival and answer: the memory that a hung disk can cost. Beyond it:
 /// 503, nothing applied. A larger batch is accepted when nothing else waits.
 pub const LANE_BYTES_MAX: usize = 128 << 20;
 
-/// Batches that one lane holds between arrival and answer. Beyond it: 503, nothing applied.
+/// Batches that the lane holds between arrival and answer. Beyond it: 503, nothing applied.
 pub const LANE_BATCHES_MAX: usize = 16_384;
 
 // ---- Quorum reads, writes and polls ----
@@ -420,7 +420,7 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// the protocol tolerates.
 pub const MEMBERSHIP_INBOX_MAX: usize = 4096;
 
-/// Stores that a node may report: one per lane. A report with more is ignored.
+/// Stores that a node may report; it has one. A report with more is ignored.
 pub const REPORTED_STORES_MAX: usize = 1024;
 
 /// Its own past starts that a node records, to detect that another process ran under its id. A peer's report that is
@@ -501,7 +501,7 @@ pub const DELETED_RUN_ROWS_MIN: usize = 32;
 /// the disk lost a run's row. The run then ends early, so that the lane is not held up.
 pub const DELETED_RUN_SEARCH_ROWS_MAX: usize = 1024;
 
-/// Bytes of the journals of all lanes together, or an eighth of a smaller disk. This bounds the memory for rows that
+/// Bytes of the journal, or an eighth of a smaller disk. This bounds the memory for rows that
 /// are not in the tree yet (about the same size) and the recovery time. A larger journal would allow larger and cheaper
 /// writes to the tree. When it is full, writes wait for a checkpoint.
 pub const JOURNAL_BYTES_MAX: u64 = 64 << 20;
@@ -550,7 +550,7 @@ pub const COPY_MAP_GROWTH_PARTS: usize = 8;
 /// a compaction and the process itself. Beyond the map: 507.
 pub const ADDRESS_SPACE_PARTS: u64 = 4;
 
-/// Damaged items that each store tracks until their rows are replaced. Further ones are found again by their next
+/// Damaged items that the store tracks until their rows are replaced. Further ones are found again by their next
 /// reader.
 pub const DAMAGED_ITEMS_MAX: usize = 1000;
 
@@ -809,7 +809,7 @@ pub const DIAL_STAGGER_MS: u64 = 500;
 /// Peer addresses that a node keeps: more than a cluster has nodes. Further addresses are ignored.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
-/// Stores that a peer may report: one per lane. A peer that reports more is refused.
+/// Stores that a peer may report; it has one. A peer that reports more is refused.
 pub const PEER_ENVIRONMENTS_MAX: usize = 1024;
 
 // Expiry.

@@ -30,7 +30,7 @@ use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_store::lmdb::LmdbOptions;
-use troupe_store::{CommitError, Epoch, LaneId};
+use troupe_store::{CommitError, Epoch};
 use troupe_transport::NoPeers;
 
 /// Computed once, because a plan holds a whole layout.
@@ -91,8 +91,7 @@ fn print_row(what: &str, waits: &[u128]) {
 }
 
 fn open(dir: &Path) -> Arc<NodeStore> {
-    let lane_id = LaneId { lane: 0, lanes: 1 };
-    let options = LmdbOptions { map_size: 64 << 30, fresh_epoch: Epoch(1), lane: lane_id };
+    let options = LmdbOptions { map_size: 64 << 30, fresh_epoch: Epoch(1) };
     let journal = JournalOptions { bytes_max: JOURNAL_BYTES_MAX, durability: Durability::Commit };
     Arc::new(NodeStore::open(dir, &options, journal).unwrap())
 }
@@ -101,7 +100,8 @@ async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shard
     let on_broken = Box::new(|cause: &CommitError| panic!("{cause}"));
     let actor = LaneActor::start_on(&lane.handle(), Arc::clone(&store) as _, on_broken);
     let stores = EngineStores {
-        lanes: vec![(store as _, LaneHandle::new(actor.recipient()))],
+        store,
+        lane: LaneHandle::new(actor.recipient()),
         positions: Arc::new(Vec::new),
         incarnation: OpenedIncarnation::in_memory(Vec::new(), 1, 1),
     };

@@ -5,7 +5,7 @@
 
 use super::error::ReadError;
 use super::index::core::{CountedPartition, PartitionsPage};
-use super::index::lanes::{IndexPage, LaneIndexReader, LaneStep};
+use super::index::local::{IndexPage, LocalIndexReader, LocalIndexStep};
 use super::index::outline::outline;
 use super::message::PageForm;
 use super::range_poll::marker::ChangedKeys;
@@ -246,7 +246,7 @@ pub(super) async fn changed_keys(
     Ok(ChangedKeys { keys, upto: page.upto.map(Cow::into_owned) })
 }
 
-/// At most `rows_max` partitions of a bucket, from all lanes.
+/// At most `rows_max` partitions of a bucket that have entries.
 pub(super) async fn partitions(
     shards: &Shards,
     bucket: BucketId,
@@ -255,16 +255,16 @@ pub(super) async fn partitions(
 ) -> Result<PartitionsPage, StoreError> {
     let voteless = ShardIndex::all().filter(|shard| !shards.may_vote(*shard)).collect();
     let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
-    let mut reader = LaneIndexReader::new(shards.stores().len(), range, Some(rows_max as u64));
+    let mut reader = LocalIndexReader::new(range, Some(rows_max as u64));
     loop {
         match reader.proceed() {
-            LaneStep::Ask { source, range } => {
-                reader.page(source, lane_page(shards, source, bucket, &range, rows_max).await?);
+            LocalIndexStep::Ask(range) => {
+                reader.page(fetch_index_page(shards, bucket, &range, rows_max).await?);
             }
-            LaneStep::Emit(key, state) => {
+            LocalIndexStep::Emit(key, state) => {
                 page.rows.push(CountedPartition { key, counters: state.counters, digest: state.digest });
             }
-            LaneStep::End(next) => {
+            LocalIndexStep::End(next) => {
                 page.upto = next.and_then(|_| page.rows.last().map(|row| row.key.clone()));
                 return Ok(page);
             }
@@ -272,15 +272,14 @@ pub(super) async fn partitions(
     }
 }
 
-/// At most `rows_max` partitions of a bucket, from a new snapshot of one lane.
-pub(super) async fn lane_page(
+/// At most `rows_max` partitions of a bucket, from a new snapshot.
+pub(super) async fn fetch_index_page(
     shards: &Shards,
-    lane: usize,
     bucket: BucketId,
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
-    let (store, now) = (&shards.stores()[lane], shards.time().now().hides_upto);
+    let (store, now) = (shards.store(), shards.time().now().hides_upto);
     let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange| {
         let budget = &mut PageBudget::new(PageLimits::default());
         let mut page = index_page(snapshot, bucket, range, rows_max, budget)?;

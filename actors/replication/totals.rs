@@ -63,12 +63,8 @@ pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> Co
 }
 
 fn of_shards(router: &Router, buckets: &[BucketId], shards: ShardSet) -> CollectedTotals {
-    let total = |bucket: BucketId| {
-        let stores = router.shards().stores().iter();
-        let totals =
-            stores.map(|store| store.digests().buckets().of_shards(bucket, |shard| shards.contains(shard)));
-        (bucket, totals.fold(BucketTotal::default(), BucketTotal::and))
-    };
+    let totals = router.shards().store().digests().buckets();
+    let total = |bucket| (bucket, totals.of_shards(bucket, |shard| shards.contains(shard)));
     CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
 }
 

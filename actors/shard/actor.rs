@@ -101,7 +101,7 @@ struct PendingReply {
     receipts: Vec<Receipt>,
 }
 
-/// What the shards of one lane share.
+/// What the shards of a node share.
 #[derive(Clone)]
 pub(super) struct ShardServices {
     pub(super) store: Arc<dyn Store>,
@@ -431,7 +431,7 @@ impl ShardActor {
         };
         let completion = Completion { batch, permit, done: Arc::<ShardAddress>::clone(&self.address) };
         let batch = Batch::new(Owner::Shard(self.shard), fence, writes, completion);
-        self.sender.persist(&self.services.lane, batch);
+        self.sender.persist(batch);
     }
 
     fn persisted(&mut self, batch: BatchId, outcome: Result<(), PersistError>) {

@@ -1,4 +1,4 @@
-//! Sends the output of all shards of one thread: batches to the lanes, merges to other nodes, and answers.
+//! Sends the output of all shards of one thread: batches to the lane, merges to other nodes, and answers.
 //!
 //! A client's batch over many partitions produces one of each for every shard that it touches. Those that are produced
 //! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
@@ -38,8 +38,8 @@ pub(super) struct PeerAnswered {
 pub(super) struct BatchSender {
     sender: Arc<MergeSender>,
     peer_batches: RefCell<BTreeMap<NodeId, PeerBatch>>,
-    /// A node has few lanes.
-    batches: RefCell<Vec<(LaneHandle, Vec<Batch>)>>,
+    lane: LaneHandle,
+    batches: RefCell<Vec<Batch>>,
     replies: RefCell<Vec<(ReplyTo, WriteOutcome)>>,
     is_flush_scheduled: Cell<bool>,
 }
@@ -70,25 +70,22 @@ impl Drop for PendingMerge {
 }
 
 impl BatchSender {
-    pub(super) fn new(peers: Peers) -> BatchSender {
+    pub(super) fn new(peers: Peers, lane: LaneHandle) -> BatchSender {
         let sender = Arc::new(MergeSender { peers, unshared: Mutex::default() });
         BatchSender {
             sender,
             peer_batches: RefCell::default(),
+            lane,
             batches: RefCell::default(),
             replies: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
         }
     }
 
-    /// Queues a batch for a lane.
-    pub(super) fn persist(self: &Rc<Self>, lane: &LaneHandle, batch: Batch) {
+    /// Queues a batch for the lane.
+    pub(super) fn persist(self: &Rc<Self>, batch: Batch) {
         self.schedule_flush();
-        let mut batches = self.batches.borrow_mut();
-        match batches.iter_mut().find(|(of, _)| of.is_same(lane)) {
-            Some((_, batches)) => batches.push(batch),
-            None => batches.push((lane.clone(), vec![batch])),
-        }
+        self.batches.borrow_mut().push(batch);
     }
 
     /// Queues an answer. A thread that was woken for the first one would send it on alone.
@@ -118,15 +115,14 @@ impl BatchSender {
     }
 
     fn flush_within_node(&self) {
-        self.flush_lanes();
+        self.flush_lane();
         self.replies.take().into_iter().for_each(|(to, outcome)| to.send(outcome));
     }
 
-    fn flush_lanes(&self) {
-        for (lane, batches) in &mut *self.batches.borrow_mut() {
-            if !batches.is_empty() {
-                lane.send_all(std::mem::take(batches));
-            }
+    fn flush_lane(&self) {
+        let batches = self.batches.take();
+        if !batches.is_empty() {
+            self.lane.send_all(batches);
         }
     }
 
@@ -175,7 +171,7 @@ impl BatchSender {
 
     fn send_now(&self, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
         // Whatever other nodes receive must already be on its way to this node's disk, even if this thread stops now.
-        self.flush_lanes();
+        self.flush_lane();
         self.sender.send(peer, body, merges);
     }
 }

@@ -40,7 +40,6 @@ use troupe_store::range::KeyRange;
 use troupe_store::readers::{Fetch, Readers};
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::segments::SegmentSet;
-use troupe_store::set::lane_of;
 use troupe_store::totals::Growth;
 use troupe_store::{
     FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, rehearse_writes,
@@ -61,8 +60,8 @@ struct ShardsInner {
     /// The threads of the shards.
     arbiters: Vec<ArbiterHandle>,
     status_changed: watch::Sender<()>,
-    stores: Vec<Arc<dyn Store>>,
-    lanes: Vec<LaneHandle>,
+    store: Arc<dyn Store>,
+    lane: LaneHandle,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
     change_logs: Arc<ChangeLogs>,
@@ -90,8 +89,10 @@ pub struct ShardParts {
     pub clock: ClusterClock,
     /// The limits of each shard.
     pub limits: ShardLimits,
-    /// Each store, with the lane that commits to it.
-    pub lanes: Vec<(Arc<dyn Store>, LaneHandle)>,
+    /// The store of the node.
+    pub store: Arc<dyn Store>,
+    /// The lane that commits to it.
+    pub lane: LaneHandle,
     /// The threads that the shards are spread over.
     pub threads: Vec<ArbiterHandle>,
     /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do not.
@@ -116,14 +117,15 @@ impl Shards {
     /// # Errors
     /// [`StoreError`] if a shard's row cannot be read.
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
-        let ShardParts { node, peers, clock, limits, lanes, threads, may_vote, has_peers, quotas } = parts;
+        let ShardParts { node, peers, clock, limits, store, lane, threads, may_vote, has_peers, quotas } =
+            parts;
         let readers = Readers::default();
         let mut inner = ShardsInner {
             queues: Vec::new(),
             published: Vec::new(),
             arbiters: threads.clone(),
-            stores: lanes.iter().map(|(store, _)| Arc::clone(store)).collect(),
-            lanes: lanes.iter().map(|(_, lane)| lane.clone()).collect(),
+            store: Arc::clone(&store),
+            lane: lane.clone(),
             pollers: Arc::default(),
             status_changed: watch::Sender::default(),
             next_poll: AtomicU64::new(0),
@@ -141,7 +143,7 @@ impl Shards {
         };
         let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
-            let (store, lane) = lanes[lane_of(shard, lanes.len())].clone();
+            let (store, lane) = (Arc::clone(&store), lane.clone());
             let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
                 Err(error @ StoreError::Corrupt { .. }) => {
                     log::error!("{error}: the shard is compared with its other replicas");
@@ -175,9 +177,9 @@ impl Shards {
         }
         inner.change_logs.seed(rng.next_u64());
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
-            let peers = Arc::clone(&peers);
+            let (peers, lane) = (Arc::clone(&peers), lane.clone());
             arbiter.spawn_fn(move || {
-                let sender = Rc::new(BatchSender::new(peers));
+                let sender = Rc::new(BatchSender::new(peers, lane));
                 starts.into_iter().for_each(|start| start(Rc::clone(&sender)));
             });
         }
@@ -272,14 +274,9 @@ impl Shards {
             return vec![false; parts.len()];
         }
         let has_quota = parts.first().is_some_and(|part| self.quota_of(&part.writes).is_some());
-        // One snapshot for each lane, so that the batch is read as of one moment.
-        let mut snapshots: Vec<Option<StoreSnapshot<'_>>> = self.stores().iter().map(|_| None).collect();
-        let mut is_new = |write: &ItemWrite| {
-            let shard = write.partition.shard();
-            let snapshot = &mut snapshots[lane_of(shard, self.stores().len())];
-            if snapshot.is_none() {
-                *snapshot = self.store(shard).snapshot().ok();
-            }
+        // One snapshot, so that the batch is read as of one moment.
+        let snapshot = self.store().snapshot().ok();
+        let is_new = |write: &ItemWrite| {
             let item = snapshot.as_ref()?.stored_item(&write.key()).ok()?;
             Some(item.is_none())
         };
@@ -487,14 +484,14 @@ impl Shards {
         self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
     }
 
-    /// Whether the shard's lane has not answered for [`STALLED_AFTER_MS`].
-    pub fn is_stalled(&self, shard: ShardIndex) -> bool {
-        self.lane(shard).unanswered_for() >= Duration::from_millis(STALLED_AFTER_MS)
+    /// Whether the lane has not answered for [`STALLED_AFTER_MS`].
+    pub fn is_stalled(&self) -> bool {
+        self.lane().unanswered_for() >= Duration::from_millis(STALLED_AFTER_MS)
     }
 
-    /// The lane that commits the shard's writes.
-    pub fn lane(&self, shard: ShardIndex) -> &LaneHandle {
-        &self.inner.lanes[lane_of(shard, self.inner.lanes.len())]
+    /// The lane that commits the writes of all shards.
+    pub fn lane(&self) -> &LaneHandle {
+        &self.inner.lane
     }
 
     /// The register of a shard, with everything that it has answered.
@@ -550,19 +547,14 @@ fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Regist
 
 // Reads, which never wait for a shard's actor.
 impl Shards {
-    /// The store that holds a shard.
-    pub fn store(&self, shard: ShardIndex) -> &Arc<dyn Store> {
-        &self.inner.stores[lane_of(shard, self.inner.stores.len())]
+    /// The store of the node.
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.inner.store
     }
 
     /// The cluster's time, by which values expire.
     pub fn time(&self) -> &ClusterClock {
         &self.inner.time
-    }
-
-    /// Every store of the node.
-    pub fn stores(&self) -> &[Arc<dyn Store>] {
-        &self.inner.stores
     }
 
     /// A snapshot of a shard, with the clock that fills its states when they are sent to another node.
@@ -575,7 +567,7 @@ impl Shards {
         segments: SegmentSet,
     ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
         self.ensure_verified(shard, segments)?;
-        let store = self.store(shard);
+        let store = self.store();
         self.published(shard).view(|| store.snapshot())
     }
 
@@ -585,7 +577,7 @@ impl Shards {
     /// As [`Shards::view`].
     pub fn rows(&self, partition: PartitionHash) -> Result<StoreSnapshot<'_>, StoreError> {
         self.ensure_verified(partition.shard(), SegmentSet::of([partition]))?;
-        self.store(partition.shard()).snapshot()
+        self.store().snapshot()
     }
 
     /// The clock of a shard. A value that it covers and no row holds is dead here. To read rows with it, use
@@ -668,7 +660,7 @@ impl Shards {
         request: impl FnOnce() -> R,
         rehearsal: fn(&R, &StoreSnapshot<'_>),
     ) -> Fetch {
-        self.readers().fetch(self.store(shard), shard, || {
+        self.readers().fetch(self.store(), shard, || {
             let request = request();
             move |snapshot: &StoreSnapshot<'_>| rehearsal(&request, snapshot)
         })
@@ -732,7 +724,7 @@ impl Shards {
     pub fn verify_rows_here(&self, shard: ShardIndex, segments: SegmentSet) {
         let checker = &self.inner.row_checker;
         let due = checker.due(shard, || segments);
-        if !due.is_empty() && !checker.verify_here(&**self.store(shard), shard, due) {
+        if !due.is_empty() && !checker.verify_here(&**self.store(), shard, due) {
             // If the queue is full, the caller's next attempt asks again.
             let _ = self.queue(shard).try_send(Box::new(ShardRequest::VerifyRows(due, oneshot::channel().0)));
         }
@@ -741,7 +733,7 @@ impl Shards {
     /// Checks the next few of `segments` and their partitions' rows in the index, whether or not a check is due. The
     /// shard's requests wait only if it has a fault, which is repaired when this returns.
     pub async fn verify_some_rows(&self, shard: ShardIndex, segments: SegmentSet) -> Findings {
-        let store = Arc::clone(self.store(shard));
+        let store = Arc::clone(self.store());
         let (findings, needs_repair) = self.inner.row_checker.verify_some(store, shard, segments).await;
         if !needs_repair {
             return findings;

@@ -61,11 +61,13 @@ pub struct Engine {
     data_loss_task: AbortHandle,
 }
 
-/// A node's open stores.
+/// What a node has on its disk.
 pub struct EngineStores {
-    /// Each store with its lane; at least one. The first also holds the control plane.
-    pub lanes: Vec<(Arc<dyn Store>, LaneHandle)>,
-    /// The recent commits of these stores, as the transport reports them to peers.
+    /// The store of the node.
+    pub store: Arc<dyn Store>,
+    /// The lane that commits to it.
+    pub lane: LaneHandle,
+    /// The recent commits of the store, as the transport reports them to peers.
     pub positions: CommitPositions,
     /// The record of the node's earlier runs.
     pub incarnation: OpenedIncarnation,
@@ -104,7 +106,7 @@ pub struct EngineSettings {
 /// The engine cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// A store cannot be read.
+    /// The store cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The control plane does not start.
@@ -127,14 +129,15 @@ impl Engine {
         let EngineTransport { peers, own, on_cluster } = transport;
         let (node, mut rng) = (own.node, StdRng::from_seed(settings.seed));
         let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
-        let EngineStores { lanes, positions, incarnation } = stores;
-        let quotas = QuotaTracker::new(node, control.clone(), &lanes);
+        let EngineStores { store, lane, positions, incarnation } = stores;
+        let quotas = QuotaTracker::new(node, control.clone(), Arc::clone(&store));
         let parts = ShardParts {
             node,
             peers: Arc::clone(&peers),
             clock: clock.clone(),
             limits: settings.limits,
-            lanes,
+            store,
+            lane,
             threads: settings.shard_threads.clone(),
             may_vote: data_loss::may_vote(node, control.clone(), incarnation.handle()),
             has_peers: row_check::has_peers(node, control.clone()),
@@ -204,7 +207,7 @@ async fn start_control(
     settings: &EngineSettings,
     rng: &mut StdRng,
 ) -> Result<Control, EngineError> {
-    let (store, lane) = &stores.lanes[0];
+    let EngineStores { store, lane, .. } = stores;
     let rows = store.snapshot()?.control()?;
     let options = ControlOptions {
         node,
@@ -217,7 +220,7 @@ async fn start_control(
     Ok(Control::start(&rows, lane.clone(), Arc::clone(peers), on_cluster, options).await?)
 }
 
-/// Identifies the node's stores. A recreated store gives the node a new incarnation.
+/// Identifies the node's store. A recreated store gives the node a new incarnation.
 fn incarnation_of(stores: &[Environment]) -> Incarnation {
     let mut hasher = Sha256::new();
     stores.iter().for_each(|store| hasher.update(store.id.to_be_bytes()));

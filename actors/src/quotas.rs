@@ -14,7 +14,6 @@ use troupe_control::{self as control, Control, ControlSnapshot};
 use troupe_replication::{CollectedTotals, Replicas};
 use troupe_shard::{BucketQuota, QuotaLookup};
 use troupe_store::Store;
-use troupe_store::lane::LaneHandle;
 use troupe_store::totals::BucketTotal;
 
 /// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
@@ -28,7 +27,7 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 pub(super) struct QuotaTracker {
     node: NodeId,
     control: Control,
-    stores: Vec<Arc<dyn Store>>,
+    store: Arc<dyn Store>,
     last_refresh: Arc<ArcSwap<LastRefresh>>,
 }
 
@@ -51,14 +50,9 @@ struct LastRefresh {
 }
 
 impl QuotaTracker {
-    pub(super) fn new(
-        node: NodeId,
-        control: Control,
-        lanes: &[(Arc<dyn Store>, LaneHandle)],
-    ) -> QuotaTracker {
+    pub(super) fn new(node: NodeId, control: Control, store: Arc<dyn Store>) -> QuotaTracker {
         let last_refresh = LastRefresh { own_copies: copies(node, &control), ..LastRefresh::default() };
-        let stores = lanes.iter().map(|(store, _)| Arc::clone(store)).collect();
-        QuotaTracker { node, control, stores, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) }
+        QuotaTracker { node, control, store, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) }
     }
 
     /// What the shards consult before a write.
@@ -68,8 +62,7 @@ impl QuotaTracker {
     }
 
     fn own(&self, bucket: BucketId) -> QuotaUsage {
-        let totals = self.stores.iter().map(|store| store.digests().buckets().of(bucket));
-        totals.fold(BucketTotal::default(), BucketTotal::and).into()
+        self.store.digests().buckets().of(bucket).into()
     }
 
     fn room(&self, bucket: BucketId) -> Option<BucketQuota> {

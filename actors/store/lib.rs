@@ -34,7 +34,6 @@ pub mod readers;
 pub mod rows;
 pub mod schedule;
 pub mod segments;
-pub mod set;
 mod snapshot;
 mod summary;
 pub mod totals;
@@ -43,7 +42,6 @@ mod write_set;
 
 pub use epoch::Epoch;
 pub use error::{CommitError, Failure, FailureCause, StoreError};
-pub use keys::environment::LaneId;
 pub use keys::items::ItemRow;
 
 use partition::{PartitionDelta, PartitionState, StoredPartition};
@@ -268,7 +266,7 @@ fn item_grows(old: &Item<'_>, new: &Item<'_>) -> bool {
 /// A consistent view of a [`Store`], as of the last commit before it was taken. Read it through [`Snapshot`].
 pub type StoreSnapshot<'s> = Box<dyn rows::RowView + 's>;
 
-/// The store of one lane, with its tree and journal types erased. One thread commits while any number take snapshots.
+/// The store of a node, with its tree and journal types erased. One thread commits while any number take snapshots.
 pub trait Store: Send + Sync + 'static {
     /// Takes a snapshot. Drop it soon: it keeps replaced pages from being reused.
     ///

@@ -1,4 +1,4 @@
-//! The tree of a node's store: one LMDB environment for each lane.
+//! The tree of a node's store: one LMDB environment.
 //!
 //! LMDB is a copy-on-write B+ tree in a memory map. A transaction writes and syncs its new pages, then writes and syncs
 //! one of two root pages, so a crash leaves either the old root or the new one. `NOSYNC` and `WRITEMAP` would give that

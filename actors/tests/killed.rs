@@ -25,7 +25,7 @@ use troupe_store::lane::actor::LaneActor;
 use troupe_store::lane::{Fence, LaneHandle};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
-use troupe_store::{CommitError, Epoch, LaneId, Snapshot, Store, StoreError, StoreSnapshot, Write};
+use troupe_store::{CommitError, Epoch, Snapshot, Store, StoreError, StoreSnapshot, Write};
 use troupe_transport::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
@@ -81,11 +81,7 @@ impl Store for Stalling {
 }
 
 fn open(dir: &Path, fresh_epoch: u64) -> NodeStore {
-    let options = LmdbOptions {
-        map_size: 64 << 20,
-        fresh_epoch: Epoch(fresh_epoch),
-        lane: LaneId { lane: 0, lanes: 1 },
-    };
+    let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch) };
     NodeStore::open(dir, &options, JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit })
         .unwrap()
 }
@@ -116,7 +112,8 @@ fn run_until_killed(dir: &Path) {
             peers: NoPeers::peers(),
             clock: ClusterClock::start(),
             limits: ShardLimits::default(),
-            lanes: vec![(store as _, LaneHandle::new(lane.recipient()))],
+            store,
+            lane: LaneHandle::new(lane.recipient()),
             threads: vec![shard_arbiter.handle()],
             may_vote: Arc::new(|_| true),
             has_peers: Arc::new(|_| false),

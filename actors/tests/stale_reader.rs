@@ -12,7 +12,7 @@ use troupe_causality::{Dot, Item, Value};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lmdb::{LmdbOptions, LmdbTree};
 use troupe_store::tree::Tree;
-use troupe_store::{CommitError, Epoch, LaneId, Position, Store, Write};
+use troupe_store::{CommitError, Epoch, Position, Store, Write};
 
 const DIR: &str = "TO_BE_READ";
 const READING: &str = "reading";
@@ -29,7 +29,7 @@ fn read_until_killed(dir: &Path) {
 }
 
 fn options() -> LmdbOptions {
-    LmdbOptions { map_size: MAP_BYTES, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
+    LmdbOptions { map_size: MAP_BYTES, fresh_epoch: Epoch(1) }
 }
 
 /// Replaces an item with one of the same size, and writes it to the tree.

@@ -26,7 +26,7 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
         }
         LocalCall::GetNodeStatistics => {
-            admin.view.measure_stores().await;
+            admin.view.measure_store().await;
             Ok(json!(LocalGetNodeStatisticsResponse { freeform: freeform(&*admin.view) }))
         }
         LocalCall::GetFreeSpace => {
@@ -34,7 +34,7 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
             space.ok_or_else(|| "the free space of its disk cannot be determined".to_owned())
         }
         LocalCall::GetMemory => {
-            admin.view.measure_stores().await;
+            admin.view.measure_store().await;
             admin
                 .view
                 .memory()

@@ -62,8 +62,8 @@ pub trait NodeView: Send + Sync + 'static {
     /// The gateway's recent past.
     fn activity(&self) -> &Activity;
 
-    /// Reads the stores' sizes for the next gauges and metrics. If the disk hangs, the previous sizes stay.
-    fn measure_stores(&self) -> BoxFuture<'static, ()>;
+    /// Reads the store's sizes for the next gauges and metrics. If the disk hangs, the previous sizes stay.
+    fn measure_store(&self) -> BoxFuture<'static, ()>;
 
     /// The size of the store at the last measurement, and the memory for it; `None` if the store is unreadable.
     fn memory(&self) -> Option<MemoryResp>;

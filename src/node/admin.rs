@@ -59,7 +59,7 @@ pub(super) struct AdminParts {
 }
 
 impl AdminServers {
-    /// Starts both servers. No other process serves this `metadata_dir`, because the stores are locked.
+    /// Starts both servers. No other process serves this `metadata_dir`, because the store is locked.
     pub(super) fn start(
         config: &Config,
         parts: AdminParts,

@@ -6,6 +6,7 @@ use super::{disk_reads, entropy, metrics, operator, peers, workers};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::interval;
@@ -25,8 +26,6 @@ use troupe_base::machine;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_replication::ReadError;
 use troupe_replication::anti_entropy::CompareNow;
-use troupe_store::journalled::JournalStats;
-use troupe_store::lmdb::StoreStats;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
 /// The delay between attempts to count a bucket's usage.
@@ -100,14 +99,14 @@ impl NodeView for StoreView {
         self.shards.poller_count()
     }
 
-    fn measure_stores(&self) -> BoxFuture<'static, ()> {
-        let stores = self.stores.clone();
-        let read = move || stores.iter().map(|store| Some(store.stats().ok()?.tree)).collect();
-        self.trees.clone().refresh(read).boxed()
+    fn measure_store(&self) -> BoxFuture<'static, ()> {
+        let store = Arc::clone(&self.store);
+        let read = move || Some(store.stats().ok()?.tree);
+        self.tree.clone().refresh(read).boxed()
     }
 
     fn memory(&self) -> Option<MemoryResp> {
-        let store_bytes = self.trees.latest()?.iter().map(|tree| tree.used_bytes).sum();
+        let store_bytes = self.tree.latest()?.used_bytes;
         Some(MemoryResp { store_bytes, limit_bytes: machine::memory_limit_bytes() })
     }
 
@@ -128,30 +127,37 @@ impl NodeView for StoreView {
                 value: machine::memory_limit_bytes() as f64,
             },
         ];
+        let mut gauge = |name, help, value| gauges.push(Gauge { name, help, value });
         // An unreadable store has no statistics. Item reads report the error.
-        if let Some(trees) = self.trees.latest() {
-            let mut sum = |name, help, of: fn(&StoreStats) -> u64| {
-                gauges.push(Gauge { name, help, value: trees.iter().map(of).sum::<u64>() as f64 });
-            };
-            sum("items", "Items, tombstones included.", |tree| tree.items);
-            sum("partitions", "Partitions that hold a value.", |tree| tree.partitions);
-            sum("store_used_bytes", "Bytes of the store that are in use.", |tree| tree.used_bytes);
-            sum("store_map_bytes", "The maximum size of the store: lmdb_map_size.", |tree| tree.map_bytes);
+        if let Some(tree) = self.tree.latest() {
+            gauge("items", "Items, tombstones included.", tree.items as f64);
+            gauge("partitions", "Partitions that hold a value.", tree.partitions as f64);
+            gauge("store_used_bytes", "Bytes of the store that are in use.", tree.used_bytes as f64);
+            gauge("store_map_bytes", "The maximum size of the store: lmdb_map_size.", tree.map_bytes as f64);
         }
-        let journals: Vec<_> = self.stores.iter().map(|store| store.journal_stats()).collect();
-        let mut sum = |name, help, of: fn(&JournalStats) -> u64| {
-            gauges.push(Gauge { name, help, value: journals.iter().map(of).sum::<u64>() as f64 });
-        };
-        sum("journal_bytes", "Bytes of the journal that are not checkpointed yet.", |j| j.journal_bytes);
-        sum("journal_max_bytes", "The capacity of the journal.", |j| j.journal_bytes_max);
-        sum("memtable_bytes", "Memory of rows that are not checkpointed yet.", |j| j.memtable_bytes);
-        sum("checkpoint_lag_groups", "Groups that are not checkpointed yet.", |j| j.lag_groups);
-        let mut longest = |name, help, of: fn(&JournalStats) -> Duration| {
-            let value = journals.iter().map(of).max().unwrap_or_default().as_secs_f64();
-            gauges.push(Gauge { name, help, value });
-        };
-        longest("checkpoint_seconds", "How long the last checkpoint took.", |j| j.last_checkpoint);
-        longest("checkpoint_lag_seconds", "Age of the oldest data that is not checkpointed yet.", |j| j.lag);
+        let journal = self.store.journal_stats();
+        gauge(
+            "journal_bytes",
+            "Bytes of the journal that are not checkpointed yet.",
+            journal.journal_bytes as f64,
+        );
+        gauge("journal_max_bytes", "The capacity of the journal.", journal.journal_bytes_max as f64);
+        gauge(
+            "memtable_bytes",
+            "Memory of rows that are not checkpointed yet.",
+            journal.memtable_bytes as f64,
+        );
+        gauge("checkpoint_lag_groups", "Groups that are not checkpointed yet.", journal.lag_groups as f64);
+        gauge(
+            "checkpoint_seconds",
+            "How long the last checkpoint took.",
+            journal.last_checkpoint.as_secs_f64(),
+        );
+        gauge(
+            "checkpoint_lag_seconds",
+            "Age of the oldest data that is not checkpointed yet.",
+            journal.lag.as_secs_f64(),
+        );
         self.peering.gauges(&mut gauges);
         entropy::add_gauges(
             &self.entropy,

@@ -6,7 +6,7 @@
 //!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
-//! Each is a `metadata_dir` that a node can start with: the stores, and the node's key.
+//! Each is a `metadata_dir` that a node can start with: the store, and the node's key.
 
 use super::{archive, identity};
 use jiff::Timestamp;
@@ -30,8 +30,8 @@ use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::sync_dir;
 use troupe_config::{Bytes, SnapshotConfig};
 use troupe_store::StoreError;
+use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::CopyError;
-use troupe_store::set::StoreSet;
 
 /// The default folder below the node's directory. `metadata_snapshots_dir` overrides it.
 const FOLDER: &str = "snapshots";
@@ -75,7 +75,7 @@ pub(super) enum SnapshotError {
 pub(super) struct Backups(Arc<BackupsInner>);
 
 struct BackupsInner {
-    stores: StoreSet,
+    store: Arc<NodeStore>,
     metadata_dir: PathBuf,
     dir: PathBuf,
     stop: Stop,
@@ -102,10 +102,15 @@ pub(super) struct SnapshotProgress {
 }
 
 impl Backups {
-    pub(super) fn new(config: &SnapshotConfig, metadata_dir: &Path, stores: StoreSet, stop: Stop) -> Backups {
+    pub(super) fn new(
+        config: &SnapshotConfig,
+        metadata_dir: &Path,
+        store: Arc<NodeStore>,
+        stop: Stop,
+    ) -> Backups {
         let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));
         Backups(Arc::new(BackupsInner {
-            stores,
+            store,
             metadata_dir: metadata_dir.to_owned(),
             dir,
             stop,
@@ -251,16 +256,14 @@ impl BackupsInner {
 
     /// The approximate size of a snapshot.
     fn bytes(&self) -> Result<u64, StoreError> {
-        self.stores.iter().try_fold(0, |sum, store| {
-            let stats = store.stats()?;
-            Ok(sum + stats.tree.used_bytes + stats.journal.memtable_bytes)
-        })
+        let stats = self.store.stats()?;
+        Ok(stats.tree.used_bytes + stats.journal.memtable_bytes)
     }
 
     fn write(&self, partial: &Path) -> Result<(), SnapshotError> {
         let mut abort_reason = None;
         let mut began = Instant::now();
-        let copied = self.stores.copy_to(partial, &mut |bytes| {
+        let copied = self.store.copy_to(partial, &mut |bytes| {
             let took = began.elapsed();
             self.progress.lock().copied_bytes += bytes as u64;
             if self.stop.has_begun() {

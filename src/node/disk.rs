@@ -1,9 +1,6 @@
 //! Monitors whether this node's disk accepts writes, for peers and operators.
 
-use super::lanes::Lanes;
 use actix::Addr;
-use futures_util::FutureExt;
-use futures_util::future::join_all;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -18,7 +15,7 @@ use troupe_store::CommitError;
 use troupe_store::lane::actor::{CheckFreeSpace, LaneActor};
 use troupe_transport::DiskState;
 
-/// How often the lanes are checked for free space.
+/// How often the lane is checked for free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a byte is written, so that a hanging disk is noticed even without client writes.
@@ -55,17 +52,13 @@ impl Disk {
     }
 
     /// Watches the disk under `dir` until the task is aborted.
-    pub(super) fn watch(&self, dir: &Path, lanes: &Lanes) -> JoinHandle<()> {
-        let (lanes, dir) = (lanes.actors(), dir.to_owned());
-        let check_lane = move || {
-            let checks: Vec<_> = lanes.iter().cloned().map(check_lane).collect();
-            join_all(checks).map(|states| states.into_iter().max().unwrap_or_default())
-        };
+    pub(super) fn watch(&self, dir: &Path, lane: Addr<LaneActor>) -> JoinHandle<()> {
+        let (check_lane, dir) = (move || check_lane(lane.clone()), dir.to_owned());
         actix_rt::spawn(keep_watching(self.clone(), check_lane, move || _ = touch(&dir)))
     }
 }
 
-/// Polls the lanes, which respond only as fast as they commit, and makes a periodic test write.
+/// Polls the lane, which responds only as fast as it commits, and makes a periodic test write.
 async fn keep_watching<Check: Future<Output = DiskState>>(
     disk: Disk,
     check_lane: impl Fn() -> Check,
@@ -128,7 +121,7 @@ mod tests {
     }
 
     #[actix_web::test]
-    async fn unresponsive_lanes_mark_the_disk_as_stuck() {
+    async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
         let disk = Disk::default();
         let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || ()));
         becomes(&disk, DiskState::Stuck).await;

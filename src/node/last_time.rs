@@ -19,7 +19,7 @@ use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_S_MAX};
 use troupe_base::whole_file;
 use troupe_replication::anti_entropy::expiries::ExpiryPass;
 use troupe_store::Store;
-use troupe_store::set::StoreSet;
+use troupe_store::journalled::NodeStore;
 
 const FILE: &str = "last-time";
 
@@ -27,10 +27,10 @@ const FILE: &str = "last-time";
 const CHECK_INTERVAL_MS: u64 = 1000;
 
 /// The node's clock. It knows when the node last ran, unless the node trusted its clock and no stored value expires.
-pub(super) fn resumed_clock(metadata_dir: &Path, stores: &StoreSet) -> ClusterClock {
+pub(super) fn resumed_clock(metadata_dir: &Path, store: &NodeStore) -> ClusterClock {
     let clock = ClusterClock::start();
     if let Some(saved) = read(metadata_dir)
-        && (saved.jump_ms > 0 || stores.iter().any(|store| may_hold_expiring_values(&**store)))
+        && (saved.jump_ms > 0 || may_hold_expiring_values(store))
     {
         clock.resume(saved);
     }

@@ -1,9 +1,9 @@
 //! A running node: the files, sockets, threads and signals around its [`Engine`], in the order in which they start and stop.
 //!
 //! ```text
-//! start:  stores and lanes ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
+//! start:  store and lane ─▶ identity ─▶ RPC port ─▶ engine ─▶ links to other nodes, admin servers ─▶ K2V server
 //! stop:   K2V server (drained) ─▶ admin servers ─▶ engine (leaves) ─▶ links to other nodes ─▶ anti-entropy ─▶ shards ─▶
-//!         lanes (drained) ─▶ stores (marked as cleanly closed)
+//!         lane (drained) ─▶ store (marked as cleanly closed)
 //! ```
 
 mod admin;
@@ -21,7 +21,7 @@ pub mod identity;
 mod index;
 mod integrity;
 mod known_peers;
-mod lanes;
+mod lane;
 mod last_time;
 mod metrics;
 mod new_cluster;
@@ -46,7 +46,7 @@ use certificates::Certificates;
 use disk::Disk;
 use identity::Identity;
 use integrity::restores;
-use lanes::Lanes;
+use lane::Lane;
 use last_time::TimeSaver;
 use operator::OperatorService;
 use rpc::Rpc;
@@ -103,7 +103,7 @@ pub struct Node {
     stop_signals: StopSignals,
     engine: Engine,
     threads: EngineThreads,
-    lanes: Lanes,
+    lane: Lane,
     rpc: Rpc,
     admin: AdminServers,
     k2v: K2vStop,
@@ -160,17 +160,17 @@ impl Node {
             }) as OnBroken
         };
         let had_store = restores::has_store(dir);
-        let lanes = Lanes::open(dir, &config.store, &beats, on_broken)?;
-        // After the stores, whose locks keep a second process out of the directory.
+        let lane = Lane::open(dir, &config.store, &beats, on_broken)?;
+        // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
         let id = identity.node;
         let disk = Disk::default();
-        let watching = disk.watch(dir, &lanes);
-        let mut rpc = Rpc::bind(config, &identity, &lanes.stores, disk.clone())?;
-        let stores = engine_stores(dir, &lanes, &rpc)?;
+        let watching = disk.watch(dir, lane.actor.clone());
+        let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
+        let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let settings = engine_settings(config, &identity, &threads, had_store)?;
-        let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lanes.stores));
+        let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lane.store));
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
         for warning in config_mismatches(control.snapshot().layout.version(), configured) {
@@ -179,8 +179,8 @@ impl Node {
         let time_saver = TimeSaver::start(dir.clone(), clock);
 
         let (stop, metrics) = (Stop::default(), Arc::new(CallMetrics::default()));
-        let (stores, peering) = (lanes.stores.clone(), rpc.peering());
-        let upkeep = Upkeep::start(config, &engine, &lanes, &stop);
+        let (store, peering) = (lane.store.clone(), rpc.peering());
+        let upkeep = Upkeep::start(config, &engine, &lane, &stop);
         let is_open = Arc::new(AtomicBool::new(false));
         let prober = Prober {
             node: id,
@@ -193,9 +193,9 @@ impl Node {
         let top = Arc::new(Top::default());
         let view = Arc::new(StoreView {
             dir: dir.clone(),
-            stores,
+            store,
             free_space: Sample::default(),
-            trees: Sample::default(),
+            tree: Sample::default(),
             shards,
             replicas: replicas.clone(),
             control: control.clone(),
@@ -263,7 +263,7 @@ impl Node {
             stop_signals,
             engine,
             threads,
-            lanes,
+            lane,
             rpc,
             admin,
             k2v,
@@ -300,10 +300,10 @@ impl Node {
     }
 
     /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting polls, finishes requests
-    /// in progress, makes accepted writes durable and closes the stores. `on_stop` is called when the stop begins.
+    /// in progress, makes accepted writes durable and closes the store. `on_stop` is called when the stop begins.
     ///
     /// # Errors
-    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if a store could not be closed
+    /// A fatal failure, such as [`NodeError::StoreBroken`], or [`NodeError::Open`] if the store could not be closed
     /// cleanly.
     pub async fn run_until_signal(mut self, on_stop: impl FnOnce()) -> Result<(), NodeError> {
         if let Err(failure) = self.wait_to_stop(on_stop).await {
@@ -335,11 +335,11 @@ impl Node {
     /// Stops the node as [`Node::run_until_signal`] does.
     ///
     /// # Errors
-    /// [`NodeError::Open`] if a store could not be closed cleanly; nothing is lost then either.
+    /// [`NodeError::Open`] if the store could not be closed cleanly; nothing is lost then either.
     pub async fn stop(self) -> Result<(), NodeError> {
         let Node {
             id,
-            lanes,
+            lane,
             engine,
             threads,
             rpc,
@@ -364,17 +364,17 @@ impl Node {
         engine.leave().await;
         rpc.stop().await;
         // An interrupted round restarts after the next boot, and skips what it had repaired.
-        lanes::stop_and_join(vec![threads.anti_entropy]).await;
+        lane::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;
-        // The shards learn the outcome of what they have queued. Stopping the lanes commits whatever they add.
-        lanes.drain().await;
+        // The shards learn the outcome of what they have queued. Stopping the lane commits whatever they add.
+        lane.drain().await;
         drop(engine);
-        lanes::stop_and_join(threads.shards).await;
-        let stores = lanes.stop().await;
+        lane::stop_and_join(threads.shards).await;
+        let store = lane.stop().await;
         if let Ok(failure) = failed.try_recv() {
             return Err(failure);
         }
-        stores.close_clean()?;
+        store.close_clean()?;
         log::logger().flush();
         log::info!("node {id} stopped");
         Ok(())
@@ -397,11 +397,15 @@ impl EngineThreads {
 }
 
 /// Also records that the node is verifying its data, which must precede any commit.
-fn engine_stores(dir: &Path, lanes: &Lanes, rpc: &Rpc) -> Result<EngineStores, NodeError> {
+fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, NodeError> {
     let positions = rpc.positions();
     let incarnation = OpenedIncarnation::open(dir, positions(), rpc.boot(), rand::random())?;
-    let lanes = lanes.iter().map(|(store, lane)| (Arc::clone(store) as _, lane.clone())).collect();
-    Ok(EngineStores { lanes, positions, incarnation })
+    Ok(EngineStores {
+        store: Arc::clone(&lane.store) as _,
+        lane: lane.handle.clone(),
+        positions,
+        incarnation,
+    })
 }
 
 fn engine_settings(

@@ -2,9 +2,6 @@
 
 use super::view::StoreView;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::time::Duration;
-use troupe_base::ids::BucketId;
 use troupe_control::Bucket;
 use troupe_gateway::metrics::Exposition;
 use troupe_replication::ReplicaCounts;
@@ -20,12 +17,11 @@ const BUCKETS_MAX: usize = 100;
 pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     queues(view, out);
     held(view, out);
-    let commits: Vec<Commits> = view.stores.iter().map(|store| store.journal_stats().commits).collect();
-    let seconds = commits.iter().map(|commits| commits.took).sum::<Duration>().as_secs_f64();
+    let Commits { took, groups, rows, .. } = view.store.journal_stats().commits;
     out.counter(
         "troupe_commit_seconds_total",
-        "Seconds that lanes spent on groups of writes, syncs included.",
-        seconds,
+        "Seconds that the lane spent on groups of writes, syncs included.",
+        took.as_secs_f64(),
     );
     let waited = view.shards.readers().stats().waited.as_secs_f64();
     out.counter(
@@ -33,10 +29,9 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
         "Seconds that reads spent on the pool of readers, queues included.",
         waited,
     );
-    let sum = |of: fn(&Commits) -> u64| commits.iter().map(of).sum();
     let mut counter = |name, help, value: u64| out.counter(name, help, value);
-    counter("troupe_commit_groups_total", "Groups of writes that became durable.", sum(|c| c.groups));
-    counter("troupe_commit_rows_total", "Rows in these groups.", sum(|c| c.rows));
+    counter("troupe_commit_groups_total", "Groups of writes that became durable.", groups);
+    counter("troupe_commit_rows_total", "Rows in these groups.", rows);
     let ReplicaCounts { hedges, repairs, quorum_failures, conditional_writes, conditions_failed } =
         view.replicas.counts();
     counter("troupe_hedges_total", "Reads that asked one more replica because others were slow.", hedges);
@@ -54,7 +49,7 @@ pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     );
 }
 
-/// Writes the queue lengths of the readers, shards and lanes.
+/// Writes the queue lengths of the readers, the shards and the lane.
 fn queues(view: &StoreView, out: &mut Exposition) {
     let (waiting, most) = view.shards.waiting();
     let mut gauge = |name, help, value: usize| out.gauge(name, help, value as f64);
@@ -68,19 +63,15 @@ fn queues(view: &StoreView, out: &mut Exposition) {
     gauge(
         "troupe_lane_queue_bytes",
         "Bytes of batches that are queued for the disk.",
-        view.upkeep.lanes_waiting_bytes(),
+        view.shards.lane().waiting_bytes(),
     );
 }
 
 /// Writes the counts of stored items, tombstones and concurrent values, and the totals by bucket.
 fn held(view: &StoreView, out: &mut Exposition) {
-    let mut buckets: BTreeMap<BucketId, BucketTotal> = BTreeMap::new();
-    for (bucket, total) in view.stores.iter().flat_map(|store| store.digests().buckets().all()) {
-        let sum = buckets.entry(bucket).or_default();
-        *sum = sum.and(total);
-    }
-    let all = buckets.values().copied().fold(BucketTotal::default(), BucketTotal::and);
-    let rows: u64 = view.trees.latest().iter().flatten().map(|tree| tree.items).sum();
+    let buckets = view.store.digests().buckets().all();
+    let all = buckets.iter().map(|(_, total)| *total).fold(BucketTotal::default(), BucketTotal::and);
+    let rows: u64 = view.tree.latest().map_or(0, |tree| tree.items);
     let mut gauge = |name, help, value: u64| out.gauge(name, help, value as f64);
     gauge(
         "troupe_tombstones",
@@ -90,7 +81,7 @@ fn held(view: &StoreView, out: &mut Exposition) {
     gauge("troupe_values", "Values of items, concurrent ones included.", all.counters.values);
     gauge("troupe_conflicts", "Items with concurrent values.", all.counters.conflicts);
 
-    let mut largest: Vec<_> = buckets.into_iter().collect();
+    let mut largest = buckets;
     largest.sort_unstable_by_key(|(bucket, total)| (Reverse(total.counters.bytes), *bucket));
     largest.truncate(BUCKETS_MAX);
     let families: [(&str, &str, OfBucket); 2] = [
@@ -108,12 +99,9 @@ fn held(view: &StoreView, out: &mut Exposition) {
         out.gauges(name, help, samples);
     }
 
-    let epochs = view.stores.iter().enumerate().map(|(lane, store)| {
-        ([("lane", lane.to_string()), ("epoch", format!("{:016x}", store.epoch().0))], 1)
-    });
     out.gauges(
         "troupe_store_epoch",
-        "The epoch of each store: a crash or a restored copy begins another one.",
-        epochs,
+        "The epoch of the store: a crash or a restored copy begins another one.",
+        [([("epoch", format!("{:016x}", view.store.epoch().0))], 1)],
     );
 }

@@ -10,7 +10,7 @@
 use super::NodeError;
 use super::identity::{self, KEY_FILE};
 use super::known_peers;
-use super::lanes::Lanes;
+use super::lane::Lane;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ const NEW_KEY_FILE: &str = "node_key.new-cluster";
 /// The opened data of a stopped node, with the plan for its new cluster.
 pub struct NewClusterPlan {
     dir: PathBuf,
-    lanes: Lanes,
+    lane: Lane,
     /// The id that the node will have.
     pub node: NodeId,
     /// The contents of the new cluster.
@@ -36,35 +36,35 @@ pub struct NewClusterPlan {
 }
 
 impl NewClusterPlan {
-    /// Opens the stores of a stopped node and plans the new cluster.
+    /// Opens the store of a stopped node and plans the new cluster.
     ///
     /// # Errors
     /// [`NodeError`], for example if the node runs.
     pub async fn prepare(config: &Config) -> Result<NewClusterPlan, NodeError> {
         let dir = config.metadata_dir.clone();
         let old = identity::read(&dir)?.ok_or_else(|| NodeError::NothingStored(dir.clone()))?;
-        let lanes = Lanes::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
+        let lane = Lane::open(&dir, &config.store, &Beats::default(), || Box::new(|_| {}))?;
         let new_key = identity::read_or_create_as(&dir, NEW_KEY_FILE)?;
         let plan = || {
-            let rows = lanes.stores.control().snapshot()?.control()?;
+            let rows = lane.store.snapshot()?.control()?;
             Ok(NewCluster::of(&rows, old.node, new_key.node, wall_now())?)
         };
         match plan() {
-            Ok(cluster) => Ok(NewClusterPlan { dir, lanes, node: new_key.node, cluster }),
+            Ok(cluster) => Ok(NewClusterPlan { dir, lane, node: new_key.node, cluster }),
             Err(error) => {
-                lanes.stop().await.close_clean()?;
+                lane.stop().await.close_clean()?;
                 remove(&dir, NEW_KEY_FILE)?;
                 Err(error)
             }
         }
     }
 
-    /// Closes the stores without changing them.
+    /// Closes the store without changing them.
     ///
     /// # Errors
-    /// [`NodeError`] if the stores cannot be closed.
+    /// [`NodeError`] if the store cannot be closed.
     pub async fn cancel(self) -> Result<(), NodeError> {
-        self.lanes.stop().await.close_clean()?;
+        self.lane.stop().await.close_clean()?;
         remove(&self.dir, NEW_KEY_FILE)
     }
 
@@ -73,8 +73,8 @@ impl NewClusterPlan {
     /// # Errors
     /// [`NodeError`]: run it again.
     pub async fn make(self) -> Result<(), NodeError> {
-        let made = self.cluster.make(self.lanes.control()).await;
-        self.lanes.stop().await.close_clean()?;
+        let made = self.cluster.make(self.lane.handle.clone()).await;
+        self.lane.stop().await.close_clean()?;
         made?;
         let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;

@@ -25,11 +25,10 @@ use troupe_control::incarnation::actor::CommitPositions;
 use troupe_control::membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_gateway::metrics::CountedPeers;
 use troupe_store::journalled::NodeStore;
-use troupe_store::set::StoreSet;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Transport};
 
-/// How often the stores' latest commits are read and changes to the known peers are saved.
+/// How often the store's latest commit is read and changes to the known peers are saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The links and their background tasks.
@@ -51,14 +50,14 @@ impl Rpc {
     pub(super) fn bind(
         config: &Config,
         identity: &Identity,
-        stores: &StoreSet,
+        store: &Arc<NodeStore>,
         disk: Disk,
     ) -> Result<Rpc, NodeError> {
         let (listener, addr) = listen(&config.rpc.bind_addr)?;
         let public_addr = public_addr(&config.rpc, addr);
         let (peers_file, saved_peers) = PeersFile::open(&config.metadata_dir)?;
         let boot = peers_file.boot;
-        let environments = Arc::new(ArcSwap::from_pointee(commit_positions(stores)));
+        let environments = Arc::new(ArcSwap::from_pointee(commit_positions(store)));
         let published = Arc::clone(&environments);
         let options = TcpOptions {
             node: identity.node,
@@ -75,7 +74,7 @@ impl Rpc {
             removed: saved_peers.removed,
         };
         let tcp = Tcp::new(options, listener)?;
-        let tasks = vec![actix_rt::spawn(keep_reading_positions(stores.clone(), Arc::clone(&environments)))];
+        let tasks = vec![actix_rt::spawn(keep_reading_positions(store.clone(), Arc::clone(&environments)))];
         let has_secret = config.rpc.secret.is_some();
         let counted = CountedPeers::new(tcp.clone());
         Ok(Rpc { addr, public_addr, tcp, counted, has_secret, environments, peers_file, tasks })
@@ -86,7 +85,7 @@ impl Rpc {
         self.peers_file.boot
     }
 
-    /// The recent commits of the stores, as the links report them.
+    /// The recent commits of the store, as the links report them.
     pub(super) fn positions(&self) -> CommitPositions {
         let environments = Arc::clone(&self.environments);
         Arc::new(move || environments.load().to_vec())
@@ -228,20 +227,16 @@ fn secret_bytes(secret: &Secret) -> [u8; 32] {
         .unwrap_or_else(|_| Sha256::digest(secret.reveal().as_bytes()).into())
 }
 
-fn commit_positions(stores: &StoreSet) -> Vec<Environment> {
-    let position = |store: &Arc<NodeStore>| Environment {
-        id: store.environment_number(),
-        sequence: store.last_commit().sequence,
-    };
-    stores.iter().map(position).collect()
+fn commit_positions(store: &NodeStore) -> Vec<Environment> {
+    vec![Environment { id: store.environment_number(), sequence: store.last_commit().sequence }]
 }
 
-/// Publishes the stores' latest commits for the links.
-async fn keep_reading_positions(stores: StoreSet, environments: Arc<ArcSwap<Vec<Environment>>>) {
+/// Publishes the store's latest commit for the links.
+async fn keep_reading_positions(store: Arc<NodeStore>, environments: Arc<ArcSwap<Vec<Environment>>>) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
     loop {
         interval.tick().await;
-        environments.store(Arc::new(commit_positions(&stores)));
+        environments.store(Arc::new(commit_positions(&store)));
     }
 }
 

@@ -3,7 +3,7 @@
 use super::NodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The handlers are installed at startup, so that no signal kills the node before it has closed its stores.
+/// The handlers are installed at startup, so that no signal kills the node before it has closed its store.
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,

@@ -21,17 +21,17 @@ use troupe_replication::anti_entropy::Entropy;
 use troupe_replication::anti_entropy::expiries::ExpiryProgress;
 use troupe_replication::anti_entropy::tombstones::CollectionProgress;
 use troupe_shard::Shards;
+use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::StoreStats;
-use troupe_store::set::StoreSet;
 
-/// A node's stores and shards.
+/// A node's store and shards.
 pub(super) struct StoreView {
     /// `metadata_dir`.
     pub(super) dir: PathBuf,
-    pub(super) stores: StoreSet,
+    pub(super) store: Arc<NodeStore>,
     pub(super) free_space: Sample<Option<FreeSpaceResp>>,
-    /// The size of each store; `None` if one is unreadable.
-    pub(super) trees: Sample<Option<Vec<StoreStats>>>,
+    /// The size of the store; `None` if it is unreadable.
+    pub(super) tree: Sample<Option<StoreStats>>,
     pub(super) shards: Shards,
     pub(super) replicas: Replicas,
     pub(super) control: Control,

@@ -24,8 +24,7 @@ pub(super) fn list(view: &StoreView) -> Vec<WorkerInfoResp> {
     workers.extend([snapshots(&view.upkeep.backups.progress()), repair(view.upkeep.repairs.progress())]);
     workers.push(tombstone_collector(view.tombstone_collector.get()));
     workers.push(expirer(view.expirer.get()));
-    let lanes = view.stores.iter().enumerate();
-    workers.extend(lanes.map(|(lane, store)| checkpoint(lane, &store.journal_stats())));
+    workers.push(checkpoint(&view.store.journal_stats()));
     workers.extend(comparisons(&progress));
     for (number, worker) in (1..).zip(&mut workers) {
         worker.id = number;
@@ -163,8 +162,8 @@ fn membership(membership: &Membership) -> WorkerInfoResp {
     worker
 }
 
-fn checkpoint(lane: usize, journal: &JournalStats) -> WorkerInfoResp {
-    let mut worker = worker(format!("Checkpoint of lane {lane}"), journal.is_checkpointing);
+fn checkpoint(journal: &JournalStats) -> WorkerInfoResp {
+    let mut worker = worker("Checkpoints", journal.is_checkpointing);
     worker.progress = Some(format!(
         "{} of the journal's {} used",
         Bytes(journal.journal_bytes),

@@ -9,7 +9,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
     let mut cluster = Cluster::start(3);
     wait_until("every node lists its workers, and two others to compare with", || {
         let listed = cluster.command(0, &["worker", "list", "-a"]);
-        let names = ["Anti-entropy", "Hand-over", "Control exchange", "Membership", "Checkpoint of lane 0"];
+        let names = ["Anti-entropy", "Hand-over", "Control exchange", "Membership", "Checkpoints"];
         let is_whole = names.iter().all(|name| listed.matches(name).count() == 3);
         if is_whole && listed.matches("Comparison with").count() == 6 { Ok(()) } else { Err(listed) }
     });

@@ -142,18 +142,18 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
         let view = self.shards.view_of(shard, SegmentSet::NONE)?;
         let (writer, committed) = (view.writer, view.committed);
         // Read last: a commit updates the digests before the shard learns of it.
-        let digest = self.reported_digest(shard, self.shards.store(shard).digests().shard(shard));
+        let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
         let may_vote = self.shards.may_vote(shard);
         under_way.append(&mut self.shards.under_way(shard));
         Ok(ShardSummary { writer, committed, learned, may_vote, digest, under_way, finished })
     }
 
     fn items(&self, shard: ShardIndex) -> u64 {
-        self.shards.store(shard).digests().buckets().items_of(shard)
+        self.shards.store().digests().buckets().items_of(shard)
     }
 
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
-        let digests: [u64; SHARD_SEGMENTS] = self.shards.store(shard).digests().segments(shard);
+        let digests: [u64; SHARD_SEGMENTS] = self.shards.store().digests().segments(shard);
         Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
     }
 

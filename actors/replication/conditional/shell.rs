@@ -79,9 +79,9 @@ pub(crate) async fn write(
         // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
         // cannot hand it over to another leader, so it does not wait to be sure of the stall.
         let late = Duration::from_millis(if is_sole { LATE_COMMIT_MS } else { STALLED_AFTER_MS });
-        let answered = router.shards().lane(shard).wait_if_late(late);
+        let answered = router.shards().lane().wait_if_late(late);
         timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
-    } else if router.shards().is_stalled(shard) && !is_on(Mutation::StalledLeaderStays) {
+    } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
         return Err(WriteError::Overloaded);
     }
     if !is_sole {
@@ -192,8 +192,7 @@ impl Leader {
                 }
             }
             let shards = self.router.shards();
-            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.is_stalled(self.shard)
-            {
+            if shards.register(self.shard).bytes() > PROPOSAL_KEPT_BYTES_MAX && !shards.is_stalled() {
                 // A failure leaves the proposal to `finish_idle_proposals`.
                 let _ = self.decide(&[], None).await;
             }
@@ -219,7 +218,7 @@ impl Leader {
 
     /// If the disk has stalled, refuses the queued work that another replica can do, and returns `true`.
     fn step_down_if_stalled(&self) -> bool {
-        let is_stalled = self.router.shards().is_stalled(self.shard) && !is_on(Mutation::StalledLeaderStays);
+        let is_stalled = self.router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays);
         if is_stalled {
             let mut queue = self.queues.of(self.shard);
             queue.settlements.clear();

@@ -1,6 +1,6 @@
 //! Listing the partitions of a bucket with exact counters.
 
 pub mod core;
-pub mod lanes;
+pub mod local;
 pub mod outline;
 pub mod shell;

@@ -1,7 +1,7 @@
 //! Runs an [`IndexRead`]: fetches pages of partitions, and recounts the partitions on which replicas differ.
 
 use super::core::{CountedPartition, IndexRead, IndexStep, PartitionsPage, ReadSets};
-use super::lanes::{LaneIndexReader, LaneStep};
+use super::local::{LocalIndexReader, LocalIndexStep};
 use super::outline::counters_of_outline;
 use crate::error::ReadError;
 use crate::item_read;
@@ -32,7 +32,7 @@ pub struct IndexPages {
 
 enum State {
     /// The shortcut while this node is the only replica of all shards. A quorum read continues with `rest` and `limit`.
-    Sole { reader: LaneIndexReader, rest: KeyRange, limit: Option<u64> },
+    Sole { reader: LocalIndexReader, rest: KeyRange, limit: Option<u64> },
     /// `reads_by` is the layout version whose replicas `read` asks.
     Quorum { read: Box<IndexRead>, reads_by: u64 },
 }
@@ -53,7 +53,7 @@ impl IndexPages {
         rest: KeyRange,
         limit: Option<u64>,
     ) -> IndexPages {
-        let reader = LaneIndexReader::new(router.shards().stores().len(), &rest, limit);
+        let reader = LocalIndexReader::new(&rest, limit);
         IndexPages { router, bucket, state: State::Sole { reader, rest, limit } }
     }
 
@@ -66,25 +66,25 @@ impl IndexPages {
         loop {
             match state {
                 State::Sole { reader, rest, limit } => match reader.proceed() {
-                    LaneStep::Ask { source, range } => {
+                    LocalIndexStep::Ask(range) => {
                         let layout = router.layout();
                         if ShardIndex::all().all(|shard| router.is_sole(&layout, shard)) {
                             let (shards, rows_max) = (router.shards(), INDEX_PAGE_ROWS_MAX);
                             let page =
-                                local_replica::lane_page(shards, source, *bucket, &range, rows_max).await?;
-                            reader.page(source, page);
+                                local_replica::fetch_index_page(shards, *bucket, &range, rows_max).await?;
+                            reader.page(page);
                         } else {
                             let (sets, nodes) = read_sets(router, &layout);
                             let read = Box::new(IndexRead::new(*bucket, sets, nodes, rest.clone(), *limit));
                             *state = State::Quorum { read, reads_by: layout.reads_by() };
                         }
                     }
-                    LaneStep::Emit(key, partition) => {
+                    LocalIndexStep::Emit(key, partition) => {
                         rest.pass(&key);
                         *limit = limit.map(|limit| limit.saturating_sub(1));
                         return Ok(IndexEntry::Partition(key, partition.counters));
                     }
-                    LaneStep::End(next) => return Ok(IndexEntry::End(next)),
+                    LocalIndexStep::End(next) => return Ok(IndexEntry::End(next)),
                 },
                 State::Quorum { read, reads_by } => {
                     // Held for one step.

@@ -28,7 +28,7 @@ pub(crate) async fn read<T>(
     let (layout, shard) = (router.layout(), partition.shard());
     if router.is_sole(&layout, shard) {
         local_replica::fetch_item(router.shards(), key).done().await?;
-        let snapshot = router.shards().store(shard).snapshot()?;
+        let snapshot = router.shards().store().snapshot()?;
         let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
         hide_expired(router, &mut item);
         return Ok((render(&item), Vec::new()));

@@ -121,7 +121,7 @@ impl RangeChanges {
                     let (shards, budget) = (router.shards(), &mut PageBudget::new(PageLimits::default()));
                     let readers = std::slice::from_ref(&reader.items);
                     local_replica::fetch_items(shards, partition.hash, readers, budget).done().await?;
-                    let snapshot = shards.store(partition.shard()).snapshot()?;
+                    let snapshot = shards.store().snapshot()?;
                     if !std::mem::replace(has_emitted_marker, true) {
                         emit(RangeChange::Marker(&reader.marker));
                     }

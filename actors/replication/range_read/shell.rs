@@ -75,7 +75,7 @@ fn read_snapshot(
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
-    let snapshot = router.shards().store(partition.shard()).snapshot()?;
+    let snapshot = router.shards().store().snapshot()?;
     let (now, mut results) = (router.shards().time().now(), Vec::new());
     for (at, reader) in readers.iter_mut().enumerate() {
         reader.set_time(now);

@@ -1,7 +1,7 @@
 mod conditional;
 mod index;
-mod index_lanes;
 mod item_read;
+mod local_index;
 mod model;
 mod poll;
 mod range_merge;

@@ -17,7 +17,7 @@ use troupe_store::lmdb::LmdbOptions;
 use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::SegmentSet;
 use troupe_store::tree::Tree;
-use troupe_store::{LaneId, Snapshot, Store, StoreError};
+use troupe_store::{Snapshot, Store, StoreError};
 use troupe_test_kit::store::{MemoryStore, memory_store};
 use troupe_transport::NoPeers;
 
@@ -62,7 +62,8 @@ fn start_with(
         peers: NoPeers::peers(),
         clock: ClusterClock::start(),
         limits: ShardLimits::default(),
-        lanes: vec![(Arc::new(store) as _, LaneHandle::new(TestLane(sender).start().recipient()))],
+        store: Arc::new(store),
+        lane: LaneHandle::new(TestLane(sender).start().recipient()),
         threads: vec![Arbiter::current()],
         may_vote: Arc::new(|_| true),
         has_peers: Arc::new(|_| false),
@@ -96,8 +97,7 @@ fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Re
 fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let dir = tempfile::tempdir().unwrap();
     let journal = JournalOptions { bytes_max: 64 << 10, durability: Durability::Commit };
-    let options =
-        LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+    let options = LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1) };
     let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     let mut shards = ShardIndex::all();
     let (damaged, intact) = (shards.next().unwrap(), shards.next().unwrap());
@@ -296,7 +296,7 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
             writes: Arc::new(vec![write.clone()]),
         };
         assert_eq!(shards.can_skip_check(&[&part(&write)]).await, [true]);
-        shards.store(write.partition.shard()).commit(&mut batch.writes.iter()).unwrap();
+        shards.store().commit(&mut batch.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
         assert_eq!(shards.can_skip_check(&[&part(&write), &part(&other)]).await, [false, true]);
         let quotas = Arc::new(|_| Some(BucketQuota::default()));
@@ -335,7 +335,7 @@ fn a_shard_with_missing_rows_is_used_only_after_the_loss_is_recorded() {
         let Batch { writes, payload, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::Rebuild { .. }, Write::PutShardMeta { .. }]), "{writes:?}");
         assert!(shards.status(shard).is_recovering() && shards.view(shard, SegmentSet::ALL).is_err());
-        shards.store(shard).commit(&mut writes.iter()).unwrap();
+        shards.store().commit(&mut writes.iter()).unwrap();
         payload.send(Ok(()));
         let Batch { writes, payload, .. } = batches.recv().await.unwrap();
         assert!(matches!(&writes[..], [Write::PutItem { .. }, ..]), "{writes:?}");

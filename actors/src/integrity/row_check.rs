@@ -17,7 +17,7 @@ pub(crate) fn has_peers(node: NodeId, control: Control) -> HasPeers {
 
 /// Checks the shards that have rows now, one at a time and at a low rate.
 pub(crate) async fn verify_all_shards(shards: Shards) {
-    let stored = ShardIndex::all().filter(|shard| shards.store(*shard).digests().holds_any(*shard));
+    let stored = ShardIndex::all().filter(|shard| shards.store().digests().holds_any(*shard));
     for shard in stored.collect::<Vec<_>>() {
         let mut left = SegmentSet::ALL;
         while !left.is_empty() {

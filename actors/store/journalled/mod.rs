@@ -1,4 +1,4 @@
-//! The store of a lane: a journal and a memtable in front of a tree.
+//! The store of a node: a journal and a memtable in front of a tree.
 //!
 //! ```text
 //!              ┌── append, one sync ──▶ journal      what a writer waits for
@@ -40,7 +40,7 @@ mod stats;
 mod store;
 
 pub use durability::Durability;
-pub use folders::LanesOptions;
+pub use folders::StoreOptions;
 pub use node_store::{JournalOptions, NodeStore};
 pub use snapshot::JournalledSnapshot;
 pub use stats::{Commits, JournalStats, NodeStats};

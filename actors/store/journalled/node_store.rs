@@ -1,4 +1,4 @@
-//! The store of one lane on disk: opening, closing and statistics.
+//! The store on disk: opening, closing and statistics.
 
 use super::marks;
 use super::{Durability, JournalledStore, NodeStats};
@@ -74,9 +74,7 @@ fn open_file(
         }
         return Ok((file, header));
     }
-    let capacity = disk::capacity_for(dir, options.lane.lanes, journal_bytes_max)?;
-    // All lanes of a node start with the same epoch, but their journals must not be interchangeable.
-    let environment = options.fresh_epoch.0.wrapping_add(u64::from(options.lane.lane));
-    let header = JournalHeader { environment, capacity };
+    let capacity = disk::capacity_for(dir, journal_bytes_max)?;
+    let header = JournalHeader { environment: options.fresh_epoch.0, capacity };
     Ok((DiskFile::create(dir, header)?, header))
 }

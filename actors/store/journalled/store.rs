@@ -864,17 +864,16 @@ fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Position;
     use crate::journalled::{JournalOptions, NodeStore};
     use crate::lmdb::LmdbOptions;
-    use crate::{LaneId, Position};
     use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
     use troupe_causality::Item;
 
     #[test]
     fn many_removed_items_make_a_checkpoint_due_although_the_journal_has_space() {
         let dir = tempfile::tempdir().unwrap();
-        let options =
-            LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+        let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(1) };
         let journal = JournalOptions { bytes_max: 2 << 20, durability: Durability::Relaxed };
         let store = NodeStore::open(dir.path(), &options, journal).unwrap();
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());

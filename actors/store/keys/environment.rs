@@ -3,7 +3,7 @@
 //! ```text
 //! "format"  →  u32 BE                        version of every layout in `keys`
 //! "epoch"   →  u64 BE                        random, new after possible data loss
-//! "lane"    →  u16 BE lane ‖ u16 BE lanes    which slice of the shards this is
+//! "lane"    →  00 00 00 01                   lane 0 of 1: the store holds all shards
 //! "clean"   →  u64 BE                        only while closed: the nonce that the witness file repeats
 //! "journal" →  u64 BE number ‖ u64 BE bytes  the number that its records carry, and how many bytes of them it holds
 //! "opening" →  u64 BE                        how often it was opened since it has a journal
@@ -30,14 +30,8 @@ pub(crate) const SUMS_KEY: &[u8] = b"sums";
 /// The only format that this version reads and writes.
 pub(crate) const FORMAT: u32 = 7;
 
-/// The slice of the shards that an environment holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LaneId {
-    /// The lane's index.
-    pub lane: u16,
-    /// How many lanes share the shards.
-    pub lanes: u16,
-}
+/// The row under [`LANE_KEY`].
+pub(crate) const ONLY_LANE: &[u8] = &[0, 0, 0, 1];
 
 pub(crate) fn encode_format(format: u32) -> [u8; 4] {
     format.to_be_bytes()
@@ -70,16 +64,6 @@ pub(crate) fn decode_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
     numbers.try_into().ok()
 }
 
-pub(crate) fn encode_lane(id: LaneId) -> [u8; 4] {
-    let ([a, b], [c, d]) = (id.lane.to_be_bytes(), id.lanes.to_be_bytes());
-    [a, b, c, d]
-}
-
-pub(crate) fn decode_lane(row: &[u8]) -> Option<LaneId> {
-    let [a, b, c, d] = row.try_into().ok()?;
-    Some(LaneId { lane: u16::from_be_bytes([a, b]), lanes: u16::from_be_bytes([c, d]) })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,17 +74,14 @@ mod tests {
         assert_eq!(encode_format(FORMAT), [0, 0, 0, 7]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
-        assert_eq!(encode_lane(LaneId { lane: 1, lanes: 0x0203 }), [0, 1, 2, 3]);
     }
 
     proptest! {
         #[test]
-        fn rows_are_read_as_they_were_written(format: u32, number: u64, several: [u64; 3], lane: u16, lanes: u16) {
+        fn rows_are_read_as_they_were_written(format: u32, number: u64, several: [u64; 3]) {
             prop_assert_eq!(decode_u64s(&encode_u64s(several)), Some(several));
             prop_assert_eq!(decode_format(&encode_format(format)), Some(format));
             prop_assert_eq!(decode_u64(&encode_u64(number)), Some(number));
-            let id = LaneId { lane, lanes };
-            prop_assert_eq!(decode_lane(&encode_lane(id)), Some(id));
         }
 
         #[test]
@@ -108,7 +89,6 @@ mod tests {
             prop_assert_eq!(decode_format(&row).is_some(), row.len() == 4);
             prop_assert_eq!(decode_u64(&row).is_some(), row.len() == 8);
             prop_assert_eq!(decode_u64s::<1>(&row).is_some(), row.len() == 8);
-            prop_assert_eq!(decode_lane(&row).is_some(), row.len() == 4);
         }
     }
 }

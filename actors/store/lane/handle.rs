@@ -166,9 +166,4 @@ impl LaneHandle {
             batches.0.into_iter().for_each(|batch| batch.payload.send(Err(PersistError::Stopping)));
         }
     }
-
-    /// Whether both lead to the same lane.
-    pub fn is_same(&self, other: &LaneHandle) -> bool {
-        Arc::ptr_eq(&self.capacity, &other.capacity)
-    }
 }

@@ -7,7 +7,7 @@ use super::OpenError;
 use super::destination::Destination;
 use super::env::lock;
 use crate::StoreError;
-use crate::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, LaneId};
+use crate::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, ONLY_LANE};
 use crate::rows::{Keyspace, RowChange, RowView};
 use std::fs;
 use std::ops::{Bound, ControlFlow};
@@ -43,7 +43,6 @@ pub enum CopyError {
 pub(crate) fn copy_rows(
     view: &impl RowView,
     dir: &Path,
-    lane: LaneId,
     on_progress: &mut dyn FnMut(usize) -> ControlFlow<()>,
 ) -> Result<(), CopyError> {
     let io = |source| OpenError::io(dir, source);
@@ -51,7 +50,7 @@ pub(crate) fn copy_rows(
     let in_use = lock(dir)?;
     let mut copy = Destination::create(dir)?.apply(&[
         environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
-        environment_row(LANE_KEY, &environment::encode_lane(lane)),
+        environment_row(LANE_KEY, ONLY_LANE),
     ])?;
 
     let (mut rows, mut bytes) = (Vec::new(), 0);

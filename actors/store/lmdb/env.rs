@@ -2,7 +2,6 @@
 
 use super::error::{OpenAbort, OpenError};
 use crate::Epoch;
-use crate::keys::environment::LaneId;
 use crate::rows::Keyspace;
 use heed::{Env, EnvFlags, EnvOpenOptions, WithoutTls};
 use std::fs::{File, TryLockError};
@@ -18,8 +17,6 @@ pub struct LmdbOptions {
     /// A random number, new for each call. It becomes the epoch if a new one begins, and the nonce of the next clean
     /// close.
     pub fresh_epoch: Epoch,
-    /// The slice of the shards that the environment holds.
-    pub lane: LaneId,
 }
 
 /// Keeps every other process out of a folder for as long as it is held.

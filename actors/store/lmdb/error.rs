@@ -2,7 +2,6 @@
 
 use crate::integrity::lost_files::FileLoss;
 use crate::journal::JournalError;
-use crate::keys::environment::LaneId;
 use crate::{CommitError, FailureCause, StoreError};
 use heed::MdbError;
 use std::io;
@@ -37,19 +36,15 @@ pub enum OpenError {
         /// The environment's folder.
         dir: PathBuf,
     },
-    /// It holds another slice of the shards than the one asked for.
-    #[error("{} is lane {} of {}, and was opened as lane {} of {}", dir.display(), found.lane, found.lanes, expected.lane, expected.lanes)]
-    OtherLane {
-        /// The environment's folder.
+    /// An earlier build split the store into several lanes.
+    #[error("{} has several lanes, and this version reads only one: export the items with the build that wrote it", dir.display())]
+    SeveralLanes {
+        /// The folder of the lanes.
         dir: PathBuf,
-        /// What is stored.
-        found: LaneId,
-        /// What was asked for.
-        expected: LaneId,
     },
     /// Stored data is missing. No empty store was created in its place.
     #[error(
-        "{}: {loss}. Restore it from a backup; to give up everything that is stored here and in the other lanes, the \
+        "{}: {loss}. Restore it from a backup; to give up everything that is stored here, the \
          buckets and access keys included, remove {}",
         dir.display(), home.display(),
     )]

@@ -6,7 +6,7 @@ use super::error::{OpenAbort, OpenError};
 use crate::Epoch;
 use crate::epoch::{CloseEvidence, FileIdentity};
 use crate::integrity::witness;
-use crate::keys::environment::{self, LaneId};
+use crate::keys::environment::{self, LANE_KEY, ONLY_LANE};
 use heed::{Env, RwTxn, WithoutTls};
 use std::path::Path;
 
@@ -20,7 +20,7 @@ pub(super) fn set_up(
     let mut epoch = options.fresh_epoch;
     let tables = Databases::open(env, |txn, environment| {
         check_format(dir, txn, environment)?;
-        check_lane(dir, txn, environment, options.lane)?;
+        check_lane(dir, txn, environment)?;
         epoch = begin_epoch(dir, txn, environment, options.fresh_epoch, data_file)?;
         Ok(())
     })?;
@@ -47,21 +47,12 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
     Ok(())
 }
 
-/// Refuses an environment that was created for another lane.
-fn check_lane(
-    dir: &Path,
-    txn: &mut RwTxn<'_>,
-    table: RowTable<'_>,
-    expected: LaneId,
-) -> Result<(), OpenAbort> {
-    let found = match table.get(txn, environment::LANE_KEY)? {
-        Some(row) => environment::decode_lane(row).ok_or_else(|| corrupt(dir, "lane"))?,
-        None => expected,
-    };
-    if found != expected {
-        return Err(OpenAbort::Known(OpenError::OtherLane { dir: dir.to_path_buf(), found, expected }));
+/// Refuses an environment that holds only some of the shards.
+fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>) -> Result<(), OpenAbort> {
+    if table.get(txn, LANE_KEY)?.is_some_and(|row| row != ONLY_LANE) {
+        return Err(corrupt(dir, "lane"));
     }
-    table.put(txn, environment::LANE_KEY, &environment::encode_lane(expected))?;
+    table.put(txn, LANE_KEY, ONLY_LANE)?;
     Ok(())
 }
 

@@ -235,7 +235,7 @@ mod tests {
     use crate::lmdb::{LmdbOptions, LmdbTree};
     use crate::rows::{Keyspace, RowChange, RowView};
     use crate::tree::Tree;
-    use crate::{Epoch, LaneId, Position, Store, Write};
+    use crate::{Epoch, Position, Store, Write};
     use proptest::collection::vec;
     use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
@@ -246,8 +246,7 @@ mod tests {
     type Change = (Vec<u8>, Option<Vec<u8>>);
 
     fn open(dir: &tempfile::TempDir) -> LmdbTree {
-        let lane = LaneId { lane: 0, lanes: 1 };
-        LmdbTree::open(dir.path(), &LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1), lane }).unwrap()
+        LmdbTree::open(dir.path(), &LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1) }).unwrap()
     }
 
     fn key(partition: u8, number: u32) -> Vec<u8> {
@@ -340,11 +339,7 @@ mod tests {
             [(1, usize::MAX, [80, 80]), (1, 100, [75, 65]), (500, usize::MAX, [80, 0]), (500, 100, [75, 0])];
         for (each_partition, written_every, percent_min) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let options = LmdbOptions {
-                map_size: 256 << 20,
-                fresh_epoch: Epoch(1),
-                lane: LaneId { lane: 0, lanes: 1 },
-            };
+            let options = LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1) };
             let journal = JournalOptions { bytes_max: 8 << 20, durability: Durability::Relaxed };
             let store = NodeStore::open(dir.path(), &options, journal).unwrap();
             let (mut written, mut copied) = (Vec::new(), Vec::new());

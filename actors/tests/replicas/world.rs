@@ -253,7 +253,7 @@ impl Cluster {
             partition: partition(partition_key).hash,
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
         };
-        let store = self.nodes[at].shards.store(key.partition.shard());
+        let store = self.nodes[at].shards.store();
         let snapshot = store.snapshot().expect("nothing fails here");
         let item = snapshot.item(&key).expect("nothing fails here");
         item.map(Item::into_owned).unwrap_or_default()
@@ -310,7 +310,8 @@ impl Node {
         let (disk, lane) = SlowDisk::before(lane.recipient());
         let positions = move || vec![Environment { id: number, sequence: 0 }];
         let stores = EngineStores {
-            lanes: vec![(Arc::clone(&store) as _, LaneHandle::new(lane))],
+            store: Arc::clone(&store) as _,
+            lane: LaneHandle::new(lane),
             positions: Arc::new(positions),
             incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
         };

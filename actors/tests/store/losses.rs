@@ -3,33 +3,29 @@
 use crate::model::{Model, commit, open_journalled as open, options};
 use std::fs::{self, File};
 use std::path::Path;
+use troupe_store::Epoch;
 use troupe_store::integrity::lost_files::FileLoss;
-use troupe_store::journalled::{Durability, LanesOptions};
+use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lmdb::{LmdbTree, OpenError};
-use troupe_store::set::StoreSet;
-use troupe_store::{Epoch, Store};
 
-fn lanes(lanes_if_new: u16) -> LanesOptions {
-    LanesOptions {
-        lanes_if_new,
-        map_size: 64 << 20,
-        durability: Durability::Relaxed,
-        journal_bytes_max: 1 << 20,
-        fresh_epoch: Epoch(1),
-    }
-}
+const OPTIONS: StoreOptions = StoreOptions {
+    map_size: 64 << 20,
+    durability: Durability::Relaxed,
+    journal_bytes_max: 1 << 20,
+    fresh_epoch: Epoch(1),
+};
 
-/// Creates and closes the stores of a node.
-fn node_with(lanes_if_new: u16) -> tempfile::TempDir {
+/// Creates and closes the store of a node.
+fn stopped_node() -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
-    StoreSet::open_all(home.path(), &lanes(lanes_if_new)).unwrap().close_clean().unwrap();
+    NodeStore::open_in(home.path(), &OPTIONS).unwrap().close_clean().unwrap();
     home
 }
 
 /// Checks that opening fails with the expected loss, and returns the message.
 #[track_caller]
-fn refusal(home: &Path, lanes_if_new: u16, expect: FileLoss) -> String {
-    let error = StoreSet::open_all(home, &lanes(lanes_if_new)).unwrap_err();
+fn refusal(home: &Path, expect: FileLoss) -> String {
+    let error = NodeStore::open_in(home, &OPTIONS).unwrap_err();
     assert!(matches!(&error, OpenError::Lost { loss, .. } if *loss == expect), "{error}");
     error.to_string()
 }
@@ -40,55 +36,45 @@ fn truncate(file: &Path, bytes: u64) {
 
 #[test]
 fn a_store_file_that_is_missing_or_empty_is_refused() {
-    for lanes in [1, 2] {
-        for damaged in 0..lanes {
-            let home = node_with(lanes);
-            let data = home.path().join(format!("store/lane-{damaged}-of-{lanes}/data.mdb"));
-            truncate(&data, 0);
-            refusal(home.path(), lanes, FileLoss::Empty);
-            fs::remove_file(&data).unwrap();
-            refusal(home.path(), lanes, FileLoss::Missing);
-            assert!(!data.exists());
-        }
-    }
+    let home = stopped_node();
+    let data = home.path().join("store/lane-0-of-1/data.mdb");
+    truncate(&data, 0);
+    refusal(home.path(), FileLoss::Empty);
+    fs::remove_file(&data).unwrap();
+    refusal(home.path(), FileLoss::Missing);
+    assert!(!data.exists());
 }
 
 #[test]
-fn a_lane_whose_folder_was_emptied_or_removed_is_refused() {
-    for lanes in [1, 2] {
-        for damaged in 0..lanes {
-            let home = node_with(lanes);
-            let folder = home.path().join(format!("store/lane-{damaged}-of-{lanes}"));
-            fs::remove_dir_all(&folder).unwrap();
-            refusal(home.path(), lanes, FileLoss::Folder);
-            fs::create_dir(&folder).unwrap();
-            refusal(home.path(), lanes, FileLoss::Missing);
-        }
-    }
+fn a_store_whose_folder_was_emptied_or_removed_is_refused() {
+    let home = stopped_node();
+    let folder = home.path().join("store/lane-0-of-1");
+    fs::remove_dir_all(&folder).unwrap();
+    refusal(home.path(), FileLoss::Folder);
+    fs::create_dir(&folder).unwrap();
+    refusal(home.path(), FileLoss::Missing);
 }
 
 /// This happens when its volume is not mounted.
 #[test]
 fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
-    let home = node_with(2);
+    let home = stopped_node();
     fs::remove_dir_all(home.path().join("store")).unwrap();
-    let message = refusal(home.path(), 2, FileLoss::Folder);
+    let message = refusal(home.path(), FileLoss::Folder);
     assert!(message.contains("Restore it from a backup"), "{message}");
     assert!(message.ends_with(&format!("remove {}", home.path().display())), "{message}");
     fs::remove_dir_all(home.path()).unwrap();
-    assert_eq!(StoreSet::open_all(home.path(), &lanes(3)).unwrap().lanes(), 3);
+    drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
 }
 
 #[test]
-fn a_refused_lane_leaves_the_epoch_of_the_others_alone() {
-    let home = node_with(2);
-    let (folder, aside) = (home.path().join("store/lane-0-of-2"), home.path().join("aside"));
-    fs::rename(&folder, &aside).unwrap();
-    refusal(home.path(), 2, FileLoss::Folder);
-    fs::rename(&aside, &folder).unwrap();
-    let set = StoreSet::open_all(home.path(), &LanesOptions { fresh_epoch: Epoch(2), ..lanes(2) }).unwrap();
-    let epochs: Vec<_> = set.iter().map(|store| store.epoch()).collect();
-    assert_eq!(epochs[1], Epoch(1));
+fn a_store_of_several_lanes_is_refused_and_not_reported_as_lost() {
+    let home = stopped_node();
+    let store = home.path().join("store");
+    fs::rename(store.join("lane-0-of-1"), store.join("lane-0-of-2")).unwrap();
+    fs::create_dir(store.join("lane-1-of-2")).unwrap();
+    let error = NodeStore::open_in(home.path(), &OPTIONS).unwrap_err();
+    assert!(matches!(error, OpenError::SeveralLanes { .. }), "{error}");
 }
 
 /// LMDB maps such a file, and the process dies by SIGBUS at the first page that is missing.
@@ -123,23 +109,15 @@ fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {
 
 #[test]
 fn an_interrupted_first_start_is_resumed() {
-    let home = node_with(2);
-    // First the last lane is missing. Then the first lane to be created also lacks its data file.
+    let home = stopped_node();
     fs::remove_file(home.path().join("has-store")).unwrap();
-    fs::remove_dir_all(home.path().join("store/lane-0-of-2")).unwrap();
-    drop(StoreSet::open_all(home.path(), &lanes(3)).unwrap());
-    assert!(home.path().join("store/lane-0-of-2").is_dir(), "the number of lanes was chosen already");
-
-    fs::remove_file(home.path().join("has-store")).unwrap();
-    fs::remove_dir_all(home.path().join("store/lane-0-of-2")).unwrap();
-    let folder = home.path().join("store/lane-1-of-2");
+    let folder = home.path().join("store/lane-0-of-1");
     fs::remove_dir_all(&folder).unwrap();
     fs::create_dir(&folder).unwrap();
     for name in ["in-use", "lock.mdb", "data.mdb"] {
         fs::write(folder.join(name), b"").unwrap();
-        assert_eq!(StoreSet::open_all(home.path(), &lanes(2)).unwrap().lanes(), 2);
+        drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
         fs::remove_file(home.path().join("has-store")).unwrap();
-        fs::remove_dir_all(home.path().join("store/lane-0-of-2")).unwrap();
         for made in ["data.mdb", "reserve"] {
             fs::remove_file(folder.join(made)).unwrap();
         }

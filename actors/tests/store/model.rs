@@ -11,12 +11,12 @@ use troupe_store::lmdb::LmdbOptions;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::segments::Segment;
-use troupe_store::{Epoch, LaneId, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write};
+use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, StoreSnapshot, StoredItem, Write};
 
 pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
 
 pub(crate) fn options(fresh_epoch: u64) -> LmdbOptions {
-    LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch), lane: LaneId { lane: 0, lanes: 1 } }
+    LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(fresh_epoch) }
 }
 
 pub(crate) const JOURNAL: JournalOptions =

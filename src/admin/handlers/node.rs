@@ -71,7 +71,7 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
     let (findings, space, ()) =
-        tokio::join!(findings::all(admin), admin.view.free_space(), admin.view.measure_stores());
+        tokio::join!(findings::all(admin), admin.view.free_space(), admin.view.measure_store());
     let snapshot = admin.control.snapshot();
     let mut out = Exposition::default();
     let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);

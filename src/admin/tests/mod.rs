@@ -99,7 +99,7 @@ impl NodeView for FixedView {
         vec![Gauge { name: "pollers", help: "Polls that wait.", value: 3.0 }]
     }
 
-    fn measure_stores(&self) -> BoxFuture<'static, ()> {
+    fn measure_store(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 

@@ -2,13 +2,14 @@
 
 use super::repair::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::PartitionHash;
 use troupe_base::job;
 use troupe_base::limits::DAMAGED_ITEMS_MAX;
-use troupe_store::set::StoreSet;
+use troupe_store::journalled::NodeStore;
 
 /// How often the reported damage is collected.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,11 +18,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Starts the background task. Ends with the runtime.
-pub(crate) fn keep_replacing(stores: StoreSet, repairs: Repairs) {
+pub(crate) fn keep_replacing(store: Arc<NodeStore>, repairs: Repairs) {
     let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
     actix_rt::spawn(job::every(INTERVAL, async move || {
         tried.retain(|_, at| at.elapsed() < RETRY);
-        let found = stores.iter().flat_map(|store| store.tree().damage().take());
+        let found = store.tree().damage().take().into_iter();
         let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
         for partition in partitions {
             if tried.contains_key(&partition) || tried.len() >= DAMAGED_ITEMS_MAX {

@@ -30,7 +30,6 @@ use troupe_store::journalled::NodeStore;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_store::lmdb::CompactionStep;
 use troupe_store::segments::{Segment, SegmentSet};
-use troupe_store::set::StoreSet;
 use troupe_store::{Snapshot, StoreError, Write};
 
 const FILE: &str = "repair";
@@ -41,7 +40,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How many damaged items the progress report names. The log names all.
 const NAMED_MAX: usize = 10;
 
-/// Runs the repairs of this node's stores, one at a time.
+/// Runs the repairs of this node's store, one at a time.
 #[derive(Clone)]
 pub(crate) struct Repairs(Arc<RepairsInner>);
 
@@ -49,9 +48,8 @@ pub(crate) struct Repairs(Arc<RepairsInner>);
 #[derive(Clone)]
 pub(crate) struct RepairParts {
     pub(crate) metadata_dir: PathBuf,
-    pub(crate) stores: StoreSet,
-    /// By lane.
-    pub(crate) lanes: Vec<LaneHandle>,
+    pub(crate) store: Arc<NodeStore>,
+    pub(crate) lane: LaneHandle,
     pub(crate) shards: Shards,
     pub(crate) replicas: Replicas,
     pub(crate) control: Control,
@@ -124,7 +122,7 @@ impl Repairs {
         // Reports read the progress, and the rest waits for the disk.
         drop(progress);
         if (kind, command) == (RepairKind::Compact, ScrubCommand::Cancel) {
-            self.0.parts.stores.iter().for_each(|store| store.tree().stop_compaction());
+            self.0.parts.store.tree().stop_compaction();
         }
         self.0.save(&text);
         if is_running {
@@ -142,9 +140,8 @@ impl Repairs {
             bytes_per_s: AtomicU64::new(self.bytes_per_s()),
             progress: Progress::new(RepairProgress::new(RepairKind::Scrub, RepairState::Running, 0)),
         };
-        let store = Arc::clone(found.parts.stores.store_of(partition.shard()));
         let mut run = RepairRun::new(&found, 0);
-        run.partition(RepairKind::Scrub, &store, partition).map(|_| ())
+        run.partition(RepairKind::Scrub, &found.parts.store, partition).map(|_| ())
     }
 
     fn spawn(&self) {
@@ -180,7 +177,7 @@ type Outcome = Result<ControlFlow<(), usize>, String>;
 struct RepairRun<'p> {
     shared: &'p RepairsInner,
     run: u64,
-    /// Bytes that the compaction of the current store has written.
+    /// Bytes that the compaction has written.
     copied: u64,
     pace: Pace,
     /// The last shard that was marked as incomplete. This is needed only once for all of its partitions.
@@ -216,9 +213,7 @@ impl RepairRun<'_> {
                     (progress.state, progress.failure) = (RepairState::Idle, Some(error));
                 }
                 None if kind == RepairKind::Compact => {
-                    log::info!(
-                        "the stores are compacted: the node uses the shorter files after its next stop"
-                    );
+                    log::info!("the store is compacted: the node uses the shorter file after its next stop");
                     progress.state = RepairState::Idle;
                 }
                 None => {
@@ -245,31 +240,23 @@ impl RepairRun<'_> {
         is_current_run && !self.shared.parts.stop.has_begun()
     }
 
-    /// Runs one step on the first unfinished store; `None` if all are finished.
+    /// Runs one step of the compaction; `None` if it is finished.
     fn compact(&mut self) -> Option<Outcome> {
-        let stores: Vec<_> = self.shared.parts.stores.iter().cloned().collect();
-        for (number, store) in stores.iter().enumerate() {
-            let step = match store.tree().compact_step() {
-                Ok(CompactionStep { bytes: 0, is_complete: true }) => continue,
-                Ok(step) => step,
-                Err(error) => return Some(Err(error.to_string())),
-            };
-            self.copied += step.bytes as u64;
-            if step.is_complete {
-                self.copied = 0;
-            }
-            let used = store.tree().stats().map_or(u64::MAX, |stats| stats.used_bytes.max(1));
-            let of_store =
-                (self.copied.min(used - 1) as u128 * SHARD_COUNT as u128 / u128::from(used)) as usize;
-            let before = number + usize::from(step.is_complete);
-            let done = (before * SHARD_COUNT + of_store) / stores.len();
-            return Some(Ok(self.spend(step.bytes).map_continue(|()| done)));
-        }
-        None
+        let tree = self.shared.parts.store.tree();
+        let step = match tree.compact_step() {
+            Ok(CompactionStep { bytes: 0, is_complete: true }) => return None,
+            Ok(step) => step,
+            Err(error) => return Some(Err(error.to_string())),
+        };
+        self.copied += step.bytes as u64;
+        let used = tree.stats().map_or(u64::MAX, |stats| stats.used_bytes.max(1));
+        let copied = if step.is_complete { used } else { self.copied.min(used - 1) };
+        let done = (u128::from(copied) * SHARD_COUNT as u128 / u128::from(used)) as usize;
+        Some(Ok(self.spend(step.bytes).map_continue(|()| done)))
     }
 
     fn shard(&mut self, kind: RepairKind, shard: ShardIndex) -> Outcome {
-        let store = Arc::clone(self.shared.parts.stores.store_of(shard));
+        let store = Arc::clone(&self.shared.parts.store);
         for partition in partitions(&store, shard).map_err(|error| error.to_string())? {
             if self.partition(kind, &store, partition)?.is_break() {
                 return Ok(ControlFlow::Break(()));
@@ -321,7 +308,7 @@ impl RepairRun<'_> {
                 if audit.lacks_rows() {
                     self.mark_incomplete(partition.shard())?;
                 }
-                self.correct(partition.shard(), write).map_err(|error| error.to_string())?;
+                self.correct(write).map_err(|error| error.to_string())?;
                 self.shared.progress.lock().corrected += 1;
             }
             return Ok(ControlFlow::Continue(()));
@@ -396,8 +383,8 @@ impl RepairRun<'_> {
         runtime.block_on(shards.distrust(shard)).map_err(|error| error.to_string())
     }
 
-    fn correct(&self, shard: ShardIndex, write: Write) -> Result<(), PersistError> {
-        let lane = &self.shared.parts.lanes[self.shared.parts.stores.lane_of(shard)];
+    fn correct(&self, write: Write) -> Result<(), PersistError> {
+        let lane = &self.shared.parts.lane;
         self.shared.parts.runtime.block_on(lane.store(Owner::Repair, vec![write]))
     }
 }

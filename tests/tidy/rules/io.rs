@@ -11,7 +11,7 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("actors/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
     ("actors/store/integrity/lost_files.rs", "reads a data file before LMDB maps it"),
     ("actors/store/integrity/witness.rs", "the file that proves a clean close"),
-    ("actors/store/journalled/folders.rs", "the folders of the stores"),
+    ("actors/store/journalled/folders.rs", "the folder of the store"),
     ("actors/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
     ("actors/replication/conditional/shell.rs", "a task for each shard that this node leads"),
     (

@@ -66,7 +66,7 @@ impl Entropy {
         let changes = status_changes(parts.shards.status_changes());
         let mut stored = Vec::new();
         for shard in ShardIndex::all() {
-            let has_row = match parts.shards.store(shard).snapshot()?.shard_meta(shard) {
+            let has_row = match parts.shards.store().snapshot()?.shard_meta(shard) {
                 // The shard has logged the damage, and is recovering.
                 Err(StoreError::Corrupt { .. }) => true,
                 meta => meta?.is_some(),
@@ -413,7 +413,7 @@ impl EntropyActor {
             let Some(shard) = question.shard() else { return EntropyResponse::Declined };
             let replica = StoredReplica { shards: shards.clone() };
             let read = move || respond(&replica, &question, ResponseLimits::default());
-            if !shards.store(shard).has_disk() {
+            if !shards.store().has_disk() {
                 return read();
             }
             // The semaphore is never closed.

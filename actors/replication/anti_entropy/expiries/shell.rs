@@ -3,7 +3,6 @@
 use super::{DuePage, ExpiryPass};
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use troupe_base::clock::{WallMs, monotonic_now};
@@ -48,7 +47,7 @@ pub fn start(
 
 async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     let second = || shards.time().read().deletes_upto.0 / 1000;
-    let new_counts = || (vec![ExpiryPass::new(WallMs(0)); shards.stores().len()], monotonic_now());
+    let new_counts = || (ExpiryPass::new(WallMs(0)), monotonic_now());
     let ((mut counts, mut counted_since), mut is_failing) = (new_counts(), false);
     loop {
         let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
@@ -56,12 +55,10 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
         let age = monotonic_now().saturating_duration_since(counted_since);
         if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
-            shards.stores().iter().for_each(|store| store.digests().buckets().unhide_all());
+            shards.store().digests().buckets().unhide_all();
             (counts, counted_since) = new_counts();
         }
-        let passes = shards.stores().iter().zip(&mut counts);
-        let passes = passes.map(|(store, counting)| pass(&shards, store, upto, counting, &progress));
-        let failure = join_all(passes).await.into_iter().find_map(Result::err);
+        let failure = pass(&shards, upto, &mut counts, &progress).await.err();
         if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
         }
@@ -75,25 +72,25 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     }
 }
 
-/// One pass over one store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
+/// One pass over the store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
 /// there was any.
 async fn pass(
     shards: &Shards,
-    store: &Arc<dyn Store>,
     upto: WallMs,
     counting: &mut ExpiryPass,
     progress: &Progress<ExpiryProgress>,
 ) -> Result<(), String> {
     let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
+    let store = &**shards.store();
     let totals = store.digests().buckets();
     loop {
         // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
         counting.extend_to(shards.time().now().hides_upto.max(upto));
-        while let Some(due) = next_page(counting, &**store)? {
+        while let Some(due) = next_page(counting, store)? {
             totals.hide(&due.totals);
             tokio::task::yield_now().await;
         }
-        let Some(page) = next_page(&mut pass, &**store)? else { return outcome };
+        let Some(page) = next_page(&mut pass, store)? else { return outcome };
         totals.unhide(&page.totals);
         let began = monotonic_now();
         let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);

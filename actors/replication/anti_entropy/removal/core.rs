@@ -15,7 +15,7 @@ pub fn rows_of(
     shards: &impl StoredShards,
     shard: ShardIndex,
 ) -> Result<Vec<(Partition, SortKey)>, StoreError> {
-    let store = shards.store(shard);
+    let store = shards.store();
     let digests = store.digests().segments(shard);
     // The row check gives every item a partition. Otherwise some would stay behind.
     let snapshot = shards.view(shard)?.snapshot;

@@ -41,7 +41,7 @@ impl Sweep {
     /// # Errors
     /// [`StoreError`].
     pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
-        let meta = shards.store(shard).snapshot()?.shard_meta(shard)?;
+        let meta = shards.store().snapshot()?.shard_meta(shard)?;
         let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
         Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
     }
@@ -51,7 +51,7 @@ impl Sweep {
     /// # Errors
     /// [`StoreError`].
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
-        if !shards.store(self.shard).digests().buckets().has_tombstones(self.shard) {
+        if !shards.store().digests().buckets().has_tombstones(self.shard) {
             return Ok(SweepPage { is_last: true, ..SweepPage::default() });
         }
         // A sweep relies only on rows that it finds. The shard verifies their segments before it removes them.

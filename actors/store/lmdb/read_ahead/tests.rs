@@ -1,9 +1,9 @@
 //! A real store whose file is not in the page cache. The kernel counts what the test's thread reads from the disk.
 
+use crate::Epoch;
 use crate::lmdb::{LmdbOptions, LmdbTree};
 use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
-use crate::{Epoch, LaneId};
 use rustix::fs::{Advice, fadvise};
 use std::fs::{self, File};
 use std::ops::Bound;
@@ -28,8 +28,7 @@ fn scattered(turn: u32) -> u32 {
 /// own, such as tmpfs.
 fn cold_tree(value_bytes: fn(u32) -> usize) -> Option<(LmdbTree, TempDir)> {
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let options =
-        LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } };
+    let options = LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1) };
     let tree = LmdbTree::open(dir.path(), &options).unwrap();
     let rows: Vec<_> = (0..ROWS).map(scattered).map(|row| (key(row), vec![7; value_bytes(row)])).collect();
     let change = |(key, value)| RowChange { keyspace: Keyspace::Items, key, value: Some(value) };

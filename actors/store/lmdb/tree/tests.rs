@@ -3,14 +3,13 @@
 use super::*;
 use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
-use crate::{LaneId, Position, Snapshot, Store, Write};
+use crate::{Position, Snapshot, Store, Write};
 use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 
 fn open(dir: &Path, epoch: u64) -> NodeStore {
-    let lane = LaneId { lane: 0, lanes: 1 };
-    let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(epoch), lane };
+    let options = LmdbOptions { map_size: 64 << 20, fresh_epoch: Epoch(epoch) };
     NodeStore::open(dir, &options, JournalOptions { bytes_max: 256 << 10, durability: Durability::Commit })
         .unwrap()
 }
@@ -72,7 +71,7 @@ fn a_store_that_is_killed_at_any_step_of_a_compaction_opens_with_all_that_it_hel
 }
 
 fn options() -> LmdbOptions {
-    LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1), lane: LaneId { lane: 0, lanes: 1 } }
+    LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1) }
 }
 
 /// Creates a store, overwrites one of its own metadata rows, and opens it again. A refusal must not change the file.

@@ -15,7 +15,7 @@ use crate::keyspace::{BUCKET, ItemIndex, PARTITIONS, shard_of};
 use crate::oracle::{History, Writes};
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::Item;
-use troupe_replication::index::lanes::{LaneIndexReader, LaneStep};
+use troupe_replication::index::local::{LocalIndexReader, LocalIndexStep};
 use troupe_replication::local_replica::{index_page, read_items};
 use troupe_replication::range_poll::PollVerdict;
 use troupe_replication::range_poll::sole::ChangesReader;
@@ -49,7 +49,7 @@ pub(crate) struct Stream {
 /// Where the pages come from.
 enum Source {
     Items(ItemsReader),
-    Index(LaneIndexReader),
+    Index(LocalIndexReader),
     Changes(Changes),
     Deletion(ItemsReader),
 }
@@ -85,7 +85,7 @@ impl Cluster {
             }
             Listing::Partitions => {
                 let range = KeyRange { descending: range.descending, ..KeyRange::all() };
-                (Source::Index(LaneIndexReader::new(1, &range, limit)), PageCheck::new(0, range, None, limit))
+                (Source::Index(LocalIndexReader::new(&range, limit)), PageCheck::new(0, range, None, limit))
             }
             Listing::Deletion => {
                 let source = Source::Deletion(deletion(range.clone()));
@@ -240,15 +240,15 @@ impl Source {
                 let mut rows = Vec::new();
                 let progress = loop {
                     match reader.proceed() {
-                        LaneStep::Ask { .. } if budget.is_spent() => break ReadProgress::More,
-                        LaneStep::Ask { source, range } => {
+                        LocalIndexStep::Ask(_) if budget.is_spent() => break ReadProgress::More,
+                        LocalIndexStep::Ask(range) => {
                             let rows_max = limits.index_rows_max;
                             let page = index_page(&snapshot, BUCKET, &range, rows_max, &mut budget);
-                            reader.page(source, page.expect("a store in memory can be read"));
+                            reader.page(page.expect("a store in memory can be read"));
                         }
-                        LaneStep::Emit(key, state) => rows.push((key, state.counters)),
-                        LaneStep::End(None) => break ReadProgress::End,
-                        LaneStep::End(Some(next)) => break ReadProgress::Limit(next),
+                        LocalIndexStep::Emit(key, state) => rows.push((key, state.counters)),
+                        LocalIndexStep::End(None) => break ReadProgress::End,
+                        LocalIndexStep::End(Some(next)) => break ReadProgress::Limit(next),
                     }
                 };
                 return PageContents::Partitions(rows, progress);

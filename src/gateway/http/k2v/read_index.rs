@@ -1,4 +1,4 @@
-//! ReadIndex: the partitions of a bucket with their counters, merged from all lanes or replicas in key order.
+//! ReadIndex: the partitions of a bucket with their counters, merged from the replicas in key order.
 
 use super::listing::{Listing, push_bounds, push_tail};
 use super::pages::{PageEnd, Pages, json_response};

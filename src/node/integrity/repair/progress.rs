@@ -10,7 +10,7 @@ pub(crate) enum RepairKind {
     Scrub,
     /// Corrects counters and digests.
     Recount,
-    /// Reclaims the free space in the stores' files.
+    /// Reclaims the free space in the store's file.
     Compact,
 }
 

@@ -1,11 +1,11 @@
-//! Lane throughput: durable puts per second by writes in flight and number of lanes.
+//! Lane throughput: durable puts per second by writes in flight.
 //!
-//! One lane commits all that is in flight as one group; two lanes commit half of it each, at the same time.
+//! The lane commits all that is in flight as one group.
 //!
 //! ```text
-//! cargo bench -p troupe-actors --bench lanes [-- FOLDER]
-//! cargo bench -p troupe-actors --bench lanes -- --sizes 10000,100000,1000000,10000000 [FOLDER]
-//! cargo bench -p troupe-actors --bench lanes -- --partitions 1000000 [FOLDER]
+//! cargo bench -p troupe-actors --bench lane [-- FOLDER]
+//! cargo bench -p troupe-actors --bench lane -- --sizes 10000,100000,1000000,10000000 [FOLDER]
+//! cargo bench -p troupe-actors --bench lane -- --partitions 1000000 [FOLDER]
 //! ```
 //!
 //! `--partitions` measures opening a store with this many partitions of one item each, which rebuilds the segment
@@ -22,14 +22,12 @@
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey, WriterId};
 use troupe_base::limits::JOURNAL_BYTES_MAX;
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_store::journalled::{Durability, LanesOptions};
+use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::range::KeyRange;
-use troupe_store::set::StoreSet;
 use troupe_store::{Epoch, Position, ScannedItem, Snapshot, Store, Write};
 
 const VALUE_BYTES: usize = 256;
@@ -49,29 +47,23 @@ fn now() -> Instant {
     Instant::now()
 }
 
-fn open(dir: &Path, lanes: u16) -> StoreSet {
-    let options = LanesOptions {
-        lanes_if_new: lanes,
+fn open(dir: &Path) -> NodeStore {
+    let options = StoreOptions {
         map_size: 8 << 30,
         durability: Durability::Commit,
         journal_bytes_max: JOURNAL_BYTES_MAX,
         fresh_epoch: Epoch(1),
     };
-    StoreSet::open_all(dir, &options).unwrap()
+    NodeStore::open_in(dir, &options).unwrap()
 }
 
-/// The `number`th item: its partition is in the lane asked for.
-fn put(number: u64, spread: Spread, set: &StoreSet, lane: usize) -> Write {
-    let name = |salt: u64| match spread {
-        Spread::Partitions => {
-            format!("partition-{}-{salt}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_000)
-        }
-        Spread::OnePartition => format!("partition-{salt}"),
+/// The `number`th item.
+fn put(number: u64, spread: Spread) -> Write {
+    let name = match spread {
+        Spread::Partitions => format!("partition-{}-0", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 10_000),
+        Spread::OnePartition => "partition-0".to_owned(),
     };
-    let partition = (0..)
-        .map(|salt| Partition::new(BUCKET, PartitionKey::new(&name(salt)).unwrap()))
-        .find(|partition| set.lane_of(partition.shard()) == lane)
-        .unwrap();
+    let partition = Partition::new(BUCKET, PartitionKey::new(&name).unwrap());
     let mut item = Item::empty();
     let value = Value::Bytes(vec![number as u8; VALUE_BYTES].into());
     item.write(
@@ -91,66 +83,57 @@ fn processor_seconds() -> f64 {
     fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<f64>().ok()).sum::<f64>() / 100.0
 }
 
-/// Returns puts per second, microseconds per commit, and processor microseconds per put, over all lanes.
-fn measure(dir: &Path, lanes: u16, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
+/// Returns puts per second, microseconds per commit, and processor microseconds per put.
+fn measure(dir: &Path, group: u64, spread: Spread, time: Duration) -> [f64; 3] {
     let dir = tempfile::tempdir_in(dir).unwrap();
-    let set = open(dir.path(), lanes);
+    let store = open(dir.path());
     let (started, processor_before) = (now(), processor_seconds());
     let groups = std::thread::scope(|scope| {
-        let threads = set.iter().enumerate().map(|(lane, store)| {
-            let (set, store) = (&set, Arc::clone(store));
-            scope.spawn(move || {
-                let mut groups = 0;
-                while groups == 0 || started.elapsed() < time {
-                    let numbers = groups * group..(groups + 1) * group;
-                    let writes: Vec<_> = numbers.map(|number| put(number, spread, set, lane)).collect();
-                    store.commit(&mut writes.iter()).unwrap();
-                    groups += 1;
-                }
-                groups
-            })
-        });
-        let threads: Vec<_> = threads.collect();
-        set.iter().for_each(|store| _ = scope.spawn(|| store.run_checkpoints().unwrap()));
-        let groups = threads.into_iter().map(|thread| thread.join().unwrap()).sum::<u64>();
-        set.iter().for_each(|store| store.stop_background());
+        scope.spawn(|| store.run_checkpoints().unwrap());
+        let mut groups = 0;
+        while groups == 0 || started.elapsed() < time {
+            let numbers = groups * group..(groups + 1) * group;
+            let writes: Vec<_> = numbers.map(|number| put(number, spread)).collect();
+            store.commit(&mut writes.iter()).unwrap();
+            groups += 1;
+        }
+        store.stop_background();
         groups
     });
     let seconds = started.elapsed().as_secs_f64();
-    set.iter().for_each(|store| store.checkpoint().unwrap());
+    store.checkpoint().unwrap();
     let processor_us = (processor_seconds() - processor_before) * 1e6;
     let puts = (groups * group) as f64;
-    [puts / seconds, seconds * f64::from(lanes) * 1e6 / groups as f64, processor_us / puts]
+    [puts / seconds, seconds * 1e6 / groups as f64, processor_us / puts]
 }
 
 /// Returns the MiB of journal replayed after a kill, and the milliseconds that opening takes.
 fn measure_recovery(dir: &Path) -> (u64, f64) {
     let dir = tempfile::tempdir_in(dir).unwrap();
-    let set = open(dir.path(), 1);
+    let store = open(dir.path());
     let mut groups = 0;
     let left = loop {
         let writes: Vec<_> =
-            (groups * 1024..(groups + 1) * 1024).map(|n| put(n, Spread::Partitions, &set, 0)).collect();
-        set.control().commit(&mut writes.iter()).unwrap();
+            (groups * 1024..(groups + 1) * 1024).map(|n| put(n, Spread::Partitions)).collect();
+        store.commit(&mut writes.iter()).unwrap();
         groups += 1;
-        let stats = set.control().journal_stats();
+        let stats = store.journal_stats();
         if stats.journal_bytes * 10 >= stats.journal_bytes_max * 9 {
             break stats.journal_bytes >> 20;
         }
     };
-    drop(set);
+    drop(store);
     let started = now();
-    let set = open(dir.path(), 1);
+    let store = open(dir.path());
     let took_ms = started.elapsed().as_secs_f64() * 1e3;
-    assert_eq!(set.control().last_commit().sequence, groups);
+    assert_eq!(store.last_commit().sequence, groups);
     (left, took_ms)
 }
 
 /// Grows one store to each of `sizes`, and prints what puts without order cost there.
 fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
     let dir = tempfile::tempdir_in(dir).unwrap();
-    let set = open(dir.path(), 1);
-    let store = set.control();
+    let store = open(dir.path());
     println!(
         "{:>10} {:>10} {:>12} {:>12} {:>12} {:>10}",
         "items", "puts/s", "p99.9 ms", "µs cpu/put", "file MiB", "plot"
@@ -159,7 +142,7 @@ fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
     let mut commit = |group: u64| {
         // Multiplying by an odd number scrambles the numbers without collisions.
         let numbers = (stored..stored + group).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16);
-        let writes: Vec<_> = numbers.map(|number| put(number, Spread::Partitions, &set, 0)).collect();
+        let writes: Vec<_> = numbers.map(|number| put(number, Spread::Partitions)).collect();
         let began = now();
         store.commit(&mut writes.iter()).unwrap();
         stored += group;
@@ -192,7 +175,7 @@ fn measure_sizes(dir: &Path, sizes: &[u64], time: Duration) {
 /// Makes a store of so many partitions, and prints how long it takes to open.
 fn measure_opening(dir: &Path, partitions: u64) {
     let dir = tempfile::tempdir_in(dir).unwrap();
-    let set = open(dir.path(), 1);
+    let store = open(dir.path());
     for group in 0..partitions.div_ceil(1024) {
         let writes: Vec<_> = (group * 1024..((group + 1) * 1024).min(partitions))
             .map(|number| {
@@ -204,23 +187,23 @@ fn measure_opening(dir: &Path, partitions: u64) {
                 Write::put_item(partition, sort_key, Position(number), &Item::empty(), &item)
             })
             .collect();
-        set.control().commit(&mut writes.iter()).unwrap();
+        store.commit(&mut writes.iter()).unwrap();
     }
-    set.close_clean().unwrap();
-    drop(set);
+    store.close_clean().unwrap();
+    drop(store);
     let started = now();
-    let set = open(dir.path(), 1);
+    let store = open(dir.path());
     let took_ms = started.elapsed().as_secs_f64() * 1e3;
-    assert_eq!(set.control().stats().unwrap().tree.partitions, partitions);
+    assert_eq!(store.stats().unwrap().tree.partitions, partitions);
     println!("opening with {partitions} partitions: {took_ms:.0} ms");
 }
 
 /// Nanoseconds of taking a snapshot, of reading an item in it, and of one item of a range of 100.
 fn measure_reads(dir: &Path) -> (f64, f64, f64) {
     let dir = tempfile::tempdir_in(dir).unwrap();
-    let set = open(dir.path(), 1);
-    let writes: Vec<_> = (0..10_000).map(|number| put(number, Spread::OnePartition, &set, 0)).collect();
-    set.control().commit(&mut writes.iter()).unwrap();
+    let store = open(dir.path());
+    let writes: Vec<_> = (0..10_000).map(|number| put(number, Spread::OnePartition)).collect();
+    store.commit(&mut writes.iter()).unwrap();
     let keys: Vec<_> = writes
         .iter()
         .filter_map(|write| match write {
@@ -238,10 +221,10 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
     let per = |started: Instant, count: usize| started.elapsed().as_nanos() as f64 / count as f64;
     let started = now();
     for _ in 0..100_000 {
-        drop(set.control().snapshot().unwrap());
+        drop(store.snapshot().unwrap());
     }
     let snapshot_ns = per(started, 100_000);
-    let snapshot = set.control().snapshot().unwrap();
+    let snapshot = store.snapshot().unwrap();
     let started = now();
     for _ in 0..10 {
         for key in &keys {
@@ -286,20 +269,14 @@ fn main() {
     if let Some(partitions) = partitions {
         return partitions.into_iter().for_each(|partitions| measure_opening(&folder, partitions));
     }
-    let heads = ["lanes", "in flight", "spread", "puts/s", "µs/commit", "µs cpu/put"];
-    let [lanes, in_flight, spread, per_second, commit, processor] = heads;
-    println!("{lanes:>6} {in_flight:>9} {spread:>14} {per_second:>12} {commit:>12} {processor:>12}");
+    let heads = ["in flight", "spread", "puts/s", "µs/commit", "µs cpu/put"];
+    let [in_flight, spread, per_second, commit, processor] = heads;
+    println!("{in_flight:>9} {spread:>14} {per_second:>12} {commit:>12} {processor:>12}");
     for spread in [Spread::Partitions, Spread::OnePartition] {
         for in_flight in [1, 16, 64, 256, 1024] {
-            for lanes in [1, 2] {
-                let group = (in_flight / u64::from(lanes)).max(1);
-                let [per_second, commit_us, processor_us] =
-                    measure(&folder, lanes, group, spread, time_or(1000));
-                let spread = format!("{spread:?}");
-                println!(
-                    "{lanes:>6} {in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}"
-                );
-            }
+            let [per_second, commit_us, processor_us] = measure(&folder, in_flight, spread, time_or(1000));
+            let spread = format!("{spread:?}");
+            println!("{in_flight:>9} {spread:>14} {per_second:>12.0} {commit_us:>12.0} {processor_us:>12.2}");
         }
     }
     let (snapshot_ns, item_ns, row_ns) = measure_reads(&folder);

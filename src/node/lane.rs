@@ -1,4 +1,4 @@
-//! The node's stores and the lanes that write to them.
+//! The node's store and the lane that writes to it.
 
 use super::{NodeError, vital};
 use actix::{Addr, Arbiter};
@@ -11,36 +11,31 @@ use troupe_base::blocking;
 use troupe_base::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
 use troupe_config::{self as config, Bytes, StoreConfig};
 use troupe_gateway::watchdog::Beats;
-use troupe_store::journalled::{Durability, LanesOptions, NodeStore};
+use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::{Drain, LaneActor, OnBroken};
-use troupe_store::set::StoreSet;
 use troupe_store::{CommitError, Epoch};
 
-/// The lanes of a new store. One commit at a time keeps groups large, and no benchmark has shown a gain from more.
-const LANES: u16 = 1;
-
-/// Every environment, and the writer of each.
-pub(super) struct Lanes {
-    pub(super) stores: StoreSet,
-    actors: Vec<Addr<LaneActor>>,
-    handles: Vec<LaneHandle>,
-    /// Each lane has its own thread, because commits block it.
-    arbiters: Vec<Arbiter>,
-    /// The threads that checkpoint each store's journal into its tree.
-    background: Vec<JoinHandle<()>>,
+/// The open store, and the threads that write to it.
+pub(super) struct Lane {
+    pub(super) store: Arc<NodeStore>,
+    pub(super) actor: Addr<LaneActor>,
+    pub(super) handle: LaneHandle,
+    /// The lane has its own thread, because commits block it.
+    arbiter: Arbiter,
+    /// The threads that checkpoint and sync the journal.
+    background: [JoinHandle<()>; 2],
 }
 
-impl Lanes {
-    /// Opens or creates every environment of the node in `home`, and starts their lanes.
+impl Lane {
+    /// Opens or creates the store of the node in `home`, and starts its lane.
     pub(super) fn open(
         home: &Path,
         config: &StoreConfig,
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
-    ) -> Result<Lanes, NodeError> {
-        let options = LanesOptions {
-            lanes_if_new: LANES,
+    ) -> Result<Lane, NodeError> {
+        let options = StoreOptions {
             map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
             durability: match config.durability {
                 config::DurabilitySetting::Commit => Durability::Commit,
@@ -49,60 +44,34 @@ impl Lanes {
             journal_bytes_max: JOURNAL_BYTES_MAX,
             fresh_epoch: Epoch(rand::rng().next_u64()),
         };
-        let stores = StoreSet::open_all(home, &options)?;
-        let arbiters = stores.iter().map(|_| vital::arbiter(beats, "lane")).collect::<Result<Vec<_>, _>>()?;
-        let start = |(store, arbiter): (&Arc<NodeStore>, &Arbiter)| {
-            LaneActor::start_on(&arbiter.handle(), Arc::clone(store) as _, on_broken())
-        };
-        let actors: Vec<_> = stores.iter().zip(&arbiters).map(start).collect();
-        let handles = actors.iter().map(|lane| LaneHandle::new(lane.clone().recipient())).collect();
-        let mut lanes = Lanes { stores, actors, handles, arbiters, background: Vec::new() };
-        for store in lanes.stores.iter() {
-            lanes.background.push(in_background(
-                "checkpoint",
-                store,
-                on_broken(),
-                NodeStore::run_checkpoints,
-            )?);
-            lanes.background.push(in_background("sync", store, on_broken(), NodeStore::run_syncs)?);
-        }
-        Ok(lanes)
-    }
-
-    /// Each lane's store and handle.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Arc<NodeStore>, &LaneHandle)> {
-        self.stores.iter().zip(&self.handles)
-    }
-
-    /// The lane that commits to [`StoreSet::control`].
-    pub(super) fn control(&self) -> LaneHandle {
-        self.handles[0].clone()
-    }
-
-    /// The lane actors.
-    pub(super) fn actors(&self) -> Vec<Addr<LaneActor>> {
-        self.actors.clone()
+        let store = Arc::new(NodeStore::open_in(home, &options)?);
+        let arbiter = vital::arbiter(beats, "lane")?;
+        let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
+        let handle = LaneHandle::new(actor.clone().recipient());
+        let background = [
+            in_background("checkpoint", &store, on_broken(), NodeStore::run_checkpoints)?,
+            in_background("sync", &store, on_broken(), NodeStore::run_syncs)?,
+        ];
+        Ok(Lane { store, actor, handle, arbiter, background })
     }
 
     /// Commits all queued batches.
     pub(super) async fn drain(&self) {
-        for lane in &self.actors {
-            // A lane that has ended has nothing queued.
-            let _ = lane.send(Drain).await;
-        }
+        // A lane that has ended has nothing queued.
+        let _ = self.actor.send(Drain).await;
     }
 
-    /// Commits all queued batches and stops the lanes. All writers must have stopped.
-    pub(super) async fn stop(self) -> StoreSet {
+    /// Commits all queued batches and stops the lane. All writers must have stopped.
+    pub(super) async fn stop(self) -> Arc<NodeStore> {
         self.drain().await;
-        stop_and_join(self.arbiters).await;
-        self.stores.iter().for_each(|store| store.stop_background());
+        stop_and_join(vec![self.arbiter]).await;
+        self.store.stop_background();
         let joined = blocking::run_or_inline(|| {
             // A thread that panicked has ended the process.
             self.background.into_iter().for_each(|thread| _ = thread.join());
         });
         let _ = joined.await;
-        self.stores
+        self.store
     }
 }
 
