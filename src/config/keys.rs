@@ -135,6 +135,9 @@ pub(super) fn is_section(name: &str) -> bool {
     KEYS.iter().any(|key| key.path.split_once('.').is_some_and(|(section, _)| section == name))
 }
 
+/// The keys of earlier builds, and why nothing replaces them.
+pub(super) const REMOVED: &[(&str, &str)] = &[("troupe.lanes", "a node has one store and one lane")];
+
 /// The known key or section that is most similar to `path`, if one is similar enough to suggest.
 ///
 /// Candidates are whole paths, so that a key written in the wrong section is found as well.

@@ -135,6 +135,9 @@ impl Settings {
     }
 
     fn set(&mut self, path: &str, value: &toml::Value, origin: Origin) -> Result<(), ConfigError> {
+        if let Some(&(key, reason)) = keys::REMOVED.iter().find(|(key, _)| *key == path) {
+            return Err(ConfigError::RemovedKey { key, origin, reason });
+        }
         let Some(key) = keys::find(path) else {
             return Err(ConfigError::UnknownKey {
                 key: path.to_owned(),

@@ -101,6 +101,14 @@ fn an_unknown_key_is_an_error_that_names_the_line_and_the_nearest_key() {
     check_error("[colours]\nsky = 1", "garage.toml:3: unknown key `colours`");
 }
 
+#[test]
+fn a_key_of_earlier_builds_is_refused_with_the_reason() {
+    check_error(
+        "[troupe]\nlanes = 2",
+        "garage.toml:4: `troupe.lanes` is no longer a setting, because a node has one store and one lane: remove it",
+    );
+}
+
 fn expected_peers() -> String {
     "garage.toml:3: `bootstrap_peers` must be a list of \"<node id>@<host>:<port>\" or \"<host>:<port>\""
         .to_owned()
