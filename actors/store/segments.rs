@@ -2,12 +2,12 @@
 
 use super::partition::{PartitionDelta, PartitionState};
 use super::rows::RowBounds;
-use super::summary::SummaryChange;
-use super::totals::BucketTotals;
+use super::totals::{BucketTotal, BucketTotals};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use troupe_base::ids::{PartitionHash, ShardIndex};
+use troupe_base::ids::{BucketId, PartitionHash, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -152,6 +152,19 @@ impl From<PartitionState> for SegmentSum {
 pub(crate) type ShardSegments = [SegmentSum; SHARD_SEGMENTS];
 
 const EMPTY: ShardSegments = [SegmentSum { rows: 0, digest: 0 }; SHARD_SEGMENTS];
+
+/// The final state of some sums.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SummaryChange {
+    pub(crate) segments: BTreeMap<Segment, SegmentSum>,
+    pub(crate) totals: BTreeMap<(BucketId, ShardIndex), BucketTotal>,
+}
+
+impl SummaryChange {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.segments.is_empty() && self.totals.is_empty()
+    }
+}
 
 /// By shard: its segments, if it has held rows.
 type SegmentsByShard = Vec<Option<Box<ShardSegments>>>;

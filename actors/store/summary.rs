@@ -13,19 +13,12 @@ use super::StoreError;
 use super::keys::{names, partitions, summary as layout};
 use super::partition::{PartitionDelta, PartitionState};
 use super::rows::{Keyspace, OwnedRow, RowView};
-use super::segments::{Segment, SegmentDigests, SegmentSum};
+use super::segments::{Segment, SegmentDigests, SegmentSum, SummaryChange};
 use super::totals::{BucketTotal, IndexChange};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
-use troupe_base::ids::{BucketId, Partition, ShardIndex};
+use troupe_base::ids::{Partition, ShardIndex};
 use troupe_base::limits::{SHARD_COUNT, SHARD_SEGMENTS};
-
-/// The final state of some sums.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct SummaryChange {
-    pub(crate) segments: BTreeMap<Segment, SegmentSum>,
-    pub(crate) totals: BTreeMap<(BucketId, ShardIndex), BucketTotal>,
-}
 
 impl SummaryChange {
     /// The combined change of these rows of records, oldest first.
@@ -39,10 +32,6 @@ impl SummaryChange {
                 .ok_or_else(|| StoreError::corrupt("journal", layout::CHANGE_KEY))?;
         }
         Ok(change)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.segments.is_empty() && self.totals.is_empty()
     }
 
     /// Sets the sums of a shard to zero, so that it can be counted anew.

@@ -13,8 +13,7 @@
 use super::shards;
 use crate::range::successor_of_prefix;
 use crate::rows::RowBounds;
-use crate::segments::{Segment, SegmentSum, ShardSegments};
-use crate::summary::SummaryChange;
+use crate::segments::{Segment, SegmentSum, ShardSegments, SummaryChange};
 use crate::totals::BucketTotal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
