@@ -1,40 +1,59 @@
-//! What background jobs share: their loop, their pacing, their progress and their cancellation.
+//! The runner of background jobs: their loop, their pacing, their progress and their cancellation.
+//!
+//! A job is a *pass*: a function that does some work, and returns the pause before its next call. [`repeat`] runs it. A
+//! pass that blocks for long does its work in [`blocking::run`](crate::blocking::run).
 //!
 //! | need | here |
 //! |---|---|
-//! | run passes | [`every`], or [`repeat`] if a pass chooses the pause after it |
-//! | leave time for clients | [`rest`] for a share of the time, [`Pace`] for a rate of bytes |
+//! | run passes | [`repeat`], or [`every`] if the pause is fixed |
+//! | leave time for clients | [`pause_for_share`] and [`pause_for_rate`]; within a pass, [`rest`] and [`Pace`] |
 //! | report to operators | [`Progress`] |
-//! | end with the node | a task ends with its thread's runtime; blocking work asks [`Stop`] |
+//! | end with the node | a job ends with its task; blocking work asks [`Stop`] |
 
 use crate::clock::monotonic_now;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 /// The longest sleep of a [`Pace`] between checks of whether its job was stopped.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Runs `pass` forever, with `pause` before each run.
-pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
-    loop {
-        sleep(pause).await;
-        pass().await;
-    }
-}
-
-/// Runs `pass` now, and again after the pause that it returns. `None` ends the job.
+/// Runs `pass` now, and again after the pause that it returns. `None` ends the job. Other tasks get a turn between two
+/// passes, also if the pause is zero.
 pub async fn repeat(mut pass: impl AsyncFnMut() -> Option<Duration>) {
     while let Some(pause) = pass().await {
-        sleep(pause).await;
+        // The timer would round a pause of zero up to its next millisecond.
+        if pause.is_zero() { yield_now().await } else { sleep(pause).await }
     }
 }
 
-/// Sleeps `factor` times as long as the work since `began` took.
+/// Repeats `pass` forever, with `pause` before each run.
+pub async fn every(pause: Duration, mut pass: impl AsyncFnMut()) {
+    sleep(pause).await;
+    repeat(async move || {
+        pass().await;
+        Some(pause)
+    })
+    .await;
+}
+
+/// A pause that is `factor` times as long as the work since `began` took.
+pub fn pause_for_share(began: Instant, factor: u32) -> Duration {
+    monotonic_now().saturating_duration_since(began) * factor
+}
+
+/// The time that `bytes` take at a rate. A rate of zero counts as one.
+pub fn pause_for_rate(bytes: u64, bytes_per_s: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_s.max(1))
+}
+
+/// Sleeps for [`pause_for_share`].
 pub async fn rest(began: Instant, factor: u32) {
-    sleep(monotonic_now().saturating_duration_since(began) * factor).await;
+    sleep(pause_for_share(began, factor)).await;
 }
 
 /// The counters of a job, which the job changes and reports read. Clones share them.
@@ -58,23 +77,36 @@ impl<T: Clone> Progress<T> {
     }
 }
 
-/// Whether the node has begun to stop. Clones share it.
+/// Whether a stop has begun. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Stop(Arc<AtomicBool>);
+pub struct Stop(Arc<StopInner>);
+
+#[derive(Debug, Default)]
+struct StopInner {
+    has_begun: AtomicBool,
+    waiters: watch::Sender<bool>,
+}
 
 impl Stop {
-    /// Asks the jobs to end at their next step.
+    /// Asks the work to end at its next step.
     pub fn begin(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.has_begun.store(true, Ordering::Relaxed);
+        self.0.waiters.send_replace(true);
     }
 
-    /// Whether [`Stop::begin`] was called.
+    /// Whether [`Stop::begin`] was called. It takes no lock, so every request may ask.
     pub fn has_begun(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.has_begun.load(Ordering::Relaxed)
+    }
+
+    /// Returns once the stop has begun.
+    pub async fn wait(&self) {
+        // The channel stays open, because `self` holds its sender.
+        let _ = self.0.waiters.subscribe().wait_for(|has_begun| *has_begun).await;
     }
 }
 
-/// The rate limit of a job that has a thread of its own: the bytes read in the current period, and its start.
+/// The rate limit within a pass that blocks: the bytes read in the current period, and its start.
 pub struct Pace {
     began: Instant,
     bytes: u64,
@@ -96,8 +128,7 @@ impl Pace {
     ) -> ControlFlow<()> {
         self.bytes += bytes as u64;
         loop {
-            let cost = Duration::from_micros(self.bytes.saturating_mul(1_000_000) / bytes_per_s().max(1));
-            let owed = cost.saturating_sub(self.began.elapsed());
+            let owed = pause_for_rate(self.bytes, bytes_per_s()).saturating_sub(self.began.elapsed());
             // Very short sleeps would overshoot.
             if owed < PAUSE_MAX / 10 {
                 return ControlFlow::Continue(());
@@ -116,6 +147,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use std::cell::Cell;
 
     #[tokio::test(start_paused = true)]
@@ -128,6 +160,26 @@ mod tests {
         })
         .await;
         assert_eq!(ran_at_s, [0, 5, 7]);
+    }
+
+    #[tokio::test]
+    async fn a_job_without_pauses_gives_other_tasks_a_turn_after_each_pass() {
+        let mut passes = 0;
+        let job = repeat(async || {
+            passes += 1;
+            (passes < 3).then_some(Duration::ZERO)
+        });
+        assert_eq!(job.now_or_never(), None);
+        assert_eq!(passes, 1);
+    }
+
+    #[test]
+    fn a_stop_ends_earlier_and_later_waits() {
+        let stop = Stop::default();
+        let mut earlier = Box::pin(stop.wait());
+        assert_eq!(earlier.as_mut().now_or_never(), None);
+        stop.clone().begin();
+        assert_eq!((earlier.now_or_never(), stop.wait().now_or_never()), (Some(()), Some(())));
     }
 
     #[test]

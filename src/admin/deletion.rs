@@ -6,8 +6,9 @@ use super::error::AdminError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use troupe_base::ids::BucketId;
+use troupe_base::job;
 use troupe_control::{Command, Control, ControlError, Stamp};
 
 /// How often a node checks for closed buckets.
@@ -40,18 +41,16 @@ pub(super) async fn finish_deletion(
 
 /// Finishes the deletions that other nodes abandoned. Runs forever.
 pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView>) {
-    let mut checks = interval(CHECK_INTERVAL);
-    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();
-    loop {
-        let now = checks.tick().await;
+    job::every(CHECK_INTERVAL, async move || {
+        let now = Instant::now();
         let snapshot = control.snapshot();
         let buckets = snapshot.buckets().into_iter();
         let present = buckets.filter_map(|bucket| Some((bucket.id, bucket.closed?)));
         closed = present.map(|key| (key, closed.get(&key).copied().unwrap_or(now))).collect();
         drop(snapshot);
         let left = closed.iter().find(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
-        let Some((id, _)) = left.map(|(key, _)| *key) else { continue };
+        let Some((id, _)) = left.map(|(key, _)| *key) else { return };
         match finish_deletion(&control, view.as_ref(), id).await {
             Ok(true) => log::info!("the interrupted deletion of bucket {id} is finished"),
             Ok(false) => {
@@ -62,7 +61,7 @@ pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView
             }
             Err(error) => {
                 log::warn!("the interrupted deletion of bucket {id} cannot be finished yet: {error}");
-            }
-        }
-    }
+}
+}
+}).await;
 }

@@ -264,7 +264,6 @@ impl BackupsInner {
         let mut abort_reason = None;
         let mut began = Instant::now();
         let copied = self.store.copy_to(partial, &mut |bytes| {
-            let took = began.elapsed();
             self.progress.lock().copied_bytes += bytes as u64;
             if self.stop.has_begun() {
                 abort_reason = Some(SnapshotError::Stopping);
@@ -277,7 +276,7 @@ impl BackupsInner {
                 return ControlFlow::Break(());
             }
             // Leave half of the disk's time to writers.
-            std::thread::sleep(took);
+            std::thread::sleep(job::pause_for_share(began, 1));
             began = Instant::now();
             ControlFlow::Continue(())
         });

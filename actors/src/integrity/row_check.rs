@@ -1,10 +1,9 @@
 //! Runs the row check in the background after a start, for the segments that no request uses and for the index.
 
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::job;
 use troupe_base::limits::{ROW_CHECK_BYTES_PER_S, ROW_CHECK_PAUSE_FACTOR};
 use troupe_control::Control;
 use troupe_shard::{HasPeers, Shards};
@@ -20,12 +19,16 @@ pub(crate) async fn verify_all_shards(shards: Shards) {
     let stored = ShardIndex::all().filter(|shard| shards.store().digests().holds_any(*shard));
     for shard in stored.collect::<Vec<_>>() {
         let mut left = SegmentSet::ALL;
-        while !left.is_empty() {
+        job::repeat(async || {
+            if left.is_empty() {
+                return None;
+            }
             let began = monotonic_now();
             let findings = shards.verify_some_rows(shard, left).await;
             left = left.without(findings.checked);
-            let at_rate = Duration::from_secs_f64(findings.bytes as f64 / ROW_CHECK_BYTES_PER_S as f64);
-            sleep(at_rate.max(began.elapsed() * ROW_CHECK_PAUSE_FACTOR)).await;
-        }
+            let at_rate = job::pause_for_rate(findings.bytes as u64, ROW_CHECK_BYTES_PER_S);
+            Some(at_rate.max(job::pause_for_share(began, ROW_CHECK_PAUSE_FACTOR)))
+        })
+        .await;
     }
 }

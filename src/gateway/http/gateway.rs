@@ -49,6 +49,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::Partition;
+use troupe_base::job::Stop;
 use troupe_base::limits::SORT_KEY_BYTES_MAX;
 use troupe_base::request_timing::set_current_key;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
@@ -61,6 +62,8 @@ const ECHO_HEADER: HeaderName = HeaderName::from_static("x-troupe-echo");
 pub(crate) struct Gateway {
     /// What the calls are served with.
     pub(crate) service: Service,
+    /// Once it has begun, answers ask their clients to close the connection.
+    pub(crate) leaving: Stop,
     /// Where operations are counted for `troupe top`.
     pub(crate) top: Arc<Top>,
     /// Where 403s are counted.

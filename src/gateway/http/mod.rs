@@ -19,7 +19,6 @@ mod response_budget;
 mod route;
 pub mod server;
 pub mod sigv4;
-mod stop;
 mod words;
 
 pub use error::ApiError;

@@ -5,7 +5,6 @@ use super::k2v::Service;
 use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
 use super::request_log::{self, SlowLog};
 use super::sigv4::VerifierConfig;
-use super::stop::{StopSignal, stop_signal};
 use crate::budget::Budgets;
 use crate::edge::{self, AcceptGate, BoundSocket, Capacity, Certificate, Listener};
 use crate::metrics::{CallMetrics, Top};
@@ -19,6 +18,7 @@ use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::clock::monotonic_now;
+use troupe_base::job::Stop;
 use troupe_base::request_timing::RequestTiming;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
@@ -55,10 +55,15 @@ pub struct K2vServer {
     pub stop: K2vStop,
 }
 
-/// Stops the K2V server.
+/// Stops the K2V server in two steps.
+///
+/// First the node drains: each response carries `Connection: close`, so a client that sends one request after another
+/// disconnects by itself. Closing its connection instead could cross a request in flight, whose outcome the client
+/// would never learn. Then the node stops: polls are answered, and the remaining connections are closed.
 pub struct K2vStop {
     handle: ServerHandle,
-    signal: StopSignal,
+    leaving: Stop,
+    stopping: Stop,
     capacity: Arc<Capacity>,
     gate: AcceptGate,
 }
@@ -72,7 +77,7 @@ impl K2vStop {
         self.handle.pause().await;
         tokio::time::sleep(ACCEPT_PAUSED).await;
         self.gate.close();
-        self.signal.leave();
+        self.leaving.begin();
         if self.capacity.is_in_use() {
             tokio::time::sleep(LEAVE).await;
         }
@@ -80,7 +85,8 @@ impl K2vStop {
 
     /// Accepts nothing more, answers waiting polls with 304, ends event streams, and gives the rest time to finish.
     pub async fn stop(&self) {
-        self.signal.stop();
+        self.leaving.begin();
+        self.stopping.begin();
         self.handle.stop(true).await;
     }
 }
@@ -90,17 +96,18 @@ impl K2vStop {
 /// # Errors
 /// The address cannot be bound.
 pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K2vServer> {
-    let (signal, stopping) = stop_signal();
+    let (leaving, stopping) = (Stop::default(), Stop::default());
     let budgets = Budgets::default();
     let gateway = Gateway {
         service: Service {
             replicas: parts.replicas,
             value_bytes_max: config.requests.value_bytes_max,
             control: parts.control,
-            stopping,
+            stopping: stopping.clone(),
             answers: budgets.answers,
             requests: Arc::clone(&budgets.requests),
         },
+        leaving: leaving.clone(),
         top: parts.top,
         denials: Arc::clone(&parts.metrics.denials),
         activity: Arc::clone(&parts.metrics.activity),
@@ -145,7 +152,8 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         beats: parts.beats,
     };
     let server = edge::serve(listener, app, judge)?;
-    let stop = K2vStop { handle: server.handle(), signal, capacity: parts.capacity, gate: closing };
+    let stop =
+        K2vStop { handle: server.handle(), leaving, stopping, capacity: parts.capacity, gate: closing };
     Ok(K2vServer { addrs, server, gate, stop })
 }
 
@@ -160,7 +168,7 @@ async fn serve(
     let ServedRequest { mut response, asked, refusal, is_poll, partition } =
         timing.scope(gateway.serve(&mut request)).await;
     drop(in_flight);
-    if gateway.service.stopping.has_begun() {
+    if gateway.leaving.has_begun() {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
     let took = started.elapsed();

@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use troupe_admin::model::{RepairType, ScrubCommand};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
-use troupe_base::job::{Pace, Progress, Stop};
+use troupe_base::job::{self, Pace, Progress, Stop};
 use troupe_base::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
-use troupe_base::whole_file;
+use troupe_base::{blocking, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_shard::Shards;
@@ -151,12 +151,21 @@ impl Repairs {
             progress.run += 1;
             progress.run
         };
-        // A repair reads the whole store and sleeps, so it has its own thread. A panic there does not end the node.
-        let thread = std::thread::Builder::new().name("repair".to_owned());
-        if let Err(error) = thread.spawn(move || RepairRun::new(&shared, run).go_on()) {
-            let mut progress = self.0.progress.lock();
-            (progress.state, progress.failure) = (RepairState::Paused, Some(error.to_string()));
-        }
+        let mut copied = 0;
+        self.0.parts.runtime.spawn(job::repeat(async move || {
+            let inner = Arc::clone(&shared);
+            match blocking::run(move || RepairRun { copied, ..RepairRun::new(&inner, run) }.pass()).await {
+                Ok(so_far) => copied = so_far?,
+                Err(error) => {
+                    let mut progress = shared.progress.lock();
+                    if progress.run == run && progress.state == RepairState::Running {
+                        (progress.state, progress.failure) = (RepairState::Paused, Some(error.to_string()));
+                    }
+                    return None;
+                }
+            }
+            Some(Duration::ZERO)
+        }));
     }
 }
 
@@ -189,8 +198,9 @@ impl RepairRun<'_> {
         RepairRun { shared, run, copied: 0, pace: Pace::default(), marked_incomplete: None }
     }
 
-    fn go_on(mut self) {
-        let mut saved = Instant::now();
+    /// Works for [`SAVE_INTERVAL`] and saves the progress. Returns `copied` for the next pass, or `None` if the run ends.
+    fn pass(mut self) -> Option<u64> {
+        let began = Instant::now();
         while self.is_wanted() {
             let (done, kind) = {
                 let progress = self.shared.progress.lock();
@@ -202,12 +212,12 @@ impl RepairRun<'_> {
             };
             let mut progress = self.shared.progress.lock();
             if progress.run != self.run || progress.state != RepairState::Running {
-                return;
+                return None;
             }
             match outcome {
                 Some(Ok(ControlFlow::Continue(done))) => progress.shards = done,
                 // The node is stopping. The next start resumes the repair.
-                Some(Ok(ControlFlow::Break(()))) => return,
+                Some(Ok(ControlFlow::Break(()))) => return None,
                 Some(Err(error)) => {
                     log::error!("the {kind} ended early: {error}");
                     (progress.state, progress.failure) = (RepairState::Idle, Some(error));
@@ -227,11 +237,12 @@ impl RepairRun<'_> {
             let is_over = progress.state == RepairState::Idle;
             let text = progress.to_text();
             drop(progress);
-            if is_over || saved.elapsed() >= SAVE_INTERVAL {
+            if is_over || began.elapsed() >= SAVE_INTERVAL {
                 self.shared.save(&text);
-                saved = Instant::now();
+                return (!is_over).then_some(self.copied);
             }
         }
+        None
     }
 
     fn is_wanted(&self) -> bool {

@@ -4,7 +4,6 @@ use super::{DuePage, ExpiryPass};
 use actix::ArbiterHandle;
 use futures_util::future::join_all;
 use std::time::Duration;
-use tokio::time::sleep;
 use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
@@ -46,10 +45,9 @@ pub fn start(
 }
 
 async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
-    let second = || shards.time().read().deletes_upto.0 / 1000;
     let new_counts = || (ExpiryPass::new(WallMs(0)), monotonic_now());
     let ((mut counts, mut counted_since), mut is_failing) = (new_counts(), false);
-    loop {
+    job::repeat(async move || {
         let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
         // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
         let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
@@ -66,10 +64,11 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         if !is_failing {
             progress.lock().lag_ms = 0;
         }
-        if is_failing || second() == upto.0 / 1000 {
-            sleep(Duration::from_millis(1000 - shards.time().read().deletes_upto.0 % 1000)).await;
-        }
-    }
+        let after_ms = shards.time().read().deletes_upto.0;
+        let is_behind = !is_failing && after_ms / 1000 != upto.0 / 1000;
+        Some(Duration::from_millis(if is_behind { 0 } else { 1000 - after_ms % 1000 }))
+    })
+    .await;
 }
 
 /// One pass over the store, whose totals leave out the rows that `counting` has passed. Returns the last error, if

@@ -3,26 +3,23 @@
 use super::core::rows_of;
 use std::time::Duration;
 use troupe_base::ids::ShardIndex;
+use troupe_base::job;
 use troupe_base::limits::ENTROPY_RETRY_MS;
 use troupe_shard::{Removal, Shards, Transition};
 
 /// Removes every row of a shard, in batches, and its clock last.
 pub(crate) async fn remove(shards: Shards, shard: ShardIndex) {
-    let retry = Duration::from_millis(ENTROPY_RETRY_MS);
     // The shard has stopped. The removal resumes after the next start.
     if shards.transition(shard, Transition::Dropped).await.is_err() {
         return std::future::pending().await;
     }
-    // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
-    while let Err(error) = shards.remove(shard, Removal::Dropped, Vec::new()).await {
-        log::warn!("shard {shard}: cannot remove its rows, retrying: {}", error.with_source());
-        tokio::time::sleep(retry).await;
-    }
-    loop {
-        let page = rows_of(&shards, shard);
+    let mut is_drained = false;
+    job::repeat(async move || {
+        // An empty removal waits for all staged writes to commit. Otherwise the scan would miss their rows.
+        let page = if is_drained { rows_of(&shards, shard) } else { Ok(Vec::new()) };
         let outcome = match page {
-            Ok(page) if page.is_empty() => match shards.finish_removal(shard).await {
-                Ok(()) => return,
+            Ok(page) if is_drained && page.is_empty() => match shards.finish_removal(shard).await {
+                Ok(()) => return None,
                 Err(_) => return std::future::pending().await,
             },
             Ok(page) => {
@@ -32,7 +29,10 @@ pub(crate) async fn remove(shards: Shards, shard: ShardIndex) {
         };
         if let Err(error) = outcome {
             log::warn!("shard {shard}: cannot remove its rows, retrying: {error}");
-            tokio::time::sleep(retry).await;
+            return Some(Duration::from_millis(ENTROPY_RETRY_MS));
         }
-    }
+        is_drained = true;
+        Some(Duration::ZERO)
+    })
+    .await;
 }

@@ -4,10 +4,10 @@ use super::service::{Admitted, Service};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::limits::{POLL_TIMEOUT_S_DEFAULT, POLL_TIMEOUT_S_MAX, POLL_TIMEOUT_S_MIN};
-use crate::http::stop::Stopping;
 use actix_web::HttpResponse;
 use std::time::Duration;
 use troupe_base::ids::NodeId;
+use troupe_base::job::Stop;
 use troupe_causality::Expiry;
 use troupe_control::Control;
 use troupe_replication::Replicas;
@@ -28,7 +28,7 @@ pub(super) struct PollTerms {
     grant: Grant,
     replicas: Replicas,
     control: Control,
-    stopping: Stopping,
+    stopping: Stop,
 }
 
 impl PollTerms {

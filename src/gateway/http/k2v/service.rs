@@ -9,7 +9,6 @@ use crate::http::grant::Grant;
 use crate::http::query::Query;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::route::Target;
-use crate::http::stop::Stopping;
 use crate::http::words::NON_MONOTONIC_HEADER;
 use crate::metrics::Top;
 use actix_web::http::StatusCode;
@@ -20,6 +19,7 @@ use futures_util::future::LocalBoxFuture;
 use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
+use troupe_base::job::Stop;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_replication::Replicas;
@@ -38,7 +38,7 @@ pub(crate) struct Service {
     /// Buckets, keys, permissions, layout.
     pub(crate) control: Control,
     /// Whether polls should give up.
-    pub(crate) stopping: Stopping,
+    pub(crate) stopping: Stop,
     /// Memory for answers.
     pub(crate) answers: Arc<Budget>,
     /// Memory for requests.

@@ -7,7 +7,6 @@ use crate::http::grant::{Grant, Requester};
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
 use crate::http::sigv4::{Authenticated, PayloadCheck};
-use crate::http::stop::{StopSignal, stop_signal};
 use crate::metrics::Top;
 use actix::Arbiter;
 use actix_web::HttpResponse;
@@ -22,6 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::job::Stop;
 use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT};
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
@@ -48,7 +48,6 @@ type Answer = LocalBoxFuture<'static, Result<HttpResponse, ApiError>>;
 /// A node with the bucket `app`, whose partition `p` has items.
 struct Scene {
     service: Service,
-    _running: StopSignal,
 }
 
 impl Scene {
@@ -73,10 +72,10 @@ impl Scene {
         let source = control.clone();
         let (replicas, _) =
             Replicas::new(NODE, shards, peers, Arc::new(move || source.snapshot().layout.clone()));
-        let ((running, stopping), Budgets { requests, answers }) = (stop_signal(), Budgets::default());
+        let (stopping, Budgets { requests, answers }) = (Stop::default(), Budgets::default());
         let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
         let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
-        let scene = Scene { service, _running: running };
+        let scene = Scene { service };
         let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
         scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
         scene

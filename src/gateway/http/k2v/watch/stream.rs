@@ -12,7 +12,6 @@ use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::response_budget::ResponseBudget;
-use crate::http::stop::Stopping;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -20,6 +19,7 @@ use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout_at};
+use troupe_base::job::Stop;
 use troupe_control::Control;
 use troupe_replication::ReadError;
 use troupe_replication::feed::{Feed, FeedEvent};
@@ -87,7 +87,7 @@ struct EventStream<R: Render> {
     memory: ResponseBudget,
     grant: Grant,
     control: Control,
-    stopping: Stopping,
+    stopping: Stop,
     region: String,
     raw_path: String,
 }
@@ -107,7 +107,7 @@ impl<R: Render> EventStream<R> {
         if self.state == State::Over {
             return None;
         }
-        let (mut out, mut stopping) = (Vec::new(), self.stopping.clone());
+        let (mut out, stopping) = (Vec::new(), self.stopping.clone());
         let filled = tokio::select! {
             biased;
             () = stopping.wait() => return None,
