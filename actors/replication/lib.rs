@@ -16,6 +16,7 @@
 //! | `bucket_watch` | names the items that change in a whole bucket |
 //! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
 //! | [`anti_entropy`] | makes replicas equal again in the background |
+//! | `batch_gate` | holds back the batches of a bucket while a backup reads its last changes |
 //! | `totals` | sums what a bucket holds, at one replica of each shard |
 //! | `repair` | sends a merged state to a stale replica, or replaces a damaged row |
 //!
@@ -24,6 +25,7 @@
 //! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
 pub mod anti_entropy;
+mod batch_gate;
 mod bucket_watch;
 mod calls;
 pub mod conditional;
@@ -49,6 +51,8 @@ mod tests;
 mod totals;
 pub mod write;
 
+pub use batch_gate::{BATCH_HOLD, RunningBatch};
+pub use bucket_watch::shell::LoggedChanges;
 pub use error::ReadError;
 pub use repair::damaged_row::ReplaceRowError;
 pub use replicas::Replicas;

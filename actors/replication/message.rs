@@ -184,6 +184,15 @@ pub enum Message<'a> {
         /// The shards to count. Each shard is counted at one node only.
         shards: Box<ShardSet>,
     },
+    /// Begins or ends a hold of a bucket's batches. Answered by whether that succeeded, a `bool`.
+    HoldBatches {
+        /// The bucket.
+        bucket: BucketId,
+        /// Names the hold: a random number.
+        hold: u64,
+        /// Whether it begins.
+        is_held: bool,
+    },
 }
 
 /// The form of a page's items.
@@ -302,6 +311,7 @@ impl<'a> Message<'a> {
             | Message::Signal { .. }
             | Message::ChangeLog { .. }
             | Message::BucketTotals { .. }
+            | Message::HoldBatches { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -353,6 +363,7 @@ impl<'a> Message<'a> {
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }
             | Message::BucketTotals { .. }
+            | Message::HoldBatches { .. }
             | Message::Signal { .. } => Ok(()),
         }
     }

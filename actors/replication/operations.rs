@@ -1,5 +1,6 @@
 //! What the operations keep between requests.
 
+use super::batch_gate::BatchGate;
 use super::bucket_watch::shell::WatchedBuckets;
 use super::conditional::shell::LeaderQueues;
 use super::router::Router;
@@ -13,12 +14,13 @@ pub(super) struct Operations {
     pub(super) leader_queues: LeaderQueues,
     pub(super) claims: Claims,
     pub(super) watched_buckets: WatchedBuckets,
+    pub(super) batch_gate: Arc<BatchGate>,
 }
 
 impl Operations {
     pub(super) fn new(router: Arc<Router>) -> Operations {
-        let (leader_queues, claims, watched_buckets) = Default::default();
-        Operations { router, leader_queues, claims, watched_buckets }
+        let (leader_queues, claims, watched_buckets, batch_gate) = Default::default();
+        Operations { router, leader_queues, claims, watched_buckets, batch_gate }
     }
 
     pub(super) fn writer(&self) -> Writer<'_> {

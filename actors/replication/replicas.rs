@@ -1,6 +1,7 @@
 //! The entry point for all reads and writes.
 
-use super::bucket_watch::shell::BucketWatch;
+use super::batch_gate::RunningBatch;
+use super::bucket_watch::shell::{BucketWatch, LoggedChanges};
 use super::conditional::shell::finish_idle_proposals;
 use super::error::ReadError;
 use super::index::shell::IndexPages;
@@ -255,6 +256,58 @@ impl Replicas {
         keys: &BTreeSet<SortKey>,
     ) -> Result<RangeChanges, ReadError> {
         RangeChanges::of_keys(Arc::clone(self.router()), partition.clone(), keys)
+    }
+
+    /// What has changed in a bucket since `positions`, up to about `bytes_max` of keys. Unlike a feed, it costs writers no
+    /// message between two calls.
+    ///
+    /// # Errors
+    /// [`ReadError::Unavailable`].
+    pub async fn logged_changes(
+        &self,
+        bucket: BucketId,
+        positions: &[LogPosition],
+        bytes_max: usize,
+    ) -> Result<LoggedChanges, ReadError> {
+        self.watch_bucket(bucket, String::new(), positions).collect(bytes_max).await
+    }
+
+    /// Reads a page of the items that [`Replicas::logged_changes`] has named, at every replica: a quorum may still lack the
+    /// commit that one of them has logged. Adds the replicas that did not answer to `unread`.
+    ///
+    /// # Errors
+    /// As [`Replicas::read_range`].
+    pub async fn read_logged(
+        &self,
+        partition: &Partition,
+        reader: &mut ItemsReader,
+        limits: PageLimits,
+        unread: &mut BTreeSet<NodeId>,
+        emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+    ) -> Result<ReadProgress, ReadError> {
+        range_read::shell::read_logged(self.router(), partition, reader, limits, unread, emit).await
+    }
+
+    /// Call it before writes that a backup must hold together, and keep the result until they are acknowledged. It waits
+    /// while the bucket's batches are held, at most for [`crate::BATCH_HOLD`].
+    pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
+        self.operations.batch_gate.enter(bucket).await
+    }
+
+    /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns whether the running ones have
+    /// ended. `hold` is a random number. Release it also after a failure.
+    pub async fn hold_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
+        self.operations.batch_gate.set_at(self.router(), nodes, bucket, hold, true).await
+    }
+
+    /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached.
+    pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
+        self.operations.batch_gate.set_at(self.router(), nodes, bucket, hold, false).await
+    }
+
+    /// Whether requests are sent to this node at present.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        !self.router().nearest(&[node]).is_empty()
     }
 
     /// Replaces this node's row of an item, if it is damaged, by the merged states of all other replicas.

@@ -188,6 +188,9 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
+            Message::HoldBatches { bucket, hold, is_held } => {
+                Ok(encode(&self.operations.batch_gate.set(bucket, hold, is_held).await))
+            }
             Message::Take(call, take) => {
                 let query = take.open().map_err(malformed)?;
                 let taken =

@@ -19,7 +19,7 @@ pub(super) struct AdminCall {
     /// The name of the call.
     pub(super) endpoint: &'static str,
     query: BTreeMap<String, String>,
-    body: Bytes,
+    pub(super) body: Bytes,
     pub(super) caller: Caller,
     pub(super) now: WallMs,
 }

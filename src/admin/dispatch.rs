@@ -5,7 +5,7 @@ use super::call::AdminCall;
 use super::endpoint::Endpoint;
 use super::error::{AdminError, AdminResult};
 use super::handlers;
-use super::limits::{BODY_BYTES_MAX, BODY_TIMEOUT};
+use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
@@ -44,7 +44,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
     let (endpoint, caller) = check()?;
     claim_slot(request, admin, endpoint, &caller)?;
-    let body = read_body(payload, &caller).await?;
+    let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
     let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string())
@@ -109,14 +109,18 @@ fn claim_slot(
 }
 
 /// Reads the body. Calls that need no token take no body and do not wait for one.
-async fn read_body(payload: web::Payload, caller: &Caller) -> Result<web::Bytes, AdminError> {
+async fn read_body(
+    payload: web::Payload,
+    caller: &Caller,
+    bytes_max: usize,
+) -> Result<web::Bytes, AdminError> {
     if *caller == Caller::Reader {
         return Ok(web::Bytes::new());
     }
-    match tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(BODY_BYTES_MAX)).await {
+    match tokio::time::timeout(BODY_TIMEOUT, payload.to_bytes_limited(bytes_max)).await {
         Ok(Ok(Ok(body))) => Ok(body),
         Ok(Ok(Err(error))) => Err(AdminError::Body(error.to_string())),
-        Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {BODY_BYTES_MAX} bytes"))),
+        Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {bytes_max} bytes"))),
         Err(_) => Err(AdminError::BodyTimeout),
     }
 }

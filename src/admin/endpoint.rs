@@ -5,6 +5,7 @@ use super::Admin;
 use super::access::Audience;
 use super::call::AdminCall;
 use super::error::{AdminError, AdminResult};
+use super::limits::BODY_BYTES_MAX;
 use actix_web::http::Method;
 use futures_util::future::LocalBoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
@@ -27,6 +28,7 @@ pub struct Endpoint {
     /// The parameters of its query string.
     pub parameters: Vec<Parameter>,
     pub(super) request_body: Option<RequestBody>,
+    pub(super) body_bytes_max: usize,
     pub(super) response: SuccessResponse,
     pub(super) handler: Box<dyn Handler>,
 }
@@ -52,7 +54,8 @@ pub(super) struct RequestBody {
 pub(super) enum SuccessResponse {
     Json(SchemaOf),
     Text,
-    Tar,
+    /// Bytes of this media type.
+    Binary(&'static str),
     /// The call always fails, for this reason.
     NotOffered(&'static str),
 }
@@ -85,6 +88,7 @@ impl Endpoint {
             summary,
             parameters: Vec::new(),
             request_body: None,
+            body_bytes_max: BODY_BYTES_MAX,
             response: SuccessResponse::Json(SchemaGenerator::subschema_for::<T>),
             handler: Box::new(handler),
         }

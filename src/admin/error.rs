@@ -3,6 +3,7 @@ use super::model::ErrorBody;
 use super::node_view::UsageError;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
+use troupe_backup::BackupError;
 use troupe_base::blocking::BlockingError;
 use troupe_base::ids::BucketId;
 use troupe_control::{ControlError, NameError};
@@ -14,6 +15,8 @@ use troupe_store::StoreError;
 pub(super) enum AdminError {
     #[error(transparent)]
     Control(#[from] ControlError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     #[error(transparent)]
     Name(#[from] NameError),
     #[error("the body is not valid JSON for this call: {0}")]
@@ -98,6 +101,10 @@ impl AdminError {
         let bad_request = (StatusCode::BAD_REQUEST, "InvalidRequest");
         match self {
             AdminError::Control(error) => control_kind(error),
+            AdminError::Backup(BackupError::Unavailable(_)) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
+            }
+            AdminError::Backup(_) => bad_request,
             AdminError::Name(NameError::Alias) => (StatusCode::BAD_REQUEST, "InvalidBucketName"),
             AdminError::Name(
                 NameError::KeyId | NameError::SecretKey | NameError::AdminTokenId | NameError::FreeText,

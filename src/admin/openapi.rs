@@ -73,8 +73,8 @@ fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
             let content = json!({ "text/plain": { "schema": { "type": "string" } } });
             ("200", json!({ "description": "Yes", "content": content }))
         }
-        SuccessResponse::Tar => {
-            ("200", json!({ "description": "Done", "content": { "application/x-tar": {} } }))
+        SuccessResponse::Binary(media_type) => {
+            ("200", json!({ "description": "Done", "content": { media_type: {} } }))
         }
         SuccessResponse::NotOffered(reason) => ("501", json!({ "description": reason })),
     };

@@ -1,1 +1,50 @@
-//! Backups of a cluster.
+//! Backups of a whole cluster, in a folder or an S3 store. `docs/design/backups.md` explains the design.
+//!
+//! ```text
+//!             ┌─ capture ─▶┐
+//! cluster ────┤            ├──── repository ◀── verify, prune
+//!             └◀─ restore ─┘
+//! ```
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `cluster` | the requests by which a backup reads and writes a cluster, and the node's side of them |
+//! | `repository` | objects, their names and formats, encryption, and the leases that keep a prune from a running backup |
+//! | `capture` | scans buckets, follows their changes, and writes manifests |
+//! | `continuous` | lets one node at a time capture without an end |
+//! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
+//! | `verify`, `prune` | work on the repository alone |
+//!
+//! The commands run this code in their own process, and send the requests to a node's admin API. So a node needs neither
+//! their repository nor the private key. A continuous backup runs the same code within a node.
+
+mod capture;
+mod catalog;
+mod cluster;
+mod continuous;
+mod error;
+pub mod limits;
+mod meter;
+mod prune;
+mod record;
+mod repository;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod time;
+mod verify;
+
+pub use capture::{BackupOptions, CreatedBackup, create};
+pub use cluster::node::BackupService;
+pub use cluster::request::{BackupRequest, RestoreCounts, RestoreMode};
+pub use cluster::{Cluster, ClusterAccess};
+pub use continuous::{BackupStatus, ContinuousBackup};
+pub use error::BackupError;
+pub use meter::{Meter, MeterReading};
+pub use prune::{Pruned, prune};
+pub use repository::encryption::{PrivateKeys, Recipient};
+pub use repository::location::RepositoryLocation;
+pub use repository::{BackupSpan, Repository};
+pub use restore::{PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoredBucket};
+pub use time::BackupTime;
+pub use verify::{ObjectFault, Verification, verify};

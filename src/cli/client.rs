@@ -48,7 +48,7 @@ pub(super) enum ClientError {
     #[error("the arguments are too long for one request: {0}")]
     TooLong(#[source] InvalidUri),
     #[error("{message}")]
-    Refused { message: String },
+    Refused { status: StatusCode, message: String },
     #[error(
         "the node answered with status {status}, but this version of the command cannot parse the response"
     )]
@@ -133,10 +133,10 @@ impl Client {
         let ErrorBody { message, .. } = error.map_err(|_| ClientError::UnexpectedResponse { status })?;
         // Name the call: a command makes several, and the token's scope must contain each.
         let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
-        Err(ClientError::Refused { message })
+        Err(ClientError::Refused { status, message })
     }
 
-    async fn connect(&self) -> Result<Box<dyn AdminStream>, ClientError> {
+    pub(super) async fn connect(&self) -> Result<Box<dyn AdminStream>, ClientError> {
         match self {
             Client::Socket(socket) => {
                 Ok(Box::new(UnixStream::connect(socket).await.map_err(|e| cannot_connect(socket, e))?))

@@ -2,6 +2,7 @@ use super::client::ClientError;
 use super::remote::RemoteError;
 use crate::provision::ProvisionError;
 use std::path::PathBuf;
+use troupe_backup::BackupError;
 use troupe_config::{ConfigError, SecretFileError};
 use troupe_control::NameError;
 use troupe_node::NodeError;
@@ -14,6 +15,10 @@ use troupe_transport::PeerAddr;
 pub(super) enum CliError {
     #[error(transparent)]
     Config(#[from] ConfigError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error("{0}")]
+    BadBackups(&'static str),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
@@ -124,6 +129,8 @@ impl CliError {
             | CliError::ReadFile { .. }
             | CliError::CorsFile { .. } => 2,
             CliError::Node(_)
+            | CliError::Backup(_)
+            | CliError::BadBackups(_)
             | CliError::Identity(_)
             | CliError::Provision(_)
             | CliError::Client(_)

@@ -7,6 +7,7 @@
 mod activity;
 mod admin_token;
 mod alarms;
+mod backup;
 mod bucket;
 mod client;
 mod confirm;
@@ -98,6 +99,9 @@ enum Command {
     /// Show background workers and change their rate limits
     #[command(subcommand)]
     Worker(worker::WorkerCommand),
+    /// Back up the cluster to a folder or an S3 store, and restore from there
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// Take snapshots, or create a new cluster from one
     #[command(subcommand)]
     Meta(meta::MetaCommand),
@@ -205,6 +209,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Worker(command) => worker::run(&client()?, command).await,
         Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
         Command::Meta(meta::MetaCommand::NewCluster { yes }) => meta::new_cluster(&load()?, yes).await,
+        Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
         Command::Repair(args) => repair::run(&client()?, &args).await,
         Command::Layout(command) => layout::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,

@@ -19,6 +19,7 @@ use troupe_admin::{
     BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
     SnapshotArchive, UsageError, VariableError, local,
 };
+use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
@@ -284,6 +285,15 @@ impl NodeView for StoreView {
             of_this_node => return self.upkeep.repairs.order(of_this_node),
         }
         Ok(())
+    }
+
+    fn serve_backup(&self, request: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>> {
+        let service = BackupService {
+            node: self.prober.node,
+            replicas: self.replicas.clone(),
+            control: self.control.clone(),
+        };
+        Box::pin(async move { service.call(&request).await })
     }
 
     fn workers(&self) -> Vec<WorkerInfoResp> {

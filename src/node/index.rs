@@ -49,7 +49,7 @@ impl Index {
             return Ok(false);
         }
         let mut pages = self.replicas.index(bucket, KeyRange::all(), None);
-        while let IndexEntry::Partition(_, counters) = pages.next().await? {
+        while let IndexEntry::Partition(_, counters, _) = pages.next().await? {
             if counters.entries > 0 {
                 return Ok(true);
             }
@@ -70,7 +70,7 @@ impl Index {
         let mut pages = self.replicas.index(bucket, KeyRange::all(), Some(scan));
         loop {
             let (partition_key, counters) = match pages.next().await? {
-                IndexEntry::Partition(key, counters) => (key, counters),
+                IndexEntry::Partition(key, counters, _) => (key, counters),
                 IndexEntry::End(next) => {
                     return Ok(ListLargestPartitionsResponse { complete: next.is_none(), ..found });
                 }
@@ -104,7 +104,7 @@ impl Index {
         }
         let mut pages = self.replicas.index(bucket, range, None);
         while found.len() < CONFLICTS_MAX
-            && let IndexEntry::Partition(key, counters) = pages.next().await?
+            && let IndexEntry::Partition(key, counters, _) = pages.next().await?
         {
             if counters.conflicts > 0 {
                 found.push(PartitionConflicts { partition_key: key, conflicts: counters.conflicts });

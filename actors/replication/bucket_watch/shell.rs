@@ -8,6 +8,7 @@ use crate::message::{Message, WireWatched, decode};
 use crate::poll::remote::Subscriber;
 use crate::router::Router;
 use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -49,6 +50,20 @@ pub(crate) struct LoggedItems {
     pub(crate) sort_keys: BTreeSet<SortKey>,
     /// The nodes whose logs name one of them.
     nodes: Vec<NodeId>,
+}
+
+/// The items that the change logs of a bucket name after some positions.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LoggedChanges {
+    /// If not, changes may have been missed, and there are no keys. A listing that begins now, together with the changes
+    /// after the new positions, misses nothing.
+    pub is_continuous: bool,
+    /// Whether the keys include every write that was acknowledged before the call.
+    pub is_caught_up: bool,
+    /// The items.
+    pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
+    /// Where the next call continues. A node's position counts only if the items are read at that node.
+    pub positions: BTreeMap<NodeId, LogPosition>,
 }
 
 /// The buckets that this node's clients watch.
@@ -133,6 +148,34 @@ impl BucketWatch {
             self.undelivered.push((node, from, page));
         }
         Ok(WatchStep::Changed(changed))
+    }
+
+    /// Takes steps until the watch has caught up, or their keys exceed `bytes_max`.
+    pub(crate) async fn collect(mut self, bytes_max: usize) -> Result<LoggedChanges, ReadError> {
+        let (mut changes, mut bytes) = (LoggedChanges { is_continuous: true, ..LoggedChanges::default() }, 0);
+        self.step_bytes = CHANGE_PAGE_BYTES_MAX;
+        while changes.is_continuous && !changes.is_caught_up && bytes < bytes_max {
+            match self.next_step().await? {
+                WatchStep::Reset => changes = LoggedChanges::default(),
+                WatchStep::Idle => changes.is_caught_up = true,
+                WatchStep::Changed(changed) => {
+                    for (partition, logged) in changed {
+                        let fixed = CHANGE_BYTES_FIXED + partition.as_str().len();
+                        let keys = changes.keys.entry(partition).or_default();
+                        let new = logged.sort_keys.iter().filter(|key| keys.insert((*key).clone()));
+                        bytes += new.map(|key| fixed + key.as_str().len()).sum::<usize>();
+                    }
+                    changes.is_caught_up = self.is_caught_up();
+                    self.delivered();
+                }
+            }
+        }
+        let (positions, state) = (self.positions(), self.watched.shared.state());
+        let of_node = |node: &NodeId| {
+            let log = state.table.head(*node)?.log;
+            Some((*node, *positions.iter().find(|position| position.log == log)?))
+        };
+        Ok(LoggedChanges { positions: state.nodes.iter().filter_map(of_node).collect(), ..changes })
     }
 
     /// Whether the items of a partition were read at every replica that logged them. If not, the step must be abandoned:

@@ -212,7 +212,7 @@ impl BucketFeed {
         }
         let (mut index, mut keys, mut bytes) = (self.replicas.index(self.bucket, range, None), Vec::new(), 0);
         while bytes < WATCH_INDEX_BYTES_MAX
-            && let IndexEntry::Partition(key, _) = index.next().await?
+            && let IndexEntry::Partition(key, _, _) = index.next().await?
         {
             bytes += CHANGE_BYTES_FIXED + key.len();
             keys.extend(PartitionKey::new(&key).ok().and_then(|key| self.partition(key)));

@@ -56,8 +56,8 @@ pub enum IndexStep {
     Ask(Vec<(NodeId, KeyRange)>),
     /// Count a partition over the merged keys of these replicas, and report [`IndexRead::counted`].
     Count(String, Vec<NodeId>),
-    /// Return a partition to the client.
-    Emit(String, PartitionCounters),
+    /// Return a partition to the client, with its digest if the replicas agree on it.
+    Emit(String, PartitionCounters, Option<u64>),
     /// The end of the listing. If the limit ended it, this is the first key that was left out.
     End(Option<String>),
     /// Too few replicas of some shard answered.
@@ -120,7 +120,7 @@ impl IndexRead {
     /// The step for the next partition; `None` if it is skipped.
     fn step(&mut self) -> Option<IndexStep> {
         if let Some((key, counters)) = self.counted.take() {
-            return self.emit(key, counters);
+            return self.emit(key, counters, None);
         }
         if !self.cover() {
             return Some(IndexStep::Unavailable);
@@ -185,17 +185,21 @@ impl IndexRead {
         let agrees = |row: &Option<&CountedPartition>| row.is_some_and(|row| *row == first);
         if rows.iter().all(agrees) || is_on(Mutation::IndexFromOneReplica) {
             self.pass(&key);
-            self.emit(key, first.counters)
+            self.emit(key, first.counters, Some(first.digest))
         } else {
             Some(IndexStep::Count(key, voters))
         }
     }
 
-    fn emit(&mut self, key: String, counters: PartitionCounters) -> Option<IndexStep> {
+    fn emit(&mut self, key: String, counters: PartitionCounters, digest: Option<u64>) -> Option<IndexStep> {
         if counters.entries == 0 {
             return None;
         }
-        Some(if self.limit.admits() { IndexStep::Emit(key, counters) } else { IndexStep::End(Some(key)) })
+        Some(if self.limit.admits() {
+            IndexStep::Emit(key, counters, digest)
+        } else {
+            IndexStep::End(Some(key))
+        })
     }
 
     fn pass(&mut self, key: &str) {

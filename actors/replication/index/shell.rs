@@ -40,8 +40,8 @@ enum State {
 /// The next entry of an index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum IndexEntry {
-    /// A partition.
-    Partition(String, PartitionCounters),
+    /// A partition, with its digest if the replicas agree on it.
+    Partition(String, PartitionCounters, Option<u64>),
     /// The end of the listing. If the limit ended it, this is the first key that was left out.
     End(Option<String>),
 }
@@ -82,7 +82,7 @@ impl IndexPages {
                     LocalIndexStep::Emit(key, partition) => {
                         rest.pass(&key);
                         *limit = limit.map(|limit| limit.saturating_sub(1));
-                        return Ok(IndexEntry::Partition(key, partition.counters));
+                        return Ok(IndexEntry::Partition(key, partition.counters, Some(partition.digest)));
                     }
                     LocalIndexStep::End(next) => return Ok(IndexEntry::End(next)),
                 },
@@ -103,7 +103,9 @@ impl IndexPages {
                                 Err(PageFailure::TooLarge(_)) => return Err(ReadError::Unavailable),
                             }
                         }
-                        IndexStep::Emit(key, counters) => return Ok(IndexEntry::Partition(key, counters)),
+                        IndexStep::Emit(key, counters, digest) => {
+                            return Ok(IndexEntry::Partition(key, counters, digest));
+                        }
                         IndexStep::End(next) => return Ok(IndexEntry::End(next)),
                         IndexStep::Unavailable => return Err(ReadError::Unavailable),
                     }

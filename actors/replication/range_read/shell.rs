@@ -8,7 +8,8 @@ use crate::error::ReadError;
 use crate::local_replica::{self, PageRequest};
 use crate::repair::read_repair::RepairTime;
 use crate::router::Router;
-use troupe_base::ids::Partition;
+use std::collections::BTreeSet;
+use troupe_base::ids::{NodeId, Partition};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::Item;
 use troupe_control::layout::Layout;
@@ -34,10 +35,10 @@ pub(crate) async fn read(
         let queries = rest.iter().take(PAGE_ITEMS_MAX).map(|reader| reader.query_within(items_max));
         let request =
             PageRequest { partition: partition.hash, queries: &queries.collect::<Vec<_>>(), limits };
-        let merged = match Box::pin(quorum_pages(router, &layout, partition, request, repair_time)).await {
+        let merged = match Box::pin(quorum_pages(router, &layout, partition, request, repair_time, 0)).await {
             // The next call fails, and the readers that have ended are not lost.
             Err(ReadError::TooLarge(_)) if !results.is_empty() => break,
-            merged => merged?,
+            merged => merged?.0,
         };
         // The replicas, of which this node may be one, may each have spent a whole budget on tombstones that they omit.
         tokio::task::yield_now().await;
@@ -67,6 +68,29 @@ pub(crate) async fn read(
     Ok(results)
 }
 
+/// See [`crate::Replicas::read_logged`].
+pub(crate) async fn read_logged(
+    router: &Router,
+    partition: &Partition,
+    reader: &mut ItemsReader,
+    limits: PageLimits,
+    unread: &mut BTreeSet<NodeId>,
+    emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
+) -> Result<ReadProgress, ReadError> {
+    let (layout, budget, repair_time) =
+        (router.layout(), &mut PageBudget::new(limits), RepairTime::BeforeAnswer);
+    if router.is_sole(&layout, partition.shard()) {
+        return read_one(router, partition, reader, limits, repair_time, budget, emit).await;
+    }
+    let request =
+        PageRequest { partition: partition.hash, queries: &[reader.query_within(PAGE_ITEMS_MAX)], limits };
+    let (mut merged, read) =
+        Box::pin(quorum_pages(router, &layout, partition, request, repair_time, usize::MAX)).await?;
+    unread.extend(layout.read_set(partition.shard()).nodes.iter().filter(|node| !read.contains(node)));
+    reader.set_time(router.shards().time().now());
+    Ok(reader.step(merged.pages.pop().ok_or(ReadError::Unavailable)?.page, budget, emit))
+}
+
 /// The shortcut while this node is the only replica.
 fn read_snapshot(
     router: &Router,
@@ -88,20 +112,21 @@ fn read_snapshot(
     Ok(results)
 }
 
-/// The pages of the nearest replicas: as many as must hold them, or at least a read quorum. A replica that fails is replaced
-/// by the next one.
+/// The pages of the nearest replicas: as many as must hold them or as are `wanted`, or at least a read quorum. A replica
+/// that fails is replaced by the next one. Also returns the replicas that were read.
 async fn quorum_pages(
     router: &Router,
     layout: &Layout,
     partition: &Partition,
     request: PageRequest<'_>,
     repair_time: RepairTime,
-) -> Result<MergedPages, ReadError> {
+    wanted: usize,
+) -> Result<(MergedPages, Vec<NodeId>), ReadError> {
     let (mut nodes, quorum) = router.readers(layout, partition.shard());
-    let wanted = match repair_time {
+    let wanted = wanted.max(match repair_time {
         RepairTime::BeforeAnswer => layout.read_set(partition.shard()).repair_quorum.max(quorum),
         RepairTime::Background => quorum,
-    };
+    });
     while nodes.len() >= quorum.max(1) {
         let (asked, spare) = nodes.split_at(wanted.min(nodes.len()));
         match merged_pages(router, asked, request, false).await {
@@ -111,7 +136,7 @@ async fn quorum_pages(
                     RepairTime::BeforeAnswer => repair.finish(layout, spare).await,
                     RepairTime::Background => true,
                 };
-                return if is_readable { Ok(merged) } else { Err(ReadError::Unavailable) };
+                return if is_readable { Ok((merged, asked.to_vec())) } else { Err(ReadError::Unavailable) };
             }
             Err(PageFailure::Replica(failed)) => nodes.retain(|node| *node != failed),
             Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),

@@ -78,7 +78,7 @@ fn list(
                 let counters = merged.items.first().map(|(_, item)| counters_of_outline(item));
                 read.counted(key, counters.unwrap_or_default());
             }
-            IndexStep::Emit(key, counters) => returned.push((key, counters)),
+            IndexStep::Emit(key, counters, _) => returned.push((key, counters)),
             IndexStep::End(next) => return Some((returned, next)),
             IndexStep::Unavailable => return None,
         }
@@ -147,7 +147,7 @@ fn rows_of_a_node_without_a_vote_are_not_counted() {
     let IndexStep::Ask(asks) = read.proceed() else { panic!("a third node is asked") };
     assert_eq!(asks, [(node(2), KeyRange::all())]);
     read.page(node(2), page(2, None));
-    assert_eq!(read.proceed(), IndexStep::Emit(key.clone(), row(2).counters));
+    assert_eq!(read.proceed(), IndexStep::Emit(key.clone(), row(2).counters, Some(row(2).digest)));
 }
 
 #[test]

@@ -287,7 +287,7 @@ impl Cluster {
         let mut listed = Vec::new();
         loop {
             match pages.next().await? {
-                IndexEntry::Partition(key, counters) => listed.push((key, counters)),
+                IndexEntry::Partition(key, counters, _) => listed.push((key, counters)),
                 IndexEntry::End(_) => return Ok(listed),
             }
         }

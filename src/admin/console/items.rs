@@ -95,7 +95,7 @@ impl ConsoleItems {
             (self.replicas.index(bucket, listing.range()?, listing.limit), Vec::new());
         loop {
             match index.next().await? {
-                IndexEntry::Partition(key, counters) => rows.push((key, counters)),
+                IndexEntry::Partition(key, counters, _) => rows.push((key, counters)),
                 IndexEntry::End(next) => return Ok(ListingPage { rows, next }),
             }
         }

@@ -1,6 +1,7 @@
 //! The calls of the admin API: one file per subject, with an [`Endpoint`] and a function for each call.
 
 mod alias;
+mod backup;
 mod bucket;
 mod cluster;
 mod console;
@@ -45,7 +46,7 @@ pub fn path_of(name: &str) -> &'static str {
 pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
     ENDPOINTS
         .iter()
-        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Tar))
+        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Binary(_)))
 }
 
 /// Whether this name in a scope allows anything.
@@ -56,6 +57,7 @@ pub fn is_scope(name: &str) -> bool {
 fn endpoints() -> Vec<Endpoint> {
     let subjects = [
         alias::endpoints,
+        backup::endpoints,
         bucket::endpoints,
         cluster::endpoints,
         console::endpoints,

@@ -23,7 +23,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             "A snapshot of this node, with all of its items and all secret keys",
         )
         .extension()
-        .responds(SuccessResponse::Tar),
+        .responds(SuccessResponse::Binary("application/x-tar")),
     ]
 }
 

@@ -17,6 +17,7 @@ use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_BYTES_MAX;
 use troupe_causality::Item;
 use troupe_replication::Replicas;
+use troupe_replication::RunningBatch;
 use troupe_replication::range_read::core::{ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::PageLimits;
 use troupe_replication::range_read::delete::{deletion, tombstone};
@@ -82,12 +83,12 @@ async fn delete_batch(
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
     let mut out = vec![b'['];
-    let mut deleted_so_far = 0;
+    let (mut deleted_so_far, mut running) = (0, None);
     for (at, query) in queries.iter().enumerate() {
         if at > 0 {
             out.push(b',');
         }
-        let deleted = delete_range(service, grant, memory, query, deleted_so_far > 0).await?;
+        let deleted = delete_range(service, grant, memory, query, deleted_so_far > 0, &mut running).await?;
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
@@ -102,6 +103,7 @@ async fn delete_range(
     memory: &ResponseBudget,
     query: &DeleteQuery,
     is_begun: bool,
+    running: &mut Option<RunningBatch>,
 ) -> Result<u64, ApiError> {
     let shard = query.partition.shard();
     let mut reader = deletion(query.range.clone());
@@ -111,6 +113,9 @@ async fn delete_range(
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
         let (progress, tombstones) =
             next_page(&service.replicas, memory, &query.partition, &mut reader).await.map_err(partly)?;
+        if running.is_none() && !tombstones.is_empty() {
+            *running = Some(service.replicas.begin_batch(query.partition.bucket).await);
+        }
         grant.check(&service.control).map_err(partly)?;
         if !tombstones.is_empty() {
             let count = tombstones.len() as u64;
@@ -126,6 +131,8 @@ async fn delete_range(
         if progress != ReadProgress::More {
             return Ok(deleted);
         }
+        // A long range may take minutes, and would keep every backup waiting.
+        *running = None;
     }
 }
 

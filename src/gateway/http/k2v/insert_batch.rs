@@ -52,6 +52,12 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         if parts.len() > 1 {
             replicas.check_all(&layout, &parts).await?;
         }
+        let _running = match parts.first() {
+            Some(part) if order.len() > 1 => {
+                Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
+            }
+            Some(_) | None => None,
+        };
         grant.check(&control)?;
         let answered = if wants_tokens { parts.clone() } else { Vec::new() };
         let receipts = match parts.first() {

@@ -67,7 +67,7 @@ impl Pages for ReadIndexPages {
         let mut budget = PageBudget::new(PageLimits::default());
         while !budget.is_spent() {
             match self.index.next().await? {
-                IndexEntry::Partition(key, counters) => {
+                IndexEntry::Partition(key, counters, _) => {
                     if std::mem::replace(&mut self.has_rows, true) {
                         out.push(b',');
                     }

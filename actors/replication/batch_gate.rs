@@ -1,0 +1,169 @@
+//! Holds back the batches of one bucket for a moment, so that a backup can read each of them whole or not at all.
+//!
+//! A batch counts at the node that received it, from before its first write until its answer. So while every node keeps a
+//! hold, each batch that is ever acknowledged has either ended or not begun. Writes of single items pass.
+
+use super::message::{Message, decode};
+use super::router::Router;
+use futures_util::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{BucketId, NodeId};
+
+/// How long a hold lasts unless it is released. It is below the deadline of a request between nodes. A backup whose hold
+/// has expired tries again later.
+pub const BATCH_HOLD: Duration = Duration::from_secs(3);
+
+/// The batches and the holds at one node.
+#[derive(Default)]
+pub(crate) struct BatchGate {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// Only buckets with a running batch.
+    running: BTreeMap<BucketId, usize>,
+    /// When each hold expires.
+    holds: BTreeMap<(BucketId, u64), Instant>,
+}
+
+/// Counts a batch as running until it is dropped.
+#[must_use]
+pub struct RunningBatch {
+    gate: Arc<BatchGate>,
+    bucket: BucketId,
+}
+
+impl BatchGate {
+    /// Waits until the bucket has no hold, but at most for [`BATCH_HOLD`]: it then breaks the holds that have followed.
+    pub(crate) async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
+        let (of_bucket, deadline) = ((bucket, 0)..=(bucket, u64::MAX), now() + BATCH_HOLD);
+        loop {
+            let changed = self.changed.notified();
+            let expires = {
+                let mut state = self.state();
+                match state.holds.range(of_bucket.clone()).next() {
+                    Some((_, expires)) if now() < deadline => deadline.min(*expires),
+                    Some(_) | None => {
+                        state.holds.retain(|hold, _| !of_bucket.contains(hold));
+                        *state.running.entry(bucket).or_default() += 1;
+                        return RunningBatch { gate: Arc::clone(self), bucket };
+                    }
+                }
+            };
+            let _ = timeout_at(expires, changed).await;
+        }
+    }
+
+    /// With `is_held`, begins a hold and returns whether the running batches have ended in time. Otherwise ends it, and
+    /// returns whether it has lasted.
+    pub(crate) async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {
+        if !is_held {
+            let has_lasted = self.state().holds.remove(&(bucket, hold)).is_some();
+            self.changed.notify_waiters();
+            return has_lasted;
+        }
+        let expires = *self.state().holds.entry((bucket, hold)).or_insert(now() + BATCH_HOLD);
+        loop {
+            let changed = self.changed.notified();
+            if !self.state().running.contains_key(&bucket) {
+                return true;
+            }
+            if timeout_at(expires, changed).await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    /// [`BatchGate::set`] at those of `nodes` that can be reached. Returns whether it succeeded at all of them.
+    pub(crate) async fn set_at(
+        &self,
+        router: &Router,
+        nodes: &[NodeId],
+        bucket: BucketId,
+        hold: u64,
+        is_held: bool,
+    ) -> bool {
+        let set = router.nearest(nodes).into_iter().map(async |node| {
+            if node == router.node() {
+                return self.set(bucket, hold, is_held).await;
+            }
+            let answer = router.ask(node, &Message::HoldBatches { bucket, hold, is_held }).await;
+            answer.is_ok_and(|answer| decode(&answer) == Ok(true))
+        });
+        !join_all(set).await.contains(&false)
+    }
+
+    /// Without the holds that have expired.
+    fn state(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.holds.retain(|_, expires| now() < *expires);
+        state
+    }
+}
+
+impl Drop for RunningBatch {
+    fn drop(&mut self) {
+        let mut state = self.gate.state();
+        match state.running.get_mut(&self.bucket) {
+            Some(running @ 2..) => *running -= 1,
+            Some(_) | None => {
+                state.running.remove(&self.bucket);
+                self.gate.changed.notify_waiters();
+            }
+        }
+    }
+}
+
+fn now() -> Instant {
+    monotonic_now().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::pin::pin;
+    use troupe_base::clock::{WallMs, simulate_clocks};
+
+    const HELD: BucketId = BucketId([1; 32]);
+
+    fn gate() -> Arc<BatchGate> {
+        simulate_clocks(WallMs(0));
+        Arc::default()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_waits_for_running_batches_and_new_ones_of_its_bucket_wait_for_its_release() {
+        let gate = gate();
+        let running = [gate.enter(HELD).await, gate.enter(HELD).await];
+        let (mut hold, mut later) = (pin!(gate.set(HELD, 7, true)), pin!(gate.enter(HELD)));
+        for batch in running {
+            assert_eq!(hold.as_mut().now_or_never(), None);
+            drop(batch);
+        }
+        assert_eq!(hold.now_or_never(), Some(true));
+        assert!(later.as_mut().now_or_never().is_none());
+        assert!(gate.enter(BucketId([2; 32])).now_or_never().is_some());
+        assert!(gate.set(HELD, 7, false).await);
+        assert!(later.now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_outwaits_forgotten_and_overlapping_holds_and_their_release_reports_that() {
+        let gate = gate();
+        assert!(gate.set(HELD, 1, true).await);
+        let mut batch = pin!(gate.enter(HELD));
+        assert!(tokio::time::timeout(BATCH_HOLD * 2 / 3, &mut batch).await.is_err());
+        assert!(gate.set(HELD, 2, true).await);
+        let _running = tokio::time::timeout(BATCH_HOLD / 2, batch).await.unwrap();
+        assert!(!gate.set(HELD, 1, false).await && !gate.set(HELD, 2, false).await);
+        assert!(!gate.set(HELD, 3, true).await, "the batch still runs");
+    }
+}

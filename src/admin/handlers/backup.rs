@@ -1,0 +1,34 @@
+//! The two calls behind `troupe backup`. Their bodies are a protocol between programs of one version.
+
+use crate::Admin;
+use crate::call::AdminCall;
+use crate::endpoint::{Endpoint, SuccessResponse};
+use crate::error::AdminResult;
+use actix_web::HttpResponse;
+use troupe_backup::limits::REQUEST_BYTES_MAX;
+use troupe_backup::{BackupError, BackupRequest};
+
+const MEDIA_TYPE: &str = "application/octet-stream";
+const RESTORE: &str = "RestoreBackup";
+
+pub(super) fn endpoints() -> Vec<Endpoint> {
+    let endpoint = |name, summary| Endpoint {
+        body_bytes_max: REQUEST_BYTES_MAX,
+        ..Endpoint::post::<()>(name, serve, summary).extension().responds(SuccessResponse::Binary(MEDIA_TYPE))
+    };
+    vec![
+        endpoint("CreateBackup", "For `troupe backup create`: reads all items and all secret keys"),
+        endpoint(
+            RESTORE,
+            "For `troupe backup restore`: also writes items, and creates buckets, keys and permissions",
+        ),
+    ]
+}
+
+async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let request = BackupRequest::decode(&call.body)?;
+    if request.is_write() && call.endpoint != RESTORE {
+        return Err(BackupError::Refused(format!("only {RESTORE} takes a request that writes")).into());
+    }
+    Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(admin.view.serve_backup(request).await?))
+}

@@ -1,0 +1,159 @@
+//! Follows the change logs of buckets, and stores the changed items in numbered objects.
+
+use crate::cluster::Cluster;
+use crate::cluster::request::{Keys, Request};
+use crate::error::BackupError;
+use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, OBJECT_BYTES};
+use crate::record::Record;
+use crate::repository::Repository;
+use crate::repository::encryption::Recipient;
+use crate::repository::names::{Name, RunId};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_replication::LoggedChanges;
+use troupe_shard::LogPosition;
+
+/// After a hold, batches run this many times as long before the next one.
+const REST_FACTOR: u32 = 3;
+
+/// The changes of all buckets of a run.
+pub(super) struct ChangeWriter<'a> {
+    repository: &'a Repository,
+    recipient: Option<&'a Recipient>,
+    run: RunId,
+    pending: RefCell<Vec<(BucketId, Record)>>,
+    pending_bytes: Cell<usize>,
+    next_number: Cell<u64>,
+}
+
+/// Where a run stands in the changes of one bucket.
+pub(super) struct Follower {
+    bucket: BucketId,
+    positions: BTreeMap<NodeId, LogPosition>,
+    /// Whether nothing has changed since a hold, so that no batch is stored in part.
+    is_settled: bool,
+    next_hold: Instant,
+    /// How often changes may have been missed. A scan counts only if it began after the last gap. The start is a gap.
+    pub(super) gaps: u64,
+    /// Gaps and failed holds. The run resets it.
+    pub(super) setbacks: u32,
+    /// Bytes of all changes so far.
+    pub(super) bytes: u64,
+}
+
+impl<'a> ChangeWriter<'a> {
+    pub(super) fn new(
+        repository: &'a Repository,
+        recipient: Option<&'a Recipient>,
+        run: RunId,
+    ) -> ChangeWriter<'a> {
+        let (pending, pending_bytes, next_number) = Default::default();
+        ChangeWriter { repository, recipient, run, pending, pending_bytes, next_number }
+    }
+
+    /// The number of the object that takes the next change.
+    pub(super) fn next_number(&self) -> u64 {
+        self.next_number.get()
+    }
+
+    /// Uploads the pending changes if they exceed `bytes`.
+    pub(super) async fn flush_above(&self, bytes: usize) -> Result<(), BackupError> {
+        if self.pending_bytes.get() <= bytes {
+            return Ok(());
+        }
+        self.pending_bytes.set(0);
+        let name = Name::Changes(self.run, self.next_number.replace(self.next_number() + 1));
+        self.repository.put(name, &self.pending.take(), self.recipient).await
+    }
+
+    fn push(&self, bucket: BucketId, record: Record) {
+        self.pending_bytes.set(self.pending_bytes.get() + record.weight());
+        self.pending.borrow_mut().push((bucket, record));
+    }
+}
+
+impl Follower {
+    pub(super) fn new(bucket: BucketId) -> Follower {
+        let (positions, next_hold) = (BTreeMap::new(), Instant::now());
+        Follower { bucket, positions, is_settled: false, next_hold, gaps: 0, setbacks: 0, bytes: 0 }
+    }
+
+    /// Stores changes. Returns whether they include every write that was acknowledged before the call.
+    pub(super) async fn catch_up(
+        &mut self,
+        cluster: Cluster<'_>,
+        writer: &ChangeWriter<'_>,
+    ) -> Result<bool, BackupError> {
+        self.follow(cluster, writer, OBJECT_BYTES).await
+    }
+
+    /// Like [`Follower::catch_up`], and the changes also include each acknowledged batch whole or not at all.
+    pub(super) async fn settle(
+        &mut self,
+        cluster: Cluster<'_>,
+        writer: &ChangeWriter<'_>,
+    ) -> Result<bool, BackupError> {
+        // The second pass has less to read than the first, and leaves little for the hold.
+        for _ in 0..2 {
+            if !self.catch_up(cluster, writer).await? {
+                return Ok(false);
+            }
+            if self.is_settled || Instant::now() < self.next_hold {
+                return Ok(self.is_settled);
+            }
+        }
+        let (bucket, hold, began) = (self.bucket, rand::random(), Instant::now());
+        let is_caught_up = cluster.ask(Request::Hold { bucket, hold }).await?
+            && self.follow(cluster, writer, HELD_OBJECT_BYTES).await?;
+        self.is_settled = cluster.ask(Request::Release { bucket, hold }).await? && is_caught_up;
+        self.setbacks += u32::from(!self.is_settled);
+        self.next_hold = Instant::now() + began.elapsed().min(troupe_replication::BATCH_HOLD) * REST_FACTOR;
+        Ok(self.is_settled)
+    }
+
+    async fn follow(
+        &mut self,
+        cluster: Cluster<'_>,
+        writer: &ChangeWriter<'_>,
+        object_bytes: usize,
+    ) -> Result<bool, BackupError> {
+        let bucket = self.bucket;
+        for _ in 0..CHANGE_PAGES_MAX {
+            let positions = self.positions.values().copied().collect();
+            let LoggedChanges { is_continuous, is_caught_up, keys, mut positions } =
+                cluster.ask(Request::Changes { bucket, positions }).await?;
+            if !is_continuous {
+                // They would override the next scan, and what has replaced them may be in the gap.
+                writer.pending.borrow_mut().retain(|(of, _)| *of != bucket);
+                (self.positions, self.is_settled) = (positions, false);
+                (self.gaps, self.setbacks) = (self.gaps + 1, self.setbacks + 1);
+                return Ok(false);
+            }
+            self.is_settled &= keys.is_empty();
+            let mut reads = Vec::new();
+            for (partition, keys) in keys {
+                let keys = Vec::from_iter(keys);
+                reads.extend(
+                    keys.chunks(PAGE_ITEMS_MAX).map(|keys| (partition.clone(), Keys::Logged(keys.to_vec()))),
+                );
+            }
+            let store = async |record: Record, _| {
+                self.bytes += record.weight() as u64;
+                writer.push(bucket, record);
+                writer.flush_above(object_bytes).await
+            };
+            let unread = cluster.read(bucket, &reads, store).await?;
+            // A log proves nothing about items that were not read at its replica. The other logs must suffice.
+            let has_lost_a_log = unread.iter().any(|node| self.positions.contains_key(node));
+            positions.retain(|node, _| !unread.contains(node));
+            self.positions = positions;
+            if is_caught_up && !has_lost_a_log {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

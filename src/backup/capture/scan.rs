@@ -1,0 +1,178 @@
+//! Stores the items of a bucket as chunks, and reads only those that the repository lacks.
+//!
+//! Consecutive partitions form a *group*. The hash of a key decides where a group ends, so a change moves no distant
+//! boundary (Muthitacharoen et al., "A Low-bandwidth Network File System", 2001). A group's id is a hash of its partitions'
+//! keys and digests, which the index has. So a scan finds a stored group without its items, without an earlier manifest and
+//! without the private key. A large partition is split in the same way, and its id names the list of its chunks.
+
+use crate::cluster::Cluster;
+use crate::cluster::request::{Keys, ListedPartition};
+use crate::error::BackupError;
+use crate::limits::{
+    CHUNK_BYTES, GROUP_BYTES_MAX, ITEM_BYTES_FIXED, LOOKUPS_MAX, OBJECT_BYTES, REQUESTS_MAX,
+};
+use crate::meter::Meter;
+use crate::record::Record;
+use crate::repository::Repository;
+use crate::repository::encryption::Recipient;
+use crate::repository::names::{Base, Name, ObjectId, Scan};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use siphasher::sip::SipHasher13;
+use std::future::ready;
+use std::pin::pin;
+use tokio::sync::Semaphore;
+use troupe_base::ids::{BucketId, PartitionKey};
+
+pub(super) struct Scanner<'a> {
+    pub(super) cluster: Cluster<'a>,
+    pub(super) repository: &'a Repository,
+    pub(super) recipient: Option<&'a Recipient>,
+    pub(super) meter: &'a Meter,
+    pub(super) bucket: BucketId,
+}
+
+/// A partition's key, its digest, and its number of items, which tells expired ones.
+type Version = (PartitionKey, u64, u64);
+
+impl Scanner<'_> {
+    pub(super) async fn scan(&self, first_changes: u64) -> Result<Scan, BackupError> {
+        let (reads, mut items, mut bytes, mut base) = (&Semaphore::new(REQUESTS_MAX), 0, 0, Base::default());
+        let stored = self.groups().map_ok(|group| async move {
+            let stored = match self.find(&group).await? {
+                Some(stored) => stored,
+                None => {
+                    let _turn = reads.acquire().await;
+                    self.store(&group).await?
+                }
+            };
+            Ok((group, stored))
+        });
+        let mut stored = pin!(stored.try_buffered(LOOKUPS_MAX));
+        while let Some((group, part)) = stored.try_next().await? {
+            items += group.iter().map(|partition| partition.items).sum::<u64>();
+            bytes += group.iter().map(|partition| partition.bytes).sum::<u64>();
+            base.chunks.extend(part.chunks);
+            base.lists.extend(part.lists);
+        }
+        Ok(Scan { base: self.put(self.id("base", &base), &base, None).await?, first_changes, items, bytes })
+    }
+
+    fn groups(&self) -> impl Stream<Item = Result<Vec<ListedPartition>, BackupError>> {
+        let partitions = self.cluster.partitions(self.bucket, "").fuse();
+        stream::try_unfold((partitions, None), async |(mut partitions, large)| {
+            if let Some(large) = large {
+                return Ok(Some((vec![large], (partitions, None))));
+            }
+            let (mut group, mut bytes) = (Vec::new(), 0);
+            while let Some(partition) = partitions.try_next().await? {
+                if weight(&partition) >= GROUP_BYTES_MAX && !group.is_empty() {
+                    return Ok(Some((group, (partitions, Some(partition)))));
+                }
+                bytes += weight(&partition);
+                let is_last =
+                    bytes >= GROUP_BYTES_MAX || is_boundary(partition.key.as_str(), weight(&partition));
+                group.push(partition);
+                if is_last {
+                    break;
+                }
+            }
+            Ok((!group.is_empty()).then_some((group, (partitions, None))))
+        })
+    }
+
+    /// The objects of a group, if the repository has all of them.
+    async fn find(&self, group: &[ListedPartition]) -> Result<Option<Base>, BackupError> {
+        let version =
+            |partition: &ListedPartition| Some((partition.key.clone(), partition.digest?, partition.items));
+        let Some(versions) = group.iter().map(version).collect::<Option<Vec<Version>>>() else {
+            return Ok(None);
+        };
+        let (chunk, list) = (self.id("group", &versions), self.id("list", &versions));
+        let found = if self.repository.has(Name::Items(chunk)).await? {
+            Base { chunks: vec![chunk], lists: Vec::new() }
+        } else if let Some(chunks) = self.repository.get_if_intact::<Vec<ObjectId>>(Name::Items(list)).await?
+            && self.has_all(&chunks).await?
+        {
+            Base { chunks, lists: vec![list] }
+        } else {
+            return Ok(None);
+        };
+        self.meter.advance(group.iter().map(|partition| partition.items).sum());
+        Ok(Some(found))
+    }
+
+    async fn has_all(&self, chunks: &[ObjectId]) -> Result<bool, BackupError> {
+        let lookups = stream::iter(chunks).map(|id| self.repository.has(Name::Items(*id)));
+        lookups.buffer_unordered(REQUESTS_MAX).try_all(ready).await
+    }
+
+    /// Reads and stores a group. Its id is computed from the items that were read, which may be newer than the index.
+    async fn store(&self, group: &[ListedPartition]) -> Result<Base, BackupError> {
+        let is_large = group.iter().any(|partition| weight(partition) >= GROUP_BYTES_MAX);
+        let reads: Vec<_> =
+            group.iter().map(|partition| (partition.key.clone(), Keys::After(None))).collect();
+        let (mut versions, mut chunks) = (Vec::<Version>::new(), Vec::new());
+        let (mut records, mut digests, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let add = async |record: Record, digest: u64| {
+            let items = u64::from(!record.is_deleted());
+            match versions.last_mut().filter(|last| last.0 == record.partition) {
+                Some(last) => (last.1, last.2) = (last.1 ^ digest, last.2 + items),
+                None => versions.push((record.partition.clone(), digest, items)),
+            }
+            if record.is_deleted() {
+                return Ok(());
+            }
+            self.meter.advance(1);
+            bytes += record.weight();
+            let is_last = bytes >= OBJECT_BYTES
+                || (is_large && is_boundary(record.sort_key.as_str(), record.weight() as u64));
+            digests.push((digest, record.values.len()));
+            records.push(record);
+            if is_last {
+                chunks.push(self.put(self.id("part", &digests), &records, self.recipient).await?);
+                (records, digests, bytes) = Default::default();
+            }
+            Ok(())
+        };
+        self.cluster.read(self.bucket, &reads, add).await?;
+        let is_split = !chunks.is_empty();
+        if !records.is_empty() {
+            let id = if is_split { self.id("part", &digests) } else { self.id("group", &versions) };
+            chunks.push(self.put(id, &records, self.recipient).await?);
+        }
+        let lists = if is_split {
+            vec![self.put(self.id("list", &versions), &chunks, None).await?]
+        } else {
+            Vec::new()
+        };
+        Ok(Base { chunks, lists })
+    }
+
+    async fn put(
+        &self,
+        id: ObjectId,
+        content: &impl Serialize,
+        recipient: Option<&Recipient>,
+    ) -> Result<ObjectId, BackupError> {
+        if !self.repository.has(Name::Items(id)).await? {
+            self.repository.put(Name::Items(id), content, recipient).await?;
+        }
+        Ok(id)
+    }
+
+    /// The recipient is part of an id, so that a backup never needs an earlier key. Digests are hashes of dots and not of
+    /// values, so an id confirms no guess of a value.
+    fn id(&self, kind: &str, versions: &impl Serialize) -> ObjectId {
+        ObjectId::of(&(kind, self.recipient.map(Recipient::as_str), self.bucket, versions))
+    }
+}
+
+fn weight(partition: &ListedPartition) -> u64 {
+    partition.bytes + partition.items * (ITEM_BYTES_FIXED + partition.key.as_str().len()) as u64
+}
+
+/// True once in [`CHUNK_BYTES`] on average.
+fn is_boundary(key: &str, bytes: u64) -> bool {
+    SipHasher13::new().hash(key.as_bytes()) % CHUNK_BYTES < bytes
+}

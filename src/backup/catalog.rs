@@ -1,0 +1,113 @@
+//! Buckets and access keys as a backup holds them. They are encoded with postcard, fields in this order.
+
+use serde::{Deserialize, Serialize};
+use troupe_base::ids::{BucketId, PartitionKey};
+use troupe_control::{AccessKey, Bucket, ControlSnapshot, CorsRule, Permissions, Quotas};
+
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Catalog {
+    pub(crate) buckets: Vec<BucketEntry>,
+    pub(crate) keys: Vec<KeyEntry>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BucketEntry {
+    pub(crate) id: BucketId,
+    pub(crate) aliases: Vec<String>,
+    /// The id of a key, and its name for the bucket.
+    pub(crate) local_aliases: Vec<(String, String)>,
+    pub(crate) grants: Vec<GrantEntry>,
+    pub(crate) quotas: Quotas,
+    pub(crate) cors_rules: Vec<CorsRule>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GrantEntry {
+    pub(crate) key: String,
+    pub(crate) permissions: Permissions,
+    pub(crate) read_prefix: Option<PartitionKey>,
+    pub(crate) write_prefix: Option<PartitionKey>,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyEntry {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) secret: Option<String>,
+    pub(crate) expires_ms: Option<u64>,
+    pub(crate) may_create_buckets: bool,
+}
+
+impl Catalog {
+    pub(crate) fn of(control: &ControlSnapshot, with_secrets: bool) -> Catalog {
+        let key = |key: &AccessKey| KeyEntry {
+            id: key.id.to_string(),
+            name: key.name.to_string(),
+            secret: with_secrets.then(|| key.secret.reveal().to_owned()),
+            expires_ms: key.expires_ms,
+            may_create_buckets: key.may_create_buckets,
+        };
+        Catalog {
+            buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),
+            keys: control.keys().into_iter().map(key).collect(),
+        }
+    }
+
+    /// The bucket with this global alias or this id.
+    pub(crate) fn named(&self, name: &str) -> Option<&BucketEntry> {
+        let aliased = self.buckets.iter().find(|bucket| bucket.aliases.iter().any(|alias| alias == name));
+        aliased.or_else(|| self.bucket(name.parse().ok()?))
+    }
+
+    pub(crate) fn bucket(&self, id: BucketId) -> Option<&BucketEntry> {
+        self.buckets.iter().find(|bucket| bucket.id == id)
+    }
+
+    /// Keeps these buckets, and the keys that have a permission on them or a name for them.
+    pub(crate) fn narrow_to(&mut self, ids: &[BucketId]) {
+        self.buckets.retain(|bucket| ids.contains(&bucket.id));
+        self.keys.retain(|key| {
+            self.buckets.iter().any(|bucket| {
+                bucket.grants.iter().any(|grant| grant.key == key.id)
+                    || bucket.local_aliases.iter().any(|(id, _)| *id == key.id)
+            })
+        });
+    }
+}
+
+impl BucketEntry {
+    /// A bucket that has nothing but a name.
+    pub(crate) fn new(id: BucketId, alias: String) -> BucketEntry {
+        let (local_aliases, grants, quotas, cors_rules) = Default::default();
+        BucketEntry { id, aliases: vec![alias], local_aliases, grants, quotas, cors_rules }
+    }
+
+    /// Its first global alias, or else its id.
+    pub(crate) fn name(&self) -> String {
+        self.aliases.first().cloned().unwrap_or_else(|| self.id.to_string())
+    }
+
+    fn of(control: &ControlSnapshot, bucket: &Bucket) -> BucketEntry {
+        let grants = bucket.keys.iter().filter_map(|key| {
+            let (permissions, prefixes) = control.key_by_id(*key)?.grant(bucket.id)?.clone();
+            Some(GrantEntry {
+                key: key.to_string(),
+                permissions,
+                read_prefix: prefixes.read,
+                write_prefix: prefixes.write,
+            })
+        });
+        BucketEntry {
+            id: bucket.id,
+            aliases: bucket.global_aliases.iter().map(ToString::to_string).collect(),
+            local_aliases: bucket
+                .local_aliases
+                .iter()
+                .map(|(key, alias)| (key.to_string(), alias.to_string()))
+                .collect(),
+            grants: grants.collect(),
+            quotas: bucket.quotas,
+            cors_rules: bucket.cors_rules.clone(),
+        }
+    }
+}

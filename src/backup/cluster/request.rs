@@ -1,0 +1,157 @@
+//! What a backup or a restore asks of a node. A node keeps no state between two requests, except for a hold.
+//!
+//! ```text
+//! request  version u8 ‖ postcard(Request)
+//! answer   postcard(the type that the variant names)
+//! ```
+
+use crate::catalog::{BucketEntry, Catalog, KeyEntry};
+use crate::error::BackupError;
+use crate::record::{Record, decode, encode};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
+use troupe_shard::LogPosition;
+
+const VERSION: u8 = 1;
+
+/// A request of a backup or a restore. It is safe to repeat.
+pub struct BackupRequest(pub(crate) Request);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Answered by a [`Description`].
+    Describe { with_secrets: bool },
+    /// About how many items these buckets hold: a `u64`.
+    Count(Vec<BucketId>),
+    /// The next [`ListedPartition`]s; none at the end.
+    Partitions { bucket: BucketId, prefix: String, after: Option<PartitionKey> },
+    /// An [`ItemsPage`] for each of the first reads, and at least for one.
+    Items { bucket: BucketId, reads: Vec<(PartitionKey, Keys)> },
+    /// Answered by a [`troupe_replication::LoggedChanges`].
+    Changes { bucket: BucketId, positions: Vec<LogPosition> },
+    /// See [`troupe_replication::Replicas::hold_batches`]. Answered by a `bool`.
+    Hold { bucket: BucketId, hold: u64 },
+    /// See [`troupe_replication::Replicas::release_batches`]. Answered by a `bool`.
+    Release { bucket: BucketId, hold: u64 },
+    /// Restores records, which are sorted. Answered by [`RestoreCounts`].
+    Write { bucket: BucketId, mode: RestoreMode, is_dry_run: bool, records: Vec<Record> },
+    /// Creates a bucket without a name. Answered by `false` if a deleted bucket had the id.
+    CreateBucket(BucketId),
+    /// Creates a key. Answered by `false` if a deleted key had the id.
+    CreateKey(KeyEntry),
+    /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that are taken.
+    Configure(BucketEntry),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Description {
+    pub(crate) cluster: ClusterId,
+    /// By the node's clock.
+    pub(crate) now_ms: u64,
+    pub(crate) catalog: Catalog,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ListedPartition {
+    pub(crate) key: PartitionKey,
+    /// Items that hold a value.
+    pub(crate) items: u64,
+    /// Bytes of their values.
+    pub(crate) bytes: u64,
+    /// The XOR of its items' digests; `None` if replicas differ.
+    pub(crate) digest: Option<u64>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Keys {
+    /// All keys, or all after this one.
+    After(Option<SortKey>),
+    /// Keys that change logs have named: ascending, and at most a page of them.
+    Logged(Vec<SortKey>),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct ItemsPage {
+    /// The items that have a row, deleted ones included, each with its digest.
+    pub(crate) items: Vec<(Record, u64)>,
+    pub(crate) is_last: bool,
+    /// For [`Keys::Logged`], the replicas that were not read.
+    pub(crate) unread: BTreeSet<NodeId>,
+}
+
+/// What a restore does with the items that the cluster holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RestoreMode {
+    /// It writes only items that are deleted or absent.
+    Missing,
+    /// It also overwrites items that differ.
+    Replace,
+    /// It also deletes items that the backup lacks.
+    Exact,
+}
+
+/// What a restore does, in items.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RestoreCounts {
+    /// Deleted or absent in the cluster.
+    pub added: u64,
+    /// Overwritten.
+    pub changed: u64,
+    /// Deleted, because the backup lacks them.
+    pub deleted: u64,
+    /// Equal in both.
+    pub unchanged: u64,
+    /// Different, and left as the cluster has them.
+    pub kept: u64,
+    /// Not restored, because they have expired since the backup.
+    pub expired: u64,
+}
+
+impl RestoreCounts {
+    /// The items that are written.
+    pub fn written(&self) -> u64 {
+        self.added + self.changed + self.deleted
+    }
+}
+
+impl std::ops::AddAssign for RestoreCounts {
+    fn add_assign(&mut self, other: RestoreCounts) {
+        self.added += other.added;
+        self.changed += other.changed;
+        self.deleted += other.deleted;
+        self.unchanged += other.unchanged;
+        self.kept += other.kept;
+        self.expired += other.expired;
+    }
+}
+
+impl BackupRequest {
+    /// Whether it changes items, buckets or keys.
+    pub fn is_write(&self) -> bool {
+        match self.0 {
+            Request::Describe { .. }
+            | Request::Count(_)
+            | Request::Partitions { .. }
+            | Request::Items { .. }
+            | Request::Changes { .. }
+            | Request::Hold { .. }
+            | Request::Release { .. } => false,
+            Request::Write { is_dry_run, .. } => !is_dry_run,
+            Request::CreateBucket(_) | Request::CreateKey(_) | Request::Configure(_) => true,
+        }
+    }
+
+    /// The bytes that are sent.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(&(VERSION, &self.0))
+    }
+
+    /// Reads what [`BackupRequest::encode`] wrote.
+    ///
+    /// # Errors
+    /// [`BackupError::Protocol`].
+    pub fn decode(bytes: &[u8]) -> Result<BackupRequest, BackupError> {
+        bytes.strip_prefix(&[VERSION]).and_then(decode).map(BackupRequest).ok_or(BackupError::Protocol)
+    }
+}

@@ -1,0 +1,102 @@
+//! Restores buckets, keys and permissions with the commands that an operator would give.
+
+use crate::catalog::{BucketEntry, KeyEntry};
+use crate::error::BackupError;
+use troupe_base::ids::BucketId;
+use troupe_control::{Command, Control, ControlError, NameError, Permissions, Quotas};
+
+/// Returns whether the bucket exists now.
+pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
+    match control.change(Command::CreateBucket { id, global_alias: None, local_alias: None }).await {
+        Err(ControlError::BucketIdTaken(_)) => Ok(control.snapshot().bucket(id).is_some()),
+        created => Ok(created.map(|()| true)?),
+    }
+}
+
+/// Returns whether the key exists now.
+pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
+    let command = Command::CreateKey {
+        id: key.id.parse()?,
+        secret: key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?,
+        name: key.name.parse()?,
+        expires_ms: key.expires_ms,
+        may_create_buckets: key.may_create_buckets,
+    };
+    match control.change(command).await {
+        Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(id).is_some()),
+        created => Ok(created.map(|()| true)?),
+    }
+}
+
+/// Returns the aliases that belong to other buckets.
+pub(super) async fn configure(control: &Control, wanted: &BucketEntry) -> Result<Vec<String>, BackupError> {
+    let mut taken = Vec::new();
+    for command in commands(control, wanted)? {
+        match control.change(command).await {
+            Err(ControlError::AliasTaken(alias)) => taken.push(alias.to_string()),
+            Err(ControlError::NoSuchKey(_)) => {}
+            changed => changed?,
+        }
+    }
+    Ok(taken)
+}
+
+/// The commands for what the bucket lacks. They change no quota, rule or prefix that is set.
+fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, BackupError> {
+    let (control, id, mut commands) = (control.snapshot(), wanted.id, Vec::new());
+    let present = control.bucket(id).ok_or(ControlError::NoSuchBucket(id))?;
+    if present.quotas == Quotas::default() && wanted.quotas != present.quotas {
+        commands.push(Command::SetQuotas { id, quotas: wanted.quotas });
+    }
+    if present.cors_rules.is_empty() && !wanted.cors_rules.is_empty() {
+        commands.push(Command::SetCorsRules { id, rules: wanted.cors_rules.clone() });
+    }
+    for grant in &wanted.grants {
+        let Some(key) = control.key(&grant.key) else { continue };
+        let (held, wanted, none) = (key.permissions(id), grant.permissions, Permissions::default());
+        let parts = [
+            (Permissions { read: wanted.read && !held.read, ..none }, grant.read_prefix.clone()),
+            (Permissions { write: wanted.write && !held.write, ..none }, grant.write_prefix.clone()),
+            (Permissions { owner: wanted.owner && !held.owner, ..none }, None),
+        ];
+        let parts = parts.into_iter().filter(|(permissions, _)| permissions.any());
+        commands.extend(parts.map(|(permissions, prefix)| Command::AllowWithin {
+            key: key.id,
+            id,
+            permissions,
+            prefix,
+        }));
+    }
+    for (key, alias) in &wanted.local_aliases {
+        let name = (key.parse()?, alias.parse()?);
+        if !present.local_aliases.contains(&name) {
+            commands.push(Command::AddLocalAlias { id, key: name.0, alias: name.1 });
+        }
+    }
+    for alias in &wanted.aliases {
+        let alias = alias.parse()?;
+        if !present.global_aliases.contains(&alias) {
+            commands.push(Command::AddGlobalAlias { id, alias });
+        }
+    }
+    Ok(commands)
+}
+
+impl From<ControlError> for BackupError {
+    fn from(error: ControlError) -> BackupError {
+        match error {
+            ControlError::NoMajority { .. }
+            | ControlError::Undecided { .. }
+            | ControlError::Unconfirmed { .. }
+            | ControlError::Busy
+            | ControlError::Stopped => BackupError::Unavailable(error.to_string()),
+            _ => BackupError::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<NameError> for BackupError {
+    fn from(error: NameError) -> BackupError {
+        BackupError::Refused(error.to_string())
+    }
+}

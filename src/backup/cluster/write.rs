@@ -1,0 +1,158 @@
+//! Restores records as a client would: it reads each item, and overwrites exactly what it has read. So a write that races
+//! with a restore survives as a sibling.
+
+use super::request::{RestoreCounts, RestoreMode};
+use crate::error::BackupError;
+use crate::limits::PARTITION_READS_MAX;
+use crate::record::{Record, RecordValue};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::ids::{BucketId, Partition};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_causality::{Expiry, Item, Value};
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageLimits, Selection};
+use troupe_replication::{ReadError, Replicas};
+use troupe_shard::{BatchPart, ItemWrite, WriteError, WriteErrorClass};
+
+/// The writes that restore `records`. A bucket that does not exist yet is not read.
+pub(super) async fn plan(
+    replicas: &Replicas,
+    bucket: BucketId,
+    does_exist: bool,
+    mode: RestoreMode,
+    records: &[Record],
+) -> Result<(RestoreCounts, Vec<ItemWrite>), BackupError> {
+    if records.len() > PAGE_ITEMS_MAX || !records.is_sorted_by(|a, b| a.key() < b.key()) {
+        return Err(BackupError::Protocol);
+    }
+    let plans = records.chunk_by(|a, b| a.partition == b.partition).map(async |mut records| {
+        let partition = &Partition::new(bucket, records[0].partition.clone());
+        let (counts, writes) = Default::default();
+        let mut plan = PartitionPlan { partition, mode, now: replicas.time().now(), counts, writes };
+        let mut reader =
+            reader_of(Selection::Keys(records.iter().map(|record| record.sort_key.clone()).collect()))?;
+        let emit = &mut |key: &str, item: &Item<'_>| {
+            while let Some(record) = records.split_off_first() {
+                if record.sort_key.as_str() == key {
+                    return plan.add(record, item);
+                }
+                plan.add(record, &Item::empty());
+            }
+        };
+        while does_exist
+            && replicas.read_page(partition, &mut reader, PageLimits::default(), emit).await?
+                == ReadProgress::More
+        {}
+        records.iter().for_each(|record| plan.add(record, &Item::empty()));
+        Ok::<_, BackupError>((plan.counts, plan.writes))
+    });
+    let mut plans = stream::iter(plans).buffer_unordered(PARTITION_READS_MAX);
+    let (mut counts, mut writes) = (RestoreCounts::default(), Vec::new());
+    while let Some(plan) = plans.try_next().await? {
+        counts += plan.0;
+        writes.extend(plan.1);
+    }
+    Ok((counts, writes))
+}
+
+/// The siblings of an item share a shard, so they are stored in one transaction.
+pub(super) async fn store(replicas: &Replicas, writes: Vec<ItemWrite>) -> Result<(), BackupError> {
+    let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    writes.into_iter().for_each(|write| by_shard.entry(write.partition.shard()).or_default().push(write));
+    let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) });
+    match replicas
+        .write_all(&replicas.layout(), parts.collect(), false)
+        .await
+        .into_iter()
+        .find_map(Result::err)
+    {
+        None => Ok(()),
+        Some(error)
+            if error.class() == WriteErrorClass::CallerFault
+                || matches!(error, WriteError::InsufficientStorage(_)) =>
+        {
+            Err(BackupError::Refused(format!(
+                "the restore has stopped at a write that was refused ({error}). Raise that limit, and run the command again"
+            )))
+        }
+        Some(error) => Err(BackupError::Unavailable(error.to_string())),
+    }
+}
+
+/// A reader that includes deleted items.
+pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError> {
+    match &selection {
+        Selection::Keys(keys) if keys.len() > PAGE_ITEMS_MAX || !keys.is_sorted_by(|a, b| a < b) => {
+            Err(BackupError::Protocol)
+        }
+        _ => Ok(ItemsReader::new(
+            selection,
+            ItemFilter { with_tombstones: true, ..ItemFilter::default() },
+            None,
+        )),
+    }
+}
+
+/// The values of an item's [`Record`].
+pub(super) fn values_of(item: &Item<'_>) -> Vec<Option<RecordValue>> {
+    let value = |value: &Value<'_>| {
+        Some(RecordValue {
+            bytes: value.bytes()?.to_vec(),
+            expires_s: value.expiry().map(Expiry::unix_seconds),
+        })
+    };
+    let mut values =
+        if item.is_tombstone() { Vec::new() } else { item.values().into_iter().map(value).collect() };
+    values.sort_unstable();
+    values
+}
+
+struct PartitionPlan<'p> {
+    partition: &'p Partition,
+    mode: RestoreMode,
+    now: ExpiryTime,
+    counts: RestoreCounts,
+    writes: Vec<ItemWrite>,
+}
+
+impl PartitionPlan<'_> {
+    fn add(&mut self, record: &Record, present: &Item<'_>) {
+        let expiry = |value: &RecordValue| value.expires_s.and_then(Expiry::at);
+        let mut wanted = record.values.clone();
+        wanted.retain(|value| {
+            value.as_ref().and_then(expiry).is_none_or(|expiry| expiry.left_ms(self.now) > 0)
+        });
+        let (is_wanted, is_present, counts) =
+            (wanted.iter().any(Option::is_some), !present.is_tombstone(), &mut self.counts);
+        match (is_wanted, is_present, self.mode) {
+            (true, false, _) => counts.added += 1,
+            (true, true, _) if wanted == values_of(present) => return counts.unchanged += 1,
+            (true, true, RestoreMode::Missing) => return counts.kept += 1,
+            (true, true, _) => counts.changed += 1,
+            (false, true, RestoreMode::Exact) => {
+                counts.deleted += 1;
+                wanted = vec![None];
+            }
+            (false, ..) => return counts.expired += u64::from(!record.is_deleted()),
+        }
+        self.writes.extend(wanted.into_iter().map(|value| ItemWrite {
+            partition: self.partition.clone(),
+            sort_key: record.sort_key.clone(),
+            context: present.token_context(),
+            value: value.map_or(Value::Tombstone, |value| {
+                let expiry = expiry(&value);
+                Value::until(value.bytes.into(), expiry)
+            }),
+            condition: None,
+        }));
+    }
+}
+
+impl From<ReadError> for BackupError {
+    fn from(error: ReadError) -> BackupError {
+        BackupError::Unavailable(error.to_string())
+    }
+}

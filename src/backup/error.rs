@@ -1,0 +1,101 @@
+use crate::time::BackupTime;
+use std::error::Error;
+use std::io;
+use std::path::PathBuf;
+
+/// Why a backup, a restore, a verification or a prune failed. Each of them can be run again.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the message says what a variant means")]
+pub enum BackupError {
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error(
+        "the command and the node do not understand each other: use the same version of `troupe` for both"
+    )]
+    Protocol,
+    #[error("the cluster has no bucket `{0}`: `troupe bucket list` shows the names")]
+    NoSuchBucket(String),
+    #[error(
+        "no consistent backup of the bucket `{0}` was reached: it is written faster than the backup reads and uploads it, \
+         or nodes keep failing. Try again under less load; what was uploaded is reused"
+    )]
+    Outpaced(String),
+
+    #[error("a repository is a folder or s3://BUCKET/PREFIX")]
+    Location,
+    #[error("AWS_ENDPOINT_URL is the address of the S3 store with http or https, such as http://garage:3900")]
+    Endpoint,
+    #[error("the folder {} cannot be used: {source}. Check the path, and that its disk is mounted", .path.display())]
+    Folder { path: PathBuf, source: io::Error },
+    #[error(
+        "the repository belongs to the user with id {0}, who could not use what root adds to it: run the command as that user"
+    )]
+    OtherOwner(u32),
+    #[error("the repository {location} cannot be used: {}. {advice}", with_cause(.source))]
+    Store { location: String, source: Box<object_store::Error>, advice: &'static str },
+    #[error("{0} is no backup repository, because the object `repository` is missing there: check the path")]
+    NoRepository(String),
+    #[error(
+        "{0} holds the backups of another cluster. They can be restored here, but this cluster's own backups need another \
+         folder or prefix"
+    )]
+    OtherCluster(String),
+    #[error("the object {0} has a newer format: use a newer version of `troupe`")]
+    NewerFormat(String),
+    #[error("the object {0} is missing: `troupe backup verify` shows which backups are affected")]
+    Missing(String),
+    #[error("the object {0} is damaged: `troupe backup verify` shows which backups are affected")]
+    Damaged(String),
+    #[error(
+        "the lease on the repository has lapsed, because this process or the repository stood still for a minute: try again"
+    )]
+    LeaseLapsed,
+
+    #[error("a recipient is a public key of age, which begins with `age1`: `age-keygen -o FILE` makes one")]
+    Recipient,
+    #[error("{} holds no private key of age: {reason}", .path.display())]
+    IdentityFile { path: PathBuf, reason: String },
+    #[error("the backup is encrypted: name the file of its private key with --identity")]
+    NoIdentity,
+    #[error("the backup is encrypted to another key than those in the file of --identity")]
+    WrongIdentity,
+    #[error(
+        "the repository's newest backup is encrypted, and this one would not be: give the public key, with --recipient or \
+         as `recipient` in [backup]"
+    )]
+    WouldBePlain,
+
+    #[error(
+        "the repository has no backup {what} from {at} or before: `troupe backup list` shows what it has"
+    )]
+    NoBackup { what: String, at: BackupTime },
+    #[error(
+        "the backup of {time} has no bucket `{name}`; it has: {names}. If the bucket was deleted before then, choose an \
+         earlier backup with --at"
+    )]
+    NotInBackup { name: String, time: BackupTime, names: String },
+    #[error("--at {0} lies in the future: the cluster's time is {1}. Check the time zone")]
+    Future(BackupTime, BackupTime),
+    #[error(
+        "without --bucket, everything is restored into a new and empty cluster, but {0}: name a bucket with --bucket"
+    )]
+    NotEmpty(String),
+    #[error("--into makes a new bucket, and the name `{0}` is taken: choose another")]
+    NameTaken(String),
+    #[error("the changes cannot be sorted in a temporary file: {0}. TMPDIR names another folder for it")]
+    TemporaryFile(#[source] io::Error),
+    #[error("an object cannot be compressed and encrypted: {0}")]
+    Encoding(#[source] io::Error),
+}
+
+/// The messages of HTTP clients leave out the reason, such as a refused connection.
+fn with_cause(error: &object_store::Error) -> String {
+    let (text, cause) =
+        (error.to_string(), std::iter::successors(error.source(), |&error| error.source()).last());
+    match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+        Some(cause) => format!("{text}: {cause}"),
+        None => text,
+    }
+}

@@ -1,0 +1,100 @@
+//! The bounds of backups, with their reasons.
+
+use std::time::Duration;
+
+/// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and each chunk costs a
+/// request to the repository.
+pub(crate) const CHUNK_BYTES: u64 = 256 << 10;
+
+/// A group of partitions ends at this size, and a partition of this size is split into chunks.
+pub(crate) const GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
+
+/// What an item or a key is taken to need besides its known bytes.
+pub(crate) const ITEM_BYTES_FIXED: usize = 64;
+
+/// An object of items ends with the item that exceeds this size.
+pub(crate) const OBJECT_BYTES: usize = 4 << 20;
+
+/// The same while batches are held: they should not wait for an upload.
+pub(crate) const HELD_OBJECT_BYTES: usize = 16 << 20;
+
+/// The largest object, before and after decompression. A larger one is damaged: it exceeds any item that nodes exchange.
+pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
+
+/// A request or an answer ends with the item that exceeds this size.
+pub(crate) const MESSAGE_BYTES: usize = 2 << 20;
+
+/// The largest request to a node. At the limit: 400.
+pub const REQUEST_BYTES_MAX: usize = troupe_base::limits::MESSAGE_BYTES_MAX;
+
+/// Partitions that a node reads at the same time for one request.
+pub(crate) const PARTITION_READS_MAX: usize = 32;
+
+/// Requests for items that a scan or a restore has in flight, and buckets whose changes are read at the same time.
+pub(crate) const REQUESTS_MAX: usize = 4;
+
+/// Objects that are downloaded at the same time.
+pub(crate) const DOWNLOADS_MAX: usize = 8;
+
+/// Objects that are looked up at the same time.
+pub(crate) const LOOKUPS_MAX: usize = 32;
+
+/// Bytes of changes that a restore sorts in memory. More go to a temporary file.
+pub(crate) const SORT_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 24 << 20 };
+
+/// How long a request is repeated while the cluster is unavailable. It covers the restart of a node.
+pub(crate) const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a request to an S3 store is repeated.
+pub(crate) const STORE_PATIENCE: Duration = Duration::from_secs(15);
+
+/// How long one request to a node or to an S3 store may take.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The pause before a request is repeated, or a lease is looked at again.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The longest pause between two reads of the change logs, which hold some 150,000 changes.
+pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+
+/// Pages of one bucket's changes that are read before the other buckets have their turn.
+pub(crate) const CHANGE_PAGES_MAX: usize = 8;
+
+/// Gaps in one bucket's changes, or expired holds of its batches, after which a backup fails.
+pub(crate) const SETBACKS_MAX: u32 = 8;
+
+/// A bucket is scanned again when its changes exceed its base and this size. That bounds what a restore must sort.
+pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
+
+/// A bucket is scanned again at this age of its base, so that older changes can be pruned.
+pub(crate) const RESCAN_AGE: Duration = Duration::from_secs(24 * 3600);
+
+/// How often a continuous backup writes a manifest although nothing has changed.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(60);
+
+/// A continuous backup that is later than its interval by this much begins a new span.
+pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
+
+/// How often a node that does not ship looks whether it should.
+pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(3);
+
+/// How often a lease is renewed.
+pub(crate) const LEASE_RENEWAL: Duration = Duration::from_secs(10);
+
+/// A process that has not renewed its lease for so long gives up.
+pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(55);
+
+/// Others ignore a lease of this age. It exceeds [`LEASE_VALIDITY`] by the longest request.
+pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(120);
+
+/// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest one.
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
+
+/// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used one.
+pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
+
+/// Objects that a prune deletes between two checks of its lease: one request to an S3 store.
+pub(crate) const DELETIONS_MAX: usize = 1000;
+
+/// Faults at which a verification stops looking for more missing objects.
+pub(crate) const FAULTS_MAX: usize = 100_000;

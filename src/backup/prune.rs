@@ -1,0 +1,164 @@
+//! Deletes old backups, and then the objects that no backup needs. An interruption leaves only objects too many.
+
+use crate::error::BackupError;
+use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
+use crate::meter::Meter;
+use crate::repository::Repository;
+use crate::repository::lease::{Leases, Purpose};
+use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::time::BackupTime;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// What a prune has done.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Pruned {
+    /// Backups that remain.
+    pub kept_backups: u64,
+    /// The time of the oldest of them.
+    pub oldest: Option<BackupTime>,
+    /// Backups that were deleted.
+    pub deleted_backups: u64,
+    /// The size of all objects that were deleted.
+    pub deleted_bytes: u64,
+}
+
+/// What the remaining backups need.
+#[derive(Default)]
+struct Needed {
+    items: BTreeSet<ObjectId>,
+    /// For each run, the lowest numbers of its contents and of its changes. A run in progress adds higher ones.
+    runs: BTreeMap<RunId, (u64, u64)>,
+    contents: BTreeSet<(RunId, u64)>,
+}
+
+/// Deletes what no restore to a time within the last `keep` needs. So the newest backup stays, however old it is. It waits
+/// for scans that are under way.
+///
+/// # Errors
+/// [`BackupError`]. If it cannot tell what a remaining backup needs, it deletes nothing.
+pub fn prune<'a>(
+    repository: &'a Repository,
+    keep: Duration,
+    is_dry_run: bool,
+    meter: &'a Meter,
+) -> LocalBoxFuture<'a, Result<Pruned, BackupError>> {
+    Box::pin(async move {
+        let leases = &Leases::new(repository);
+        let work = async {
+            // A run that begins later stores changes while it waits for this prune, so its folder is left alone.
+            let runs = repository.folders("runs").await?;
+            let (now, running) = exclude_scans(leases, meter).await?;
+            meter.begin("Finding what is needed", 0);
+            // One clock that is ahead must not make all backups old.
+            let (mut pruned, old, needed) =
+                mark(repository, now.min(BackupTime::now()).minus(keep), &running).await?;
+            let mut unneeded: Vec<Name> = Vec::new();
+            let mut objects = stream::iter(runs)
+                .flat_map(|run| repository.objects(&format!("runs/{run}")))
+                .chain(repository.objects("items"));
+            while let Some((name, bytes)) = objects.try_next().await? {
+                if !needed.includes(name, &running) {
+                    pruned.deleted_bytes += bytes;
+                    unneeded.push(name);
+                }
+            }
+            meter.begin("Deleting objects", (old.len() + unneeded.len()) as u64);
+            for names in
+                old.rchunks(DELETIONS_MAX).chain(unneeded.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run)
+            {
+                leases.check()?;
+                repository.delete(names).await?;
+                meter.advance(names.len() as u64);
+            }
+            Ok(pruned)
+        };
+        leases.keep_during(work).await
+    })
+}
+
+/// Returns the store's time, and the runs that are in progress.
+async fn exclude_scans(
+    leases: &Leases<'_>,
+    meter: &Meter,
+) -> Result<(BackupTime, BTreeSet<RunId>), BackupError> {
+    loop {
+        let (now, others) = leases.take(Purpose::Prune).await?;
+        if others.iter().all(|lease| matches!(lease.purpose, Purpose::Ship(_))) {
+            return Ok((now, others.iter().map(|lease| lease.run).collect()));
+        }
+        leases.release(Purpose::Prune).await;
+        meter.begin("Waiting for a backup or another prune; one that was killed counts for two minutes", 0);
+        sleep(RETRY_PAUSE.mul_f64(rand::random_range(1.0..4.0))).await;
+    }
+}
+
+/// Returns the manifests to delete, the newest first, and what the others need.
+async fn mark(
+    repository: &Repository,
+    cutoff: BackupTime,
+    running: &BTreeSet<RunId>,
+) -> Result<(Pruned, Vec<Name>, Needed), BackupError> {
+    let (mut pruned, mut old, mut needed) = (Pruned::default(), Vec::new(), Needed::default());
+    // What a restore to the cutoff finds in the backups that were kept for it.
+    let (mut has_whole, mut buckets) = (false, BTreeSet::new());
+    let mut manifests = repository.manifests(None);
+    while let Some(manifest) = manifests.try_next().await? {
+        // By numbers, because a clock may have gone back.
+        let is_latest = needed
+            .contents
+            .range((manifest.run, manifest.contents)..=(manifest.run, u64::MAX))
+            .next()
+            .is_none();
+        let mut is_kept = manifest.time > cutoff || (is_latest && running.contains(&manifest.run));
+        if manifest.time <= cutoff && !has_whole {
+            let (contents, known) = (repository.contents(manifest).await?, buckets.len());
+            buckets.extend(contents.buckets.into_keys());
+            has_whole = contents.is_whole;
+            is_kept |= has_whole || buckets.len() > known;
+        }
+        if is_kept {
+            needed.add(repository, manifest).await?;
+            (pruned.kept_backups, pruned.oldest) = (pruned.kept_backups + 1, Some(manifest.time));
+        } else {
+            old.push(Name::Manifest(manifest));
+        }
+    }
+    Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
+}
+
+impl Needed {
+    async fn add(&mut self, repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
+        if !self.contents.insert((manifest.run, manifest.contents)) {
+            return Ok(());
+        }
+        let contents: Contents = repository.contents(manifest).await?;
+        let lowest = self.runs.entry(manifest.run).or_insert((u64::MAX, u64::MAX));
+        *lowest = (lowest.0.min(manifest.contents), lowest.1.min(manifest.changes_of(&contents).start));
+        for scan in contents.buckets.values() {
+            if self.items.insert(scan.base) {
+                let Base { chunks, lists } = repository.get(Name::Items(scan.base)).await?;
+                self.items.extend(chunks.into_iter().chain(lists));
+            }
+        }
+        Ok(())
+    }
+
+    fn includes(&self, name: Name, running: &BTreeSet<RunId>) -> bool {
+        match name {
+            Name::Items(id) => self.items.contains(&id),
+            Name::Contents(run, number) | Name::Catalog(run, number) => {
+                self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.0)
+            }
+            Name::Changes(run, number) => {
+                self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.1)
+            }
+            Name::Repository | Name::Manifest(_) => true,
+        }
+    }
+}

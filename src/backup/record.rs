@@ -1,0 +1,52 @@
+//! An item as a backup holds it: what a reader sees, without dots, so that it fits any cluster.
+//!
+//! ```text
+//! record  partition key ‖ sort key ‖ count ‖ value…           postcard; a deleted item has no value
+//! value   0 (a deletion beside other values) | 1 ‖ length ‖ bytes ‖ (0 | 1 ‖ Unix second of expiry)
+//! ```
+
+use crate::limits::ITEM_BYTES_FIXED;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use troupe_base::ids::{PartitionKey, SortKey};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) partition: PartitionKey,
+    pub(crate) sort_key: SortKey,
+    /// Distinct and sorted.
+    pub(crate) values: Vec<Option<RecordValue>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct RecordValue {
+    #[serde(with = "serde_bytes")]
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) expires_s: Option<u64>,
+}
+
+impl Record {
+    pub(crate) fn key(&self) -> (&PartitionKey, &SortKey) {
+        (&self.partition, &self.sort_key)
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.values.iter().all(Option::is_none)
+    }
+
+    /// About its size in memory, in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        let values: usize =
+            self.values.iter().flatten().map(|value| value.bytes.len() + size_of_val(value)).sum();
+        ITEM_BYTES_FIXED + self.partition.as_str().len() + self.sort_key.as_str().len() + values
+    }
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("sequences know their lengths, and a vector grows")
+}
+
+/// `None` unless `bytes` are exactly one `T`.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::take_from_bytes(bytes).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
+}

@@ -1,0 +1,170 @@
+//! Leases: empty objects named `lease-RUN-PURPOSE`, by which processes that share a repository see each other.
+//!
+//! A scan reuses objects that no manifest may name, which are those that a prune deletes. So each of the two writes its
+//! lease first, and then looks for the other's (as in Dekker's algorithm). That needs no conditional write, which many S3
+//! stores lack, but it needs listings that show every finished write.
+//!
+//! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up well before that.
+
+use super::names::{Name, RunId};
+use super::store::Repository;
+use crate::error::BackupError;
+use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_VALIDITY};
+use crate::time::BackupTime;
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutPayload};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use troupe_base::ids::NodeId;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Purpose {
+    /// The run has scanned or is scanning, and no manifest names the result yet.
+    Scan,
+    /// The run is this node's continuous backup. It builds on its newest manifest.
+    Ship(NodeId),
+    Prune,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lease {
+    pub(crate) run: RunId,
+    pub(crate) purpose: Purpose,
+    /// By the store's clock.
+    pub(crate) renewed: BackupTime,
+}
+
+/// The leases of one run.
+pub(crate) struct Leases<'r> {
+    pub(crate) repository: &'r Repository,
+    pub(crate) run: RunId,
+    held: Mutex<BTreeSet<Purpose>>,
+    /// When the last renewal began, by both clocks: the monotone one stands still while a machine is suspended.
+    renewed: Cell<(Instant, BackupTime)>,
+}
+
+impl<'r> Leases<'r> {
+    pub(crate) fn new(repository: &'r Repository) -> Leases<'r> {
+        let renewed = Cell::new((Instant::now(), BackupTime::now()));
+        Leases { repository, run: RunId(rand::random()), held: Mutex::default(), renewed }
+    }
+
+    /// Renews the leases that `work` takes, and ends it if they lapse. Releases them afterwards.
+    pub(crate) async fn keep_during<T>(
+        &self,
+        work: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        let outcome = tokio::select! {
+            biased;
+            Err(error) = self.keep_renewing() => Err(error),
+            outcome = work => outcome,
+        };
+        let held = self.held.lock().await.clone();
+        for purpose in held {
+            self.release(purpose).await;
+        }
+        outcome
+    }
+
+    /// Takes a lease. Returns the store's time, and the leases of other runs that are in force.
+    pub(crate) async fn take(&self, purpose: Purpose) -> Result<(BackupTime, Vec<Lease>), BackupError> {
+        let mut held = self.held.lock().await;
+        held.insert(purpose);
+        self.write(purpose).await?;
+        drop(held);
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.list().await?.into_iter().partition(|lease| lease.run == self.run);
+        let now = own.iter().find(|lease| lease.purpose == purpose).ok_or(BackupError::LeaseLapsed)?.renewed;
+        let (in_force, expired): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|lease| lease.is_in_force(now));
+        for lease in expired {
+            self.remove(lease.run, lease.purpose).await;
+        }
+        Ok((now, in_force))
+    }
+
+    pub(crate) async fn release(&self, purpose: Purpose) {
+        let mut held = self.held.lock().await;
+        if held.remove(&purpose) {
+            self.remove(self.run, purpose).await;
+        }
+    }
+
+    /// Fails unless the leases have been in force ever since they were taken.
+    pub(crate) fn check(&self) -> Result<(), BackupError> {
+        let (monotone, wall) = self.renewed.get();
+        if monotone.elapsed().max(BackupTime::now().since(wall)) < LEASE_VALIDITY {
+            Ok(())
+        } else {
+            Err(BackupError::LeaseLapsed)
+        }
+    }
+
+    /// The leases of all runs, expired ones included. It fails if the repository was emptied or unmounted.
+    pub(crate) async fn list(&self) -> Result<Vec<Lease>, BackupError> {
+        let Repository { store, location, .. } = self.repository;
+        let objects = store.list_with_delimiter(None).await.map_err(|error| location.failure(error))?.objects;
+        if !objects.iter().any(|object| Name::parse(object.location.as_ref()) == Some(Name::Repository)) {
+            return Err(BackupError::NoRepository(location.to_string()));
+        }
+        let leases = objects.iter().filter_map(|object| {
+            let (run, purpose) = object.location.as_ref().strip_prefix("lease-")?.split_once('-')?;
+            let purpose = match purpose {
+                "scan" => Purpose::Scan,
+                "prune" => Purpose::Prune,
+                node => Purpose::Ship(node.parse().ok()?),
+            };
+            let renewed = BackupTime(object.last_modified.timestamp_millis().try_into().ok()?);
+            Some(Lease { run: RunId(u64::from_str_radix(run, 16).ok()?), purpose, renewed })
+        });
+        Ok(leases.collect())
+    }
+
+    /// A failure is ignored, because the lease expires.
+    pub(crate) async fn remove(&self, run: RunId, purpose: Purpose) {
+        let _ = self.repository.store.delete(&path(run, purpose)).await;
+    }
+
+    async fn keep_renewing(&self) -> Result<Infallible, BackupError> {
+        loop {
+            sleep(LEASE_RENEWAL).await;
+            let (began, held) = ((Instant::now(), BackupTime::now()), self.held.lock().await);
+            // If a lease is gone, the repository was replaced, and the run's earlier objects may be gone too.
+            let listed = self.list().await?;
+            for purpose in held.iter() {
+                if !listed.iter().any(|lease| (lease.run, lease.purpose) == (self.run, *purpose)) {
+                    return Err(BackupError::LeaseLapsed);
+                }
+                self.write(*purpose).await?;
+            }
+            self.check()?;
+            self.renewed.set(began);
+        }
+    }
+
+    async fn write(&self, purpose: Purpose) -> Result<(), BackupError> {
+        let Repository { store, location, .. } = self.repository;
+        store
+            .put(&path(self.run, purpose), PutPayload::new())
+            .await
+            .map(drop)
+            .map_err(|error| location.failure(error))
+    }
+}
+
+impl Lease {
+    pub(crate) fn is_in_force(&self, now: BackupTime) -> bool {
+        now.since(self.renewed) < LEASE_EXPIRY
+    }
+}
+
+fn path(run: RunId, purpose: Purpose) -> Path {
+    Path::from(match purpose {
+        Purpose::Scan => format!("lease-{run}-scan"),
+        Purpose::Ship(node) => format!("lease-{run}-{node}"),
+        Purpose::Prune => format!("lease-{run}-prune"),
+    })
+}

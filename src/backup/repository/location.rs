@@ -1,0 +1,127 @@
+use crate::error::BackupError;
+use crate::limits::{REQUEST_TIMEOUT, STORE_PATIENCE};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::{fmt, fs, io};
+
+/// The owner that an NFS server gives to the files of root.
+const NOBODY: u32 = 65534;
+
+/// Where a repository is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RepositoryLocation {
+    /// A folder of this machine.
+    Folder(PathBuf),
+    /// `s3://bucket/prefix`. The address and the credentials come from the `AWS_…` variables of the environment.
+    S3 {
+        /// The S3 bucket, which must exist.
+        bucket: String,
+        /// The beginning of all names; may be empty.
+        prefix: object_store::path::Path,
+    },
+}
+
+impl RepositoryLocation {
+    /// Creates a folder, but not its parents: their absence usually means that a disk is not mounted.
+    pub(super) fn prepare(&self) -> Result<(), BackupError> {
+        let RepositoryLocation::Folder(path) = self else { return Ok(()) };
+        match fs::create_dir(path) {
+            Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
+                Err(BackupError::Folder { path: path.clone(), source })
+            }
+            _ => match fs::metadata(path.join("repository")).map(|file| file.uid()) {
+                Ok(owner) if rustix::process::geteuid().is_root() && ![0, NOBODY].contains(&owner) => {
+                    Err(BackupError::OtherOwner(owner))
+                }
+                _ => Ok(()),
+            },
+        }
+    }
+
+    pub(super) fn connect(&self) -> Result<Box<dyn ObjectStore>, BackupError> {
+        match self {
+            RepositoryLocation::Folder(path) => {
+                fs::read_dir(path).map_err(|source| BackupError::Folder { path: path.clone(), source })?;
+                let store = LocalFileSystem::new_with_prefix(path).map_err(|error| self.failure(error))?;
+                Ok(Box::new(store.with_fsync(true).with_automatic_cleanup(true)))
+            }
+            RepositoryLocation::S3 { bucket, prefix } => {
+                // It fails only if it was done before.
+                let _ = rustls::crypto::ring::default_provider().install_default();
+                let builder = AmazonS3Builder::from_env();
+                let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
+                    .iter()
+                    .find_map(|key| builder.get_config_value(key));
+                let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+                if endpoint.is_some_and(|url| {
+                    !(is_plain || url.starts_with("https://")) || url.parse::<http::Uri>().is_err()
+                }) {
+                    return Err(BackupError::Endpoint);
+                }
+                let store = builder
+                    .with_bucket_name(bucket)
+                    .with_allow_http(is_plain)
+                    // A small container has no certificates, and plain HTTP needs none.
+                    .with_config(
+                        AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
+                        is_plain.to_string(),
+                    )
+                    .with_config(
+                        AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
+                        format!("{}s", REQUEST_TIMEOUT.as_secs()),
+                    )
+                    .with_retry(RetryConfig { retry_timeout: STORE_PATIENCE, ..RetryConfig::default() })
+                    .build();
+                Ok(Box::new(PrefixStore::new(store.map_err(|error| self.failure(error))?, prefix.clone())))
+            }
+        }
+    }
+
+    pub(super) fn failure(&self, error: object_store::Error) -> BackupError {
+        let advice = match self {
+            RepositoryLocation::Folder(_) => "Check the folder's permissions and its free space",
+            RepositoryLocation::S3 { .. } => {
+                "Check AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and that the S3 bucket \
+                 exists and has room"
+            }
+        };
+        BackupError::Store { location: self.to_string(), source: Box::new(error), advice }
+    }
+}
+
+impl FromStr for RepositoryLocation {
+    type Err = BackupError;
+
+    fn from_str(text: &str) -> Result<RepositoryLocation, BackupError> {
+        let Some(rest) = text.strip_prefix("s3://") else {
+            // A mistyped URL must not become a folder on the machine that the backup is meant to outlive.
+            let is_url =
+                text.split('/').next().is_some_and(|first| first.contains(':')) || text.starts_with("s3//");
+            return if is_url || text.is_empty() {
+                Err(BackupError::Location)
+            } else {
+                Ok(RepositoryLocation::Folder(text.into()))
+            };
+        };
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = !bucket.is_empty()
+            && bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        let prefix =
+            object_store::path::Path::parse(prefix).ok().filter(|_| is_name).ok_or(BackupError::Location)?;
+        Ok(RepositoryLocation::S3 { bucket: bucket.to_owned(), prefix })
+    }
+}
+
+impl fmt::Display for RepositoryLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RepositoryLocation::Folder(path) => path.display().fmt(f),
+            RepositoryLocation::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! The two passes of a restore. The first reads and checks all that the second needs, and changes nothing.
+
+use super::sort::{Entry, Sorter};
+use super::source::{PartitionFilter, Records};
+use super::target::{Target, TargetState};
+use crate::catalog::{BucketEntry, Catalog, KeyEntry};
+use crate::cluster::Cluster;
+use crate::cluster::request::{Description, Keys, Request, RestoreCounts, RestoreMode};
+use crate::error::BackupError;
+use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
+use crate::meter::Meter;
+use crate::record::{Record, decode};
+use crate::repository::Repository;
+use crate::repository::names::{Contents, Manifest, Name, ObjectId};
+use crate::time::BackupTime;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use std::future::ready;
+use std::pin::pin;
+use troupe_base::ids::{BucketId, ClusterId};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_control::Alias;
+
+/// What to restore.
+#[derive(Clone, Debug)]
+pub struct RestoreOptions {
+    /// The name or id that a bucket has in the backup; `None` for everything, into an empty cluster.
+    pub bucket: Option<String>,
+    /// Which of the bucket's partitions.
+    pub partitions: PartitionFilter,
+    /// The name of a new bucket, which gets no permissions.
+    pub into: Option<Alias>,
+    /// The newest backup from this time or before is restored; `None` for the newest of all.
+    pub at: Option<BackupTime>,
+    /// What happens to the items that the cluster holds.
+    pub mode: RestoreMode,
+}
+
+/// What a restore would do, or has done.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreReport {
+    /// The backup holds every write that was acknowledged before this time.
+    pub complete_until: BackupTime,
+    /// The backup holds no write that began after this time.
+    pub time: BackupTime,
+    /// The buckets.
+    pub buckets: Vec<RestoredBucket>,
+    /// The ids of the access keys that are created.
+    pub keys: Vec<String>,
+    /// What is not restored, and what to do about it.
+    pub warnings: Vec<String>,
+}
+
+/// One bucket of a [`RestoreReport`].
+#[derive(Clone, Debug, Serialize)]
+pub struct RestoredBucket {
+    /// Its name in the cluster.
+    pub name: String,
+    /// Whether the restore creates it.
+    pub new: bool,
+    /// Its items.
+    #[serde(flatten)]
+    pub items: RestoreCounts,
+}
+
+/// A restore that is planned.
+pub struct Restore<'a> {
+    cluster: Cluster<'a>,
+    repository: &'a Repository,
+    options: &'a RestoreOptions,
+    meter: &'a Meter,
+    present: Catalog,
+    parts: Vec<Part>,
+    keys: Vec<KeyEntry>,
+    sorter: Sorter,
+    report: RestoreReport,
+}
+
+/// The restore of one bucket.
+struct Part {
+    target: Target,
+    mode: RestoreMode,
+    chunks: Vec<ObjectId>,
+}
+
+impl<'a> Restore<'a> {
+    /// Chooses the backup, reads it, and counts what would change.
+    ///
+    /// # Errors
+    /// [`BackupError`]. Nothing was changed.
+    pub fn plan(
+        cluster: Cluster<'a>,
+        repository: &'a Repository,
+        options: &'a RestoreOptions,
+        meter: &'a Meter,
+    ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
+        Box::pin(async move {
+            let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
+            let (manifest, contents, catalog) = choose(repository, options, BackupTime(now_ms)).await?;
+            let is_origin = repository.get_if_intact::<ClusterId>(Name::Repository).await? == Some(id);
+            let complete_until = BackupTime(repository.get(Name::Manifest(manifest)).await?);
+            let report = RestoreReport {
+                complete_until,
+                time: manifest.time,
+                buckets: Vec::new(),
+                keys: Vec::new(),
+                warnings: Vec::new(),
+            };
+            let (parts, keys, sorter) = Default::default();
+            let mut restore =
+                Restore { cluster, repository, options, meter, present, parts, keys, sorter, report };
+            let mut records = 0;
+            for source in &catalog.buckets {
+                let scan = contents
+                    .buckets
+                    .get(&source.id)
+                    .ok_or_else(|| BackupError::Damaged(Name::Manifest(manifest).to_string()))?;
+                let target =
+                    Target::find(&restore.present, source, options.into.as_ref().map(Alias::as_str))?;
+                // The interrupted restore may have been of another time.
+                let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
+                let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
+                records += scan.items / all.max(1) as u64 * chunks.len() as u64;
+                restore.parts.push(Part {
+                    target,
+                    mode: if is_private { RestoreMode::Exact } else { options.mode },
+                    chunks,
+                });
+            }
+            if options.bucket.is_none() {
+                restore.check_empty(is_origin).await?;
+            }
+            restore.plan_keys(catalog.keys, is_origin);
+            restore.sort_present_keys().await?;
+            restore.sort_changes(manifest, &contents).await?;
+            meter.begin("Comparing items", records);
+            for part in &restore.parts {
+                // No bucket has the id zero.
+                let items = restore.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
+                let existing = part
+                    .target
+                    .id()
+                    .and_then(|id| restore.present.bucket(id))
+                    .filter(|_| !part.target.is_new());
+                let name = existing.unwrap_or(&part.target.settings).name();
+                restore.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items });
+            }
+            Ok(restore)
+        })
+    }
+
+    /// What [`Restore::apply`] would do if the cluster stayed as it is.
+    pub fn report(&self) -> &RestoreReport {
+        &self.report
+    }
+
+    /// Carries out the restore. It compares each item again before it writes it.
+    ///
+    /// # Errors
+    /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied again.
+    pub fn apply(mut self) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
+        Box::pin(async move {
+            self.meter.begin("Restoring items", self.meter.read().map_or(0, |compared| compared.done));
+            for key in &self.keys {
+                if !self.cluster.ask::<bool>(Request::CreateKey(key.clone())).await? {
+                    self.report.keys.retain(|id| *id != key.id);
+                    self.report.warnings.push(stays_deleted(key));
+                }
+            }
+            for (at, part) in self.parts.iter().enumerate() {
+                let id = part.target.open(self.cluster, &self.present).await?;
+                self.report.buckets[at].items = self.write(part, id, false).await?;
+                // A bucket that is in use keeps its permissions: one that was revoked must not return with the items.
+                if part.target.is_new() || self.options.bucket.is_none() {
+                    let settings = BucketEntry { id, ..part.target.settings.clone() };
+                    for alias in self.cluster.ask::<Vec<String>>(Request::Configure(settings)).await? {
+                        self.report.warnings.push(format!(
+                            "The bucket {id} did not get the name `{alias}`, which another bucket has."
+                        ));
+                    }
+                }
+            }
+            Ok(self.report)
+        })
+    }
+
+    /// The buckets of the backup may hold items, which an interrupted restore has left.
+    async fn check_empty(&self, is_origin: bool) -> Result<(), BackupError> {
+        if is_origin {
+            return Err(BackupError::NotEmpty("this is the cluster that was backed up".to_owned()));
+        }
+        for bucket in &self.present.buckets {
+            if !self.parts.iter().any(|part| part.target.id() == Some(bucket.id))
+                && self.cluster.partitions(bucket.id, "").try_next().await?.is_some()
+            {
+                return Err(BackupError::NotEmpty(format!("this one has items in `{}`", bucket.name())));
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_keys(&mut self, keys: Vec<KeyEntry>, is_origin: bool) {
+        let is_recreated = self.options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
+        if self.options.bucket.is_some() && !is_recreated {
+            return;
+        }
+        for key in keys.into_iter().filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
+        {
+            if is_origin {
+                self.report.warnings.push(stays_deleted(&key));
+            } else if key.secret.is_some() {
+                self.report.keys.push(key.id.clone());
+                self.keys.push(key);
+            } else {
+                self.report.warnings.push(format!(
+                    "The backup lacks the secret of the key {0} ({1:?}). To restore its permissions, run `troupe key import \
+                     {0} SECRET` before the restore.",
+                    key.id, key.name
+                ));
+            }
+        }
+    }
+
+    /// For [`RestoreMode::Exact`]. An item that is created after this is not deleted, unless the backup names its key.
+    async fn sort_present_keys(&mut self) -> Result<(), BackupError> {
+        let filter = &self.options.partitions;
+        for part in self.parts.iter().filter(|part| part.mode == RestoreMode::Exact) {
+            let Some(id) = part.target.id() else { continue };
+            self.meter
+                .begin("Listing the cluster's items", self.cluster.ask(Request::Count(vec![id])).await?);
+            let partitions = self
+                .cluster
+                .partitions(id, filter.prefix())
+                .try_take_while(|listed| ready(Ok(filter.admits(&listed.key))));
+            let mut reads =
+                partitions.map_ok(|listed| (listed.key, Keys::After(None))).try_chunks(PAGE_ITEMS_MAX);
+            while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
+                let add = async |record: Record, _| {
+                    if record.is_deleted() {
+                        return Ok(());
+                    }
+                    self.meter.advance(1);
+                    let entry =
+                        Entry { record: Record { values: Vec::new(), ..record }, overrides_base: false };
+                    self.sorter.push(part.target.settings.id, entry).map_err(BackupError::TemporaryFile)
+                };
+                self.cluster.read(id, &reads, add).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn sort_changes(&mut self, manifest: Manifest, contents: &Contents) -> Result<(), BackupError> {
+        let (numbers, repository) = (manifest.changes_of(contents), self.repository);
+        self.meter.begin("Reading changes", numbers.end - numbers.start);
+        let name = |number| Name::Changes(manifest.run, number);
+        let download = async |number| repository.content(name(number)).await.map(|content| (number, content));
+        let mut objects = stream::iter(numbers).map(download).buffered(DOWNLOADS_MAX);
+        while let Some((number, content)) = objects.try_next().await? {
+            let changes: Vec<(BucketId, Record)> =
+                decode(&content).ok_or_else(|| BackupError::Damaged(name(number).to_string()))?;
+            for (bucket, record) in changes {
+                if contents.buckets.get(&bucket).is_some_and(|scan| scan.first_changes <= number)
+                    && self.options.partitions.admits(&record.partition)
+                {
+                    self.sorter
+                        .push(bucket, Entry { record, overrides_base: true })
+                        .map_err(BackupError::TemporaryFile)?;
+                }
+            }
+            self.meter.advance(1);
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        part: &Part,
+        bucket: BucketId,
+        is_dry_run: bool,
+    ) -> Result<RestoreCounts, BackupError> {
+        let source = Records::new(
+            self.repository,
+            &self.options.partitions,
+            &part.chunks,
+            &self.sorter,
+            part.target.settings.id,
+        )?;
+        let requests = stream::try_unfold(source, |mut source| async move {
+            let (mut records, mut bytes) = (Vec::new(), 0);
+            while records.len() < PAGE_ITEMS_MAX
+                && bytes < MESSAGE_BYTES
+                && let Some(record) = source.next().await?
+            {
+                if part.mode == RestoreMode::Exact || !record.is_deleted() {
+                    bytes += record.weight();
+                    records.push(record);
+                }
+            }
+            self.meter.advance(records.len() as u64);
+            Ok((!records.is_empty())
+                .then_some((Request::Write { bucket, mode: part.mode, is_dry_run, records }, source)))
+        });
+        let mut answers =
+            pin!(requests.map_ok(|request| self.cluster.ask(request)).try_buffer_unordered(REQUESTS_MAX));
+        let mut counts = RestoreCounts::default();
+        while let Some(answer) = answers.try_next().await? {
+            counts += answer;
+        }
+        Ok(counts)
+    }
+}
+
+/// The newest backup that has what `options` ask for, narrowed to that. A damaged backup is an error, and is never passed
+/// over for an older one.
+async fn choose(
+    repository: &Repository,
+    options: &RestoreOptions,
+    now: BackupTime,
+) -> Result<(Manifest, Contents, Catalog), BackupError> {
+    let latest = now.plus(CLOCK_SKEW_MAX);
+    let mut manifests = repository.manifests(options.at.or(Some(latest)));
+    if let Some(at) = options.at.filter(|at| *at > latest)
+        && repository.manifests(Some(at)).try_next().await?.is_none_or(|manifest| manifest.time != at)
+    {
+        return Err(BackupError::Future(at, now));
+    }
+    while let Some(manifest) = manifests.try_next().await? {
+        let mut contents = repository.contents(manifest).await?;
+        let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
+        match options.bucket.as_ref().map(|name| (name, catalog.named(name).map(|bucket| bucket.id))) {
+            Some((name, Some(id))) => {
+                catalog.narrow_to(&[id]);
+                // The name that the operator gave decides which bucket of the cluster is meant.
+                catalog.buckets[0].aliases.sort_by_key(|alias| alias != name);
+                contents.buckets.retain(|bucket, _| *bucket == id);
+            }
+            _ if !contents.is_whole => continue,
+            Some((name, None)) => {
+                let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
+                let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                return Err(BackupError::NotInBackup { name: name.clone(), time: manifest.time, names });
+            }
+            None => {}
+        }
+        return Ok((manifest, contents, catalog));
+    }
+    let what = options
+        .bucket
+        .as_ref()
+        .map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
+    Err(BackupError::NoBackup { what, at: options.at.unwrap_or(now) })
+}
+
+fn stays_deleted(key: &KeyEntry) -> String {
+    format!("The key {} ({:?}) was deleted in this cluster, and stays deleted.", key.id, key.name)
+}

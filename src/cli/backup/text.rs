@@ -1,0 +1,137 @@
+//! The results of `troupe backup` as text.
+
+use crate::cli::table::table;
+use troupe_backup::{
+    BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
+};
+use troupe_config::Bytes;
+use troupe_config::duration::duration;
+
+pub(super) fn created(backup: &CreatedBackup) -> String {
+    let CreatedBackup { time, buckets, items, .. } = backup;
+    let protection = match (backup.encrypted, backup.secrets) {
+        (true, _) => "It is encrypted.",
+        (false, true) => "It is not encrypted, and holds the secrets of access keys.",
+        (false, false) => {
+            "It is not encrypted, so it lacks the secrets of access keys. --recipient or --plain-secrets adds them."
+        }
+    };
+    let (items, buckets) = (counted(*items, "item"), counted(*buckets as u64, "bucket"));
+    format!(
+        "The backup of {time} is complete: {items} in {buckets}, {} uploaded.\n{protection}",
+        Bytes(backup.uploaded_bytes)
+    )
+}
+
+pub(super) fn spans(spans: &[BackupSpan]) -> String {
+    let Some(newest) = spans.iter().map(|span| span.to).max() else {
+        return "The repository has no complete backup.".to_owned();
+    };
+    let word = |is_so| if is_so { "yes" } else { "no" }.to_owned();
+    let rows = spans.iter().map(|span| {
+        let mut row = vec![span.from.to_string(), span.to.to_string(), span.backups.to_string()];
+        match span.buckets {
+            None => row.push("damaged".to_owned()),
+            Some(buckets) => {
+                let which = if span.whole { "all" } else { "chosen" };
+                row.extend([format!("{buckets} ({which})"), word(span.encrypted), word(span.secrets)]);
+            }
+        }
+        row
+    });
+    format!(
+        "{}\n\nThe newest backup is {} old.",
+        table(&["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"], rows),
+        age(newest)
+    )
+}
+
+pub(super) fn verified(found: &Verification) -> String {
+    let mut text = format!(
+        "Read {} of {}, {}.\n",
+        counted(found.objects, "object"),
+        counted(found.backups, "backup"),
+        Bytes(found.bytes)
+    );
+    if found.faults.is_empty() {
+        text += "No object is damaged or missing.\n";
+    } else {
+        let time = |time: Option<BackupTime>| time.map_or("-".to_owned(), |time| time.to_string());
+        let rows = found.faults.iter().map(|fault| {
+            vec![
+                fault.object.clone(),
+                fault.fault.to_owned(),
+                fault.backups.to_string(),
+                time(fault.from),
+                time(fault.to),
+            ]
+        });
+        text += &format!("\n{}\n\n", table(&["Object", "Fault", "Backups affected", "From", "To"], rows));
+        text += "Move the damaged objects out of the repository, and run `troupe backup create`. It uploads again what the \
+                 cluster still holds. Restart the node that ships a continuous backup, so that it does the same.\n";
+    }
+    if let Some(newest) = found.newest_intact {
+        text += &format!("The newest intact backup is of {newest}, {} ago.\n", age(newest));
+    }
+    if found.not_decrypted > 0 {
+        text += "With --identity, this also checks that your private key decrypts the backups.\n";
+    }
+    text
+}
+
+pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
+    let verb = if is_dry_run { "Would delete" } else { "Deleted" };
+    let oldest = pruned.oldest.map(|time| format!(", the oldest of {time}")).unwrap_or_default();
+    let (deleted, kept) = (counted(pruned.deleted_backups, "backup"), counted(pruned.kept_backups, "backup"));
+    format!("{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.", Bytes(pruned.deleted_bytes))
+}
+
+pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String {
+    let distance = match options.at {
+        Some(at) => format!("{} before the time that you gave", duration(at.since(plan.time).as_secs())),
+        None => format!("the newest, {} old; --at chooses an earlier one", age(plan.time)),
+    };
+    let rows = plan.buckets.iter().map(|bucket| {
+        let RestoreCounts { added, changed, deleted, unchanged, kept, expired } = bucket.items;
+        let name = format!("{}{}", bucket.name, if bucket.new { " (new)" } else { "" });
+        [name]
+            .into_iter()
+            .chain([added, changed, deleted, unchanged, kept, expired].map(|count| count.to_string()))
+            .collect()
+    });
+    let head = ["Bucket", "Add", "Change", "Delete", "Equal", "Keep", "Expired"];
+    let mut text = format!("The backup of {} ({distance}):\n\n{}\n\n", plan.time, table(&head, rows));
+    if plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
+        text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
+    }
+    if options.bucket.is_none() || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new)) {
+        text += "Names, permissions, quotas and CORS rules are restored too.\n";
+    }
+    if !plan.keys.is_empty() {
+        text += &format!("Access keys to create: {}.\n", plan.keys.len());
+    }
+    (text + &plan.warnings.join("\n")).trim_end().to_owned()
+}
+
+pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String {
+    let mut sum = RestoreCounts::default();
+    done.buckets.iter().for_each(|bucket| sum += bucket.items);
+    let added = counted(sum.added, "item");
+    let mut text = format!(
+        "Restored the backup of {}: added {added}, changed {}, deleted {}.\n",
+        done.time, sum.changed, sum.deleted
+    );
+    if let Some(name) = &options.into {
+        text +=
+            &format!("No key may use the new bucket yet: `troupe bucket allow {name} --read --key KEY`.\n");
+    }
+    text + &done.warnings.join("\n")
+}
+
+fn age(time: BackupTime) -> String {
+    duration(BackupTime::now().since(time).as_secs())
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
