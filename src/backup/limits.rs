@@ -1,10 +1,10 @@
-//! The bounds of backups, with their reasons.
+//! The bounds of backups, with their reasons. Unit tests lower some, so that they are reached.
 
 use std::time::Duration;
 
 /// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and each chunk costs a
 /// request to the repository.
-pub(crate) const CHUNK_BYTES: u64 = 256 << 10;
+pub(crate) const CHUNK_BYTES: u64 = if cfg!(test) { 256 } else { 256 << 10 };
 
 /// A group of partitions ends at this size, and a partition of this size is split into chunks.
 pub(crate) const GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
@@ -13,10 +13,10 @@ pub(crate) const GROUP_BYTES_MAX: u64 = 4 * CHUNK_BYTES;
 pub(crate) const ITEM_BYTES_FIXED: usize = 64;
 
 /// An object of items ends with the item that exceeds this size.
-pub(crate) const OBJECT_BYTES: usize = 4 << 20;
+pub(crate) const OBJECT_BYTES: usize = 16 * CHUNK_BYTES as usize;
 
 /// The same while batches are held: they should not wait for an upload.
-pub(crate) const HELD_OBJECT_BYTES: usize = 16 << 20;
+pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 
 /// The largest object, before and after decompression. A larger one is damaged: it exceeds any item that nodes exchange.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;

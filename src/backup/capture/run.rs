@@ -184,7 +184,7 @@ impl<'a> Run<'a> {
             tokio::select! {
                 biased;
                 () = done.closed() => {}
-                scan = scanner.scan(first_changes) => _ = done.send(scan?),
+                scan = scanner.scan(first_changes) => { let _ = done.send(scan?); }
             }
         }
         meter.begin("Reading the last changes", 0);

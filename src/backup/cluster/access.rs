@@ -29,7 +29,7 @@ impl<'a> Cluster<'a> {
             let silent = |_| Err(BackupError::Unavailable("the node does not answer".to_owned()));
             match timeout(REQUEST_TIMEOUT, self.0.call(&request)).await.unwrap_or_else(silent) {
                 Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_PATIENCE => {
-                    sleep(RETRY_PAUSE).await
+                    sleep(RETRY_PAUSE).await;
                 }
                 answer => return decode(&answer?).ok_or(BackupError::Protocol),
             }

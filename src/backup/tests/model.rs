@@ -1,0 +1,221 @@
+//! A cluster as backups see it. Batches take time, logs overflow, holds expire, pages are short and answers get lost.
+
+use crate::catalog::{BucketEntry, Catalog};
+use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};
+use crate::record::{Record, RecordValue, encode};
+use crate::{BackupError, BackupRequest, BackupTime, ClusterAccess, RestoreCounts};
+use futures_util::future::LocalBoxFuture;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::sleep;
+use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
+use troupe_replication::LoggedChanges;
+use troupe_shard::{LogId, LogPosition};
+
+pub(super) const BUCKET: BucketId = BucketId([1; 32]);
+
+pub(super) type Key = (PartitionKey, SortKey);
+pub(super) type Items = BTreeMap<Key, Vec<u8>>;
+
+/// A way in which the cluster misleads a backup, as the same mistake in the backup would.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Flaw {
+    HoldIgnored,
+    ExpiredHoldConfirmed,
+    GapConcealed,
+    DigestWithoutVersions,
+}
+
+pub(super) struct Model {
+    pub(super) id: ClusterId,
+    pub(super) flaw: Option<Flaw>,
+    /// How many of a hundred requests meet each kind of fault.
+    pub(super) faults: Cell<u32>,
+    pub(super) items_read: Cell<usize>,
+    /// The state after each batch, with the times at which that began and ended.
+    pub(super) history: RefCell<Vec<(BackupTime, BackupTime, Items)>>,
+    rng: RefCell<StdRng>,
+    /// With their digests.
+    rows: RefCell<BTreeMap<Key, (Vec<u8>, u64)>>,
+    log: RefCell<(u64, Vec<Key>)>,
+    holds: RefCell<Vec<u64>>,
+    is_writing: Cell<bool>,
+}
+
+pub(super) fn key(partition: u32, item: u32) -> Key {
+    (PartitionKey::new(&format!("p{partition:03}")).unwrap(), SortKey::new(&format!("s{item:04}")).unwrap())
+}
+
+impl Model {
+    pub(super) fn new(seed: u64) -> Model {
+        let (mut rng, (faults, items_read, rows, log, holds, is_writing)) =
+            (StdRng::seed_from_u64(seed), Default::default());
+        let history = RefCell::new(vec![(BackupTime(0), BackupTime(0), Items::new())]);
+        Model {
+            id: ClusterId(rng.random()),
+            flaw: None,
+            faults,
+            items_read,
+            history,
+            rng: rng.into(),
+            rows,
+            log,
+            holds,
+            is_writing,
+        }
+    }
+
+    pub(super) fn below(&self, bound: u32) -> u32 {
+        self.rng.borrow_mut().random_range(0..bound)
+    }
+
+    pub(super) async fn pause(&self, ms_max: u32) {
+        sleep(Duration::from_millis(self.below(ms_max).into())).await;
+    }
+
+    pub(super) fn items(&self) -> Items {
+        self.rows.borrow().iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect()
+    }
+
+    /// A deleted item leaves no row, so a partition can return to an earlier digest.
+    pub(super) fn set(&self, key: Key, value: Option<Vec<u8>>) {
+        self.log.borrow_mut().1.push(key.clone());
+        let digest =
+            if self.flaw == Some(Flaw::DigestWithoutVersions) { 0 } else { self.rng.borrow_mut().random() };
+        match value {
+            Some(value) => self.rows.borrow_mut().insert(key, (value, digest)),
+            None => self.rows.borrow_mut().remove(&key),
+        };
+    }
+
+    pub(super) async fn write_random_batch(&self, partitions: u32, items: u32) {
+        while !self.holds.borrow().is_empty() && self.flaw != Some(Flaw::HoldIgnored) {
+            sleep(Duration::from_millis(5)).await;
+            if self.has_fault() {
+                self.holds.take();
+            }
+        }
+        self.is_writing.set(true);
+        let began = BackupTime::now();
+        for _ in 0..=self.below(4) {
+            let value = (self.below(4) > 0).then(|| self.below(u32::MAX).to_be_bytes().to_vec());
+            self.set(key(self.below(partitions), self.below(items)), value);
+            self.pause(20).await;
+        }
+        self.is_writing.set(false);
+        self.history.borrow_mut().push((began, BackupTime::now(), self.items()));
+    }
+
+    fn has_fault(&self) -> bool {
+        self.below(100) < self.faults.get()
+    }
+
+    async fn answer(&self, request: &Request) -> Vec<u8> {
+        match request {
+            Request::Describe { .. } => {
+                let catalog =
+                    Catalog { buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())], keys: Vec::new() };
+                encode(&Description { cluster: self.id, now_ms: BackupTime::now().0, catalog })
+            }
+            Request::Count(_) => encode(&self.rows.borrow().len()),
+            Request::Partitions { prefix, after, .. } => encode(&self.partitions(prefix, after.as_ref())),
+            Request::Items { reads, .. } => {
+                let reads = reads.iter().take(1 + self.below(4) as usize);
+                encode(&reads.map(|(partition, keys)| self.page(partition, keys)).collect::<Vec<_>>())
+            }
+            Request::Changes { positions, .. } => encode(&self.changes(positions.first())),
+            Request::Hold { hold, .. } => {
+                self.holds.borrow_mut().push(*hold);
+                while self.is_writing.get() {
+                    sleep(Duration::from_millis(1)).await;
+                }
+                encode(&true)
+            }
+            Request::Release { hold, .. } => {
+                let has_lasted = self.holds.borrow_mut().extract_if(.., |held| held == hold).count() > 0;
+                encode(&(has_lasted || self.flaw == Some(Flaw::ExpiredHoldConfirmed)))
+            }
+            Request::Write { records, is_dry_run, .. } => {
+                assert!(records.is_sorted_by(|a, b| a.key() < b.key()));
+                for Record { partition, sort_key, mut values } in
+                    records.iter().filter(|_| !is_dry_run).cloned()
+                {
+                    self.set((partition, sort_key), values.pop().flatten().map(|value| value.bytes));
+                }
+                encode(&RestoreCounts::default())
+            }
+            Request::CreateBucket(_) | Request::CreateKey(_) | Request::Configure(_) => {
+                panic!("the bucket exists")
+            }
+        }
+    }
+
+    fn partitions(&self, prefix: &str, after: Option<&PartitionKey>) -> Vec<ListedPartition> {
+        let mut sums: BTreeMap<PartitionKey, (u64, u64, u64)> = BTreeMap::new();
+        for ((key, _), (value, digest)) in self.rows.borrow().iter() {
+            let sum = sums.entry(key.clone()).or_default();
+            *sum = (sum.0 + 1, sum.1 + value.len() as u64, sum.2 ^ digest);
+        }
+        let listed =
+            sums.into_iter().filter(|(key, _)| Some(key) > after && key.as_str().starts_with(prefix));
+        let listed = listed.map(|(key, (items, bytes, digest))| ListedPartition {
+            key,
+            items,
+            bytes,
+            digest: (!self.has_fault()).then_some(digest),
+        });
+        listed.take(1 + self.below(8) as usize).collect()
+    }
+
+    fn page(&self, partition: &PartitionKey, keys: &Keys) -> ItemsPage {
+        let is_asked = |key| match keys {
+            Keys::After(last) => Some(key) > last.as_ref(),
+            Keys::Logged(keys) => keys.contains(key),
+        };
+        let rows = self.rows.borrow();
+        let mut asked = rows.iter().filter(|(key, _)| key.0 == *partition && is_asked(&key.1)).map(
+            |(key, (bytes, digest))| {
+                let values = vec![Some(RecordValue { bytes: bytes.clone(), expires_s: None })];
+                (Record { partition: partition.clone(), sort_key: key.1.clone(), values }, *digest)
+            },
+        );
+        let items: Vec<_> = asked.by_ref().take(self.below(12) as usize).collect();
+        self.items_read.set(self.items_read.get() + items.len());
+        ItemsPage { items, is_last: asked.next().is_none(), ..ItemsPage::default() }
+    }
+
+    fn changes(&self, from: Option<&LogPosition>) -> LoggedChanges {
+        let (id, log) = &mut *self.log.borrow_mut();
+        *id += u64::from(self.has_fault());
+        let start = from.filter(|from| from.log.0 == *id).map(|from| from.offset as usize);
+        let end = start.map_or(log.len(), |start| log.len().min(start + 30));
+        let mut changes = LoggedChanges {
+            is_continuous: start.is_some() || (from.is_some() && self.flaw == Some(Flaw::GapConcealed)),
+            is_caught_up: end == log.len(),
+            keys: BTreeMap::new(),
+            positions: [(NodeId([0; 32]), LogPosition { log: LogId(*id), offset: end as u64 })].into(),
+        };
+        for (partition, key) in log[start.unwrap_or(end)..end].iter().cloned() {
+            changes.keys.entry(partition).or_default().insert(key);
+        }
+        changes
+    }
+}
+
+impl ClusterAccess for Model {
+    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+        Box::pin(async {
+            self.pause(10).await;
+            let answer = self.answer(&BackupRequest::decode(&request.encode())?.0).await;
+            self.pause(10).await;
+            if self.has_fault() {
+                Err(BackupError::Unavailable("the answer was lost".to_owned()))
+            } else {
+                Ok(answer)
+            }
+        })
+    }
+}

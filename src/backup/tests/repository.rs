@@ -1,0 +1,195 @@
+use super::model::{Model, key};
+use super::world::{RECIPIENT, World};
+use crate::repository::lease::{Leases, Purpose};
+use crate::{BackupError, PartitionFilter};
+use object_store::ObjectStoreExt;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use troupe_base::ids::PartitionKey;
+
+/// `small` partitions of three items, and the large partition 5.
+fn filled(small: u32) -> World {
+    let world = World::new(1);
+    let keys = (0..small * 3).map(|at| key(at / 3, at % 3)).chain((0..40).map(|item| key(5, item)));
+    keys.for_each(|key| world.cluster.set(key, Some(b"a private value".to_vec())));
+    world
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_reads_only_what_has_changed_and_an_interrupted_one_is_continued() {
+    let world = filled(200);
+    assert!(timeout(Duration::from_secs(1), world.create()).await.is_err());
+    let (before, all) = (world.cluster.items_read.take(), world.cluster.items().len());
+    assert!(before > 100 && world.times().await.is_empty(), "{before}");
+    world.create().await.unwrap();
+    assert!(world.cluster.items_read.take() < all - before / 2);
+    world.create().await.unwrap();
+    assert_eq!(world.cluster.items_read.get(), 0);
+
+    let objects = world.paths().await.len();
+    world.cluster.set(key(5, 20), None);
+    world.cluster.set(key(100, 7), Some(Vec::new()));
+    world.create().await.unwrap();
+    assert!(world.cluster.items_read.get() < 70 && world.paths().await.len() < objects + 10);
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+}
+
+#[tokio::test(start_paused = true)]
+async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_cannot_be_restored() {
+    let world = filled(8);
+    let write = async {
+        for _ in 0..8 {
+            world.cluster.write_random_batch(8, 3).await;
+            sleep(Duration::from_millis(500)).await;
+        }
+    };
+    tokio::join!(world.ship(4), write).0.unwrap();
+    let (times, paths) = (world.times().await, world.paths().await);
+    assert!(times.len() > 2 && paths.iter().any(|path| path.as_ref().contains("changes")));
+    for (path, is_damaged) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
+        let is_manifest_of = |at: usize| path.as_ref().contains(&times[at].0.to_string());
+        if !is_damaged && (is_manifest_of(0) || is_manifest_of(times.len() - 1)) {
+            continue;
+        }
+        let intact = world.store.get(path).await.unwrap().bytes().await.unwrap();
+        match is_damaged {
+            true => _ = world.store.put(path, intact.slice(1..).into()).await.unwrap(),
+            false => world.store.delete(path).await.unwrap(),
+        }
+        let found = world.verify().await;
+        let [fault] = &found.faults[..] else { panic!("{path}: {found:?}") };
+        assert!(
+            fault.object == path.as_ref() || (!is_damaged && fault.object.starts_with("manifests")),
+            "{path}"
+        );
+        for time in world.times().await {
+            let target = Model::new(0);
+            if world.restore(&target, Some(time), PartitionFilter::All).await.is_err() {
+                assert!((fault.from..=fault.to).contains(&Some(time)), "{path}: {fault:?} lacks {time}");
+                assert!(target.items().is_empty(), "{path}: a failed plan writes nothing");
+            }
+        }
+        world.store.put(path, intact.into()).await.unwrap();
+    }
+    assert!(world.verify().await.faults.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_backup_replaces_lost_chunks_and_so_repairs_the_old_one() {
+    let world = filled(8);
+    world.create().await.unwrap();
+    for path in world.paths().await.iter().filter(|path| path.as_ref().starts_with("items")) {
+        world.store.delete(path).await.unwrap();
+        world.create().await.unwrap();
+        assert!(world.verify().await.faults.is_empty(), "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_or_a_prefix_is_restored_and_nothing_beside_it() {
+    let world = filled(30);
+    world.create().await.unwrap();
+    for text in ["a", "p", "p000", "p005", "p01", "p029", "z"] {
+        let name = PartitionKey::new(text).unwrap();
+        for (filter, is_prefix) in
+            [(PartitionFilter::One(name.clone()), false), (PartitionFilter::Prefix(name), true)]
+        {
+            let is_covered =
+                |key: &PartitionKey| key.as_str() == text || (is_prefix && key.as_str().starts_with(text));
+            let (target, mut expected) = (Model::new(0), world.cluster.items());
+            (0..31).for_each(|partition| target.set(key(partition, 99), Some(Vec::new())));
+            expected.retain(|key, _| is_covered(&key.0));
+            expected.extend(target.items().into_iter().filter(|(key, _)| !is_covered(&key.0)));
+            assert_eq!(world.restore(&target, None, filter).await.unwrap().0, expected, "{text}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_encrypted_one() {
+    let mut world = filled(2);
+    world.create().await.unwrap();
+    world.options.recipient = Some(RECIPIENT.parse().unwrap());
+    world.create().await.unwrap();
+    assert_eq!(world.prune(0).await.unwrap().deleted_backups, 1);
+    for path in world.paths().await {
+        let name = crate::repository::names::Name::parse(path.as_ref()).unwrap();
+        let readable =
+            String::from_utf8_lossy(&world.repository.content(name).await.unwrap_or_default()).into_owned();
+        assert!(!["private", "p005", "mail"].iter().any(|word| readable.contains(word)), "{path}");
+    }
+    let found = world.verify().await;
+    assert!(found.faults.is_empty() && found.not_decrypted > 0);
+    assert!(matches!(world.restored(None).await, Err(BackupError::NoIdentity)));
+    world.add_private_key();
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+    world.options.recipient = None;
+    assert!(matches!(world.create().await, Err(BackupError::WouldBePlain)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_keeps_what_a_restore_to_the_cutoff_needs_and_deletes_the_rest() {
+    let (mut world, mut times) = (filled(8), Vec::new());
+    for day in 0..4 {
+        world.cluster.set(key(1, 1), Some(vec![day]));
+        times.push(world.create().await.unwrap().time);
+        sleep(Duration::from_secs(100)).await;
+    }
+    world.store.put(&"items/notes.txt".into(), "not ours".into()).await.unwrap();
+    assert!(world.prune(250).await.unwrap().deleted_bytes > 0);
+    assert_eq!(world.times().await, [times[3], times[2], times[1]]);
+    assert_eq!(world.restored(Some(times[1])).await.unwrap()[&key(1, 1)], [1]);
+
+    world.options.buckets.push("mail".to_owned());
+    let partial = world.create().await.unwrap().time;
+    world.prune(0).await.unwrap();
+    assert_eq!(world.times().await, [partial, times[3]], "the last backup of everything stays");
+    assert!(
+        world.verify().await.faults.is_empty() && world.paths().await.contains(&"items/notes.txt".into())
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_deletes_nothing_if_it_cannot_read_what_a_backup_needs() {
+    let world = filled(8);
+    world.create().await.unwrap();
+    let paths = world.paths().await;
+    let contents = paths.iter().find(|path| path.as_ref().contains("contents")).unwrap();
+    world.store.put(contents, "".into()).await.unwrap();
+    assert!(matches!(world.prune(1000).await, Err(BackupError::Damaged(_))));
+    assert_eq!(world.paths().await, paths);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_and_a_prune_wait_for_each_other() {
+    let (world, minute) = (filled(8), Duration::from_secs(60));
+    world.create().await.unwrap();
+    let other = Leases::new(&world.repository);
+    other.take(Purpose::Scan).await.unwrap();
+    assert!(timeout(minute, world.prune(0)).await.is_err());
+    world.expire_leases().await;
+    other.take(Purpose::Prune).await.unwrap();
+    assert!(timeout(minute, world.create()).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_was_suspended_beyond_its_lease_fails() {
+    let world = filled(8);
+    let mut backup = std::pin::pin!(world.create());
+    assert!(timeout(Duration::from_millis(300), &mut backup).await.is_err());
+    sleep(Duration::from_secs(60)).await;
+    assert!(matches!(backup.await, Err(BackupError::LeaseLapsed)));
+    assert!(world.times().await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_continuous_backup_notices_that_its_repository_was_emptied() {
+    let world = filled(8);
+    let empty = async {
+        sleep(Duration::from_secs(5)).await;
+        for path in world.paths().await {
+            world.store.delete(&path).await.unwrap();
+        }
+    };
+    assert!(matches!(tokio::join!(world.ship(30), empty).0, Err(BackupError::NoRepository(_))));
+}
