@@ -15,8 +15,8 @@ use troupe_store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
 
 /// A node's shards and their stores.
 pub trait StoredShards {
-    /// The store that holds a shard.
-    fn store(&self, shard: ShardIndex) -> &dyn Store;
+    /// The store of the node.
+    fn store(&self) -> &dyn Store;
 
     /// A snapshot of a shard with the clock that belongs to it.
     ///
@@ -53,8 +53,8 @@ pub trait StoredShards {
 }
 
 impl StoredShards for Shards {
-    fn store(&self, shard: ShardIndex) -> &dyn Store {
-        &**Shards::store(self, shard)
+    fn store(&self) -> &dyn Store {
+        &**Shards::store(self)
     }
 
     fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {

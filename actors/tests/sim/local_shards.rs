@@ -23,7 +23,7 @@ impl LocalShards<'_> {
 }
 
 impl StoredShards for LocalShards<'_> {
-    fn store(&self, _: ShardIndex) -> &dyn Store {
+    fn store(&self) -> &dyn Store {
         self.store
     }
 

@@ -18,7 +18,7 @@ struct TestShards<'s> {
 }
 
 impl<'s> StoredShards for TestShards<'s> {
-    fn store(&self, _: ShardIndex) -> &dyn Store {
+    fn store(&self) -> &dyn Store {
         self.store
     }
 

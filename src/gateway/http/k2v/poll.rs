@@ -61,7 +61,7 @@ pub(super) enum PollRead {
 /// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked
 /// before each read.
 pub(super) async fn wait_for_changes(
-    mut terms: PollTerms,
+    terms: PollTerms,
     mut read: impl AsyncFnMut() -> Result<PollRead, ApiError>,
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.grant.shorten(terms.timeout)));
