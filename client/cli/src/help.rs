@@ -44,7 +44,10 @@ const EXAMPLES: [(&str, [&str; 2]); 29] = [
     ("conflicts ls", ["k2v-cli conflicts ls", "k2v-cli conflicts ls carts"]),
     ("resolve", ["k2v-cli resolve carts bob --keep 2", "k2v-cli resolve --all carts --keep 1"]),
     ("export", ["k2v-cli export --file bucket.jsonl", "k2v-cli export carts photos | gzip > some.jsonl.gz"]),
-    ("import", ["k2v-cli import bucket.jsonl", "gunzip -c some.jsonl.gz | k2v-cli import --existing keep"]),
+    (
+        "import",
+        ["k2v-cli import bucket.jsonl", "gunzip -c some.jsonl.gz | k2v-cli import --existing missing"],
+    ),
     ("profile", ["k2v-cli profile add home", "k2v-cli --profile home ls"]),
     (
         "profile add",

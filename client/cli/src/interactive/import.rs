@@ -4,7 +4,7 @@ use std::io::{self, BufRead, IsTerminal, Read};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use k2v_client::{BatchRead, Bucket, Item};
+use k2v_client::{BatchRead, Bucket};
 use serde_json::json;
 
 use super::import_group::{Group, Numbered, read_all};
@@ -152,9 +152,7 @@ impl Run<'_> {
                 }
             };
             let held = page.items.into_iter().next().map(|entry| entry.item);
-            let is_deleted = held.as_ref().is_some_and(Item::is_tombstone);
-            let default = if is_deleted { Existing::Replace } else { Existing::Keep };
-            match plan(&line, held.as_ref(), self.import.existing.unwrap_or(default)) {
+            match plan(&line, held.as_ref(), self.import.existing.unwrap_or(Existing::Missing)) {
                 Plan::Unchanged => self.tally.unchanged += 1,
                 Plan::Kept => self.tally.kept += 1,
                 Plan::Write(_) if self.import.dry_run => self.tally.written += 1,
@@ -220,7 +218,9 @@ impl Run<'_> {
         if self.import.existing.is_none() && self.tally.kept > 0 {
             let kept = count(self.tally.kept, "item");
             return Err(Failure::other(format!("{kept} not imported: the bucket holds other values"))
-                .with_hint("Start the import again with --existing replace, keep or merge.".to_owned()));
+                .with_hint(
+                    "Start the import again with --existing replace, missing, keep or merge.".to_owned(),
+                ));
         }
         if self.skipped.is_empty() {
             return Ok(());

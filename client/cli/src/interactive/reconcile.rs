@@ -17,7 +17,9 @@ use crate::output::{Line, TimedValue, with_expiry};
 pub(crate) enum Existing {
     /// Replace it with the imported item
     Replace,
-    /// Keep it unchanged
+    /// Replace it only if it is deleted
+    Missing,
+    /// Keep it unchanged, also if it is deleted
     Keep,
     /// Add the imported values as concurrent ones, to resolve later
     Merge,
@@ -30,7 +32,7 @@ pub(crate) enum Plan {
     Write(Vec<BatchInsert>),
     /// The item is already equal.
     Unchanged,
-    /// The item differs, but [`Existing::Keep`] applies.
+    /// The item differs, but [`Existing::Keep`] or [`Existing::Missing`] applies.
     Kept,
 }
 
@@ -66,8 +68,11 @@ pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Pl
     };
     let is_new = |(value, _): &&TimedValue| have.iter().all(|(held, _)| held != value);
     let writes: Vec<_> = match (held, existing) {
-        (None, Existing::Replace | Existing::Keep | Existing::Merge) => goal.iter().map(write).collect(),
-        (Some(item), Existing::Replace) => goal.iter().map(|value| write(value).token(&item.token)).collect(),
+        (None, _) => goal.iter().map(write).collect(),
+        (Some(item), Existing::Missing) if !item.is_tombstone() => return Plan::Kept,
+        (Some(item), Existing::Replace | Existing::Missing) => {
+            goal.iter().map(|value| write(value).token(&item.token)).collect()
+        }
         (Some(_), Existing::Keep) => return Plan::Kept,
         (Some(_), Existing::Merge) => goal.iter().filter(is_new).map(write).collect(),
     };
@@ -122,6 +127,15 @@ mod tests {
     fn a_missing_item_is_written_without_a_token() {
         check(&["a", "b"], None, Existing::Replace, &["a", "b"]);
         check(&["a"], None, Existing::Keep, &["a"]);
+    }
+
+    #[test]
+    fn the_mode_missing_fills_absent_and_deleted_items_only() {
+        check(&["a"], None, Existing::Missing, &["a"]);
+        check(&["a"], Some(&["newer"]), Existing::Missing, &[]);
+        let deleted = Item { values: vec![Value::Tombstone], ..item(&[]) };
+        let write = BatchInsert::new("p", "s", "a").token(&"tok".into());
+        assert_eq!(plan(&line(&["a"]), Some(&deleted), Existing::Missing), Plan::Write(vec![write]));
     }
 
     #[test]
