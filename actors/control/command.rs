@@ -31,6 +31,13 @@ pub enum Command {
         /// deleted.
         closed: Option<Stamp>,
     },
+    /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules and aliases.
+    UndeleteBucket {
+        /// The bucket.
+        id: BucketId,
+        /// A new global alias. Without it, an old alias that another bucket has taken is an error; with it, it is left out.
+        alias: Option<Alias>,
+    },
     /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every reachable node holds the
     /// change.
     CloseBucket {

@@ -4,7 +4,7 @@
 
 use super::cors::CorsRule;
 use super::merge::{Latest, Merge, Stamp};
-use super::names::{FreeText, SecretKey};
+use super::names::{Alias, FreeText, KeyId, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::PartitionKey;
@@ -76,6 +76,26 @@ impl Merge for BucketState {
         self.created_ms = self.created_ms.min(other.created_ms);
         self.cors_rules.merge_with(&other.cors_rules);
     }
+}
+
+/// How far the deletion of a bucket has come.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Closing {
+    /// The bucket is in use.
+    Open,
+    /// It takes no writes, while a node checks that it is empty.
+    Closed,
+    /// It does not exist for clients. Its permissions, quotas and rules are kept, so that it can be brought back.
+    Deleted(BucketNames),
+}
+
+/// The aliases that a bucket had when it was deleted.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct BucketNames {
+    /// Its global aliases.
+    pub global: Vec<Alias>,
+    /// Its aliases that were valid for one key.
+    pub local: Vec<(KeyId, Alias)>,
 }
 
 /// The quotas of a bucket.

@@ -57,7 +57,8 @@ pub use command::{Command, ControlError};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{
-    AdminTokenState, BucketState, ClusterSecret, ItemPermission, KeyState, PermissionState, Quotas, Secrets,
+    AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, ItemPermission, KeyState,
+    PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
 pub use layout_signature::LayoutSignature;
@@ -68,7 +69,7 @@ pub use new_cluster::{NewCluster, NewClusterError};
 pub use options::{ControlOptions, StartError};
 pub use published_layouts::PublishedLayouts;
 pub use rows::{Row, RowError};
-pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, Permissions, Prefixes};
+pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes};
 pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};
 pub use trusted::Trusted;

@@ -15,7 +15,7 @@
 //! 0c ‖ node id[32] ‖ u64 BE          Tracker of this incarnation
 //! 0d ‖ node id[32]                   Skipped
 //! 0e ‖ SHA-256 of the secret[8]      ClusterSecret
-//! 0f ‖ bucket id[32]                 Latest<bool>: closing
+//! 0f ‖ bucket id[32]                 Latest<Closing>
 //! 10 ‖ bucket id[32]                 Latest<Quotas>
 //! 11 ‖ text                          empty: marks the text as provisioned
 //! 12                                 the number u64 of the layout version whose storage nodes vote

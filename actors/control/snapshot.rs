@@ -3,7 +3,7 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
 use super::cors::CorsRule;
-use super::entities::Quotas;
+use super::entities::{BucketNames, Quotas};
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
@@ -72,6 +72,24 @@ impl Bucket {
     /// Its first global alias, or else its id.
     pub fn name(&self) -> String {
         self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
+    }
+}
+
+/// A bucket that was deleted lately.
+#[derive(Clone, Debug)]
+pub struct DeletedBucket {
+    /// Its identity.
+    pub id: BucketId,
+    /// The time of its deletion, in milliseconds since 1970.
+    pub deleted_ms: u64,
+    /// The aliases that it had.
+    pub names: BucketNames,
+}
+
+impl DeletedBucket {
+    /// Whether it can be undeleted at `now_ms`: for a day.
+    pub fn can_return(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.deleted_ms) <= 24 * 3_600_000
     }
 }
 
@@ -175,6 +193,8 @@ pub struct ControlSnapshot {
     pub electorate: u64,
     /// The nodes that may read and write items and make operators' calls.
     pub trusted: Trusted,
+    /// See [`DeletedBucket::can_return`].
+    pub deleted_buckets: Vec<DeletedBucket>,
     buckets: HashMap<BucketId, Bucket>,
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
@@ -277,6 +297,7 @@ impl ControlSnapshot {
             voters: state.voters(),
             electorate: state.electorate,
             trusted,
+            deleted_buckets: state.deleted_buckets().collect(),
             buckets: live_buckets(state),
             keys: live_keys(state),
             admin_tokens: live_admin_tokens(state),
@@ -317,7 +338,7 @@ impl ControlSnapshot {
 }
 
 fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
-    let live = state.buckets.iter().filter_map(|(id, bucket)| Some((*id, bucket.live()?)));
+    let live = state.buckets.keys().filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
     live.map(|(id, bucket)| {
         let (created_ms, cors_rules) = (bucket.created_ms, bucket.cors_rules.get().clone());
         let (global_aliases, local_aliases, keys) = (Vec::new(), Vec::new(), Vec::new());

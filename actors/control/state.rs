@@ -1,4 +1,4 @@
-use super::entities::{AdminTokenState, BucketState, KeyState, PermissionState, Quotas, Secrets};
+use super::entities::{AdminTokenState, BucketState, Closing, KeyState, PermissionState, Quotas, Secrets};
 use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
@@ -19,8 +19,8 @@ pub struct ControlState {
     pub secrets: Secrets,
     /// Buckets, by id.
     pub buckets: BTreeMap<BucketId, Lifetime<BucketState>>,
-    /// Buckets that are closed to writes in preparation for deletion.
-    pub closing: BTreeMap<BucketId, Latest<bool>>,
+    /// Buckets that are closed to writes in preparation for deletion, or deleted.
+    pub closing: BTreeMap<BucketId, Latest<Closing>>,
     /// Quotas, by bucket.
     pub quotas: BTreeMap<BucketId, Latest<Quotas>>,
     /// Global aliases.

@@ -1,12 +1,15 @@
 use super::{access_key, alias};
 use crate::command::ControlError;
 use crate::cors::{CorsRule, check_cors_rules};
-use crate::entities::{BucketState, Quotas};
+use crate::entities::{BucketNames, BucketState, Closing, Quotas};
 use crate::merge::{Latest, Lifetime, Merge, Stamp};
 use crate::names::{Alias, KeyId};
-use crate::snapshot::Permissions;
+use crate::snapshot::{DeletedBucket, Permissions};
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
+
+/// Old deletions that one deletion makes final, which bounds the size of the change.
+const FINAL_DELETIONS_MAX: usize = 8;
 
 pub(super) fn create(
     state: &ControlState,
@@ -42,17 +45,51 @@ pub(super) fn delete(
     if closed.is_some_and(|closed| state.closed_at(id) != Some(closed)) {
         return Err(ControlError::NotClosed(id));
     }
-    let mut delta = ControlState::default();
-    delta.buckets.insert(id, Lifetime::Deleted);
+    let (mut delta, mut names) = (ControlState::default(), BucketNames::default());
     for (alias, target) in &state.global_aliases {
         if *target.get() == Some(id) {
+            names.global.push(alias.clone());
             delta.global_aliases.insert(alias.clone(), Latest::after(Some(target), stamp, None));
         }
     }
     for (name, target) in &state.local_aliases {
         if *target.get() == Some(id) {
+            names.local.push(name.clone());
             delta.local_aliases.insert(name.clone(), Latest::after(Some(target), stamp, None));
         }
+    }
+    delta.merge_with(&set_closing(state, stamp, id, Closing::Deleted(names)));
+    // Each deletion makes a few old ones final, so their settings do not pile up.
+    for old in state.deleted_buckets().filter(|old| !old.can_return(stamp.time_ms)).take(FINAL_DELETIONS_MAX)
+    {
+        delta.buckets.insert(old.id, Lifetime::Deleted);
+        delta.merge_with(&set_closing(state, stamp, old.id, Closing::Closed));
+    }
+    Ok(delta)
+}
+
+pub(super) fn undelete(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    alias: Option<Alias>,
+) -> Result<ControlState, ControlError> {
+    let deleted =
+        state.deleted_buckets().find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
+    let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
+    let mut delta = set_closing(state, stamp, id, Closing::Open);
+    let global = names.global.into_iter().map(|name| alias::link_global(state, stamp, id, name));
+    for linked in global
+        .chain(names.local.into_iter().map(|(key, name)| alias::link_local(state, stamp, id, key, name)))
+    {
+        match linked {
+            Err(ControlError::NoSuchKey(_)) => {}
+            Err(ControlError::AliasTaken(_)) if alias.is_some() => {}
+            linked => delta.merge_with(&linked?),
+        }
+    }
+    if let Some(alias) = alias {
+        delta.merge_with(&alias::link_global(state, stamp, id, alias)?);
     }
     Ok(delta)
 }
@@ -60,7 +97,7 @@ pub(super) fn delete(
 /// Closes a bucket. A closed bucket gets a new stamp, so that a deletion that began earlier can no longer finish.
 pub(super) fn close(state: &ControlState, stamp: Stamp, id: BucketId) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
-    Ok(set_closing(state, stamp, id, true))
+    Ok(set_closing(state, stamp, id, Closing::Closed))
 }
 
 pub(super) fn reopen(
@@ -71,14 +108,14 @@ pub(super) fn reopen(
 ) -> Result<ControlState, ControlError> {
     state.live_bucket(id)?;
     match state.closed_at(id) {
-        Some(now) if now == closed => Ok(set_closing(state, stamp, id, false)),
+        Some(now) if now == closed => Ok(set_closing(state, stamp, id, Closing::Open)),
         Some(_) | None => Err(ControlError::NotClosed(id)),
     }
 }
 
-fn set_closing(state: &ControlState, stamp: Stamp, id: BucketId, is_closing: bool) -> ControlState {
+fn set_closing(state: &ControlState, stamp: Stamp, id: BucketId, closing: Closing) -> ControlState {
     let mut delta = ControlState::default();
-    delta.closing.insert(id, Latest::after(state.closing.get(&id), stamp, is_closing));
+    delta.closing.insert(id, Latest::after(state.closing.get(&id), stamp, closing));
     delta
 }
 
@@ -114,10 +151,50 @@ pub(super) fn set_cors_rules(
 impl ControlState {
     /// When a bucket was closed, if it is.
     pub(crate) fn closed_at(&self, id: BucketId) -> Option<Stamp> {
-        self.closing.get(&id).filter(|closing| *closing.get()).map(Latest::stamp)
+        self.closing.get(&id).filter(|closing| *closing.get() == Closing::Closed).map(Latest::stamp)
     }
 
-    pub(super) fn live_bucket(&self, id: BucketId) -> Result<&BucketState, ControlError> {
-        self.buckets.get(&id).and_then(Lifetime::live).ok_or(ControlError::NoSuchBucket(id))
+    /// The buckets whose deletion is not final.
+    pub(crate) fn deleted_buckets(&self) -> impl Iterator<Item = DeletedBucket> {
+        self.closing.iter().filter_map(|(id, closing)| match (closing.get(), self.buckets.get(id)?) {
+            (Closing::Deleted(names), Lifetime::Live(_)) => {
+                Some(DeletedBucket { id: *id, deleted_ms: closing.stamp().time_ms, names: names.clone() })
+            }
+            _ => None,
+        })
+    }
+
+    pub(crate) fn live_bucket(&self, id: BucketId) -> Result<&BucketState, ControlError> {
+        let is_deleted =
+            self.closing.get(&id).is_some_and(|closing| matches!(closing.get(), Closing::Deleted(_)));
+        self.buckets
+            .get(&id)
+            .and_then(Lifetime::live)
+            .filter(|_| !is_deleted)
+            .ok_or(ControlError::NoSuchBucket(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_returns_for_a_day_and_takes_no_name_from_another() {
+        let (old, new, mut state) = (BucketId([1; 32]), BucketId([2; 32]), ControlState::default());
+        let at = |hours: u64| Stamp { time_ms: hours * 3_600_000, ..Stamp::ZERO };
+        let name = |text: &str| text.parse::<Alias>().unwrap();
+        state.merge_with(&create(&state, at(1), old, Some(name("mail")), None).unwrap());
+        assert_eq!(undelete(&state, at(1), old, None), Err(ControlError::NoSuchBucket(old)));
+        state.merge_with(&delete(&state, at(2), old, None).unwrap());
+        state.merge_with(&create(&state, at(3), new, Some(name("mail")), None).unwrap());
+        assert_eq!(undelete(&state, at(4), old, None), Err(ControlError::AliasTaken(name("mail"))));
+        assert_eq!(undelete(&state, at(27), old, Some(name("old"))), Err(ControlError::NoSuchBucket(old)));
+
+        let mut undeleted = state.clone();
+        undeleted.merge_with(&undelete(&state, at(25), old, Some(name("old"))).unwrap());
+        assert_eq!(["old", "mail"].map(|text| undeleted.global_target(&name(text))), [Some(old), Some(new)]);
+        state.merge_with(&delete(&state, at(27), new, None).unwrap());
+        assert_eq!(state.buckets[&old], Lifetime::Deleted);
     }
 }

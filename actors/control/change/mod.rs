@@ -30,6 +30,7 @@ pub(super) fn delta_of(
             bucket::create(state, stamp, id, global_alias, local_alias)
         }
         Command::DeleteBucket { id, closed } => bucket::delete(state, stamp, id, closed),
+        Command::UndeleteBucket { id, alias } => bucket::undelete(state, stamp, id, alias),
         Command::CloseBucket { id } => bucket::close(state, stamp, id),
         Command::ReopenBucket { id, closed } => bucket::reopen(state, stamp, id, closed),
         Command::Provision { bucket, key } => provision::provision(state, stamp, bucket, key),

@@ -55,7 +55,12 @@ fn a_bucket_alive_and_deleted() {
 
 #[test]
 fn a_bucket_that_is_about_to_be_deleted() {
-    check(with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, true))), "0f B", "01 S 01");
+    check(with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, crate::Closing::Closed))), "0f B", "01 S 01");
+    let deleted = crate::Closing::Deleted(crate::BucketNames {
+        global: vec!["abc".parse().unwrap()],
+        local: Vec::new(),
+    });
+    check(with(|d| _ = d.closing.insert(BUCKET, Latest::new(AT, deleted))), "0f B", "01 S 02 01 03616263 00");
 }
 
 #[test]

@@ -36,6 +36,8 @@ fn command() -> impl Strategy<Value = Command> {
         (bucket(), proptest::option::of(name()), proptest::option::of(local)).prop_map(
             |(id, global_alias, local_alias)| Command::CreateBucket { id, global_alias, local_alias }
         ),
+        (bucket(), proptest::option::of(name()))
+            .prop_map(|(id, alias)| Command::UndeleteBucket { id, alias }),
         bucket().prop_map(|id| Command::DeleteBucket { id, closed: None }),
         (bucket(), name()).prop_map(|(id, alias)| Command::AddGlobalAlias { id, alias }),
         (bucket(), name()).prop_map(|(id, alias)| Command::RemoveGlobalAlias { id, alias }),

@@ -152,11 +152,13 @@ fn progress() -> impl Strategy<Value = ControlState> {
     let skipped = (0..4_u64, 0..4_u64).prop_map(|(acked, synced)| Skipped { acked, synced });
     let quotas = (option::of(0..3_u64), option::of(0..3_u64))
         .prop_map(|(bytes_max, items_max)| crate::Quotas { bytes_max, items_max });
+    let closings =
+        vec![crate::Closing::Open, crate::Closing::Closed, crate::Closing::Deleted(Default::default())];
     let parts = (
         btree_map(node(), latest(incarnation()), 0..3),
         btree_map((node(), incarnation()), tracker(), 0..3),
         btree_map(node(), skipped, 0..3),
-        btree_map(bucket_id(), latest(any::<bool>()), 0..3),
+        btree_map(bucket_id(), latest(proptest::sample::select(closings)), 0..3),
         btree_map(bucket_id(), latest(quotas), 0..3),
         option::of(latest(option::of(0..3_u64))),
     );
