@@ -19,8 +19,12 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 FROM ${RUNTIME_IMAGE}
 RUN useradd --system --uid 10001 --home-dir /var/lib/troupe --create-home --shell /usr/sbin/nologin troupe
 COPY --from=build /out/ /usr/local/bin/
+# For backups to an S3 store over https.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY deploy/troupe.toml /etc/troupe.toml
 USER troupe
+# A restore sorts in a temporary file, and only the volume may be writable.
+ENV TMPDIR=/var/lib/troupe
 VOLUME /var/lib/troupe
 EXPOSE 3901 3903 3904
 # SIGTERM stops the node gracefully; it drains for ten seconds at most.

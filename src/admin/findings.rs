@@ -201,6 +201,15 @@ pub(crate) enum Finding {
     /// The last automatic snapshot failed. Holds the reason.
     #[error("the automatic snapshot of this node failed, and is tried again within a minute: {0}")]
     SnapshotFailed(String),
+    /// This node's last attempt at the continuous backup failed. Holds the reason.
+    #[error("the continuous backup failed on this node, and is tried again: {0}")]
+    BackupFailed(String),
+    /// The continuous backup is behind. Holds the seconds since the last one.
+    #[error(
+        "no backup was completed for {}, so newer writes could not be restored: `troupe worker list` on each node shows \
+         which one ships. The first backup of a large store takes a while", duration(*.0)
+    )]
+    BackupLate(u64),
     /// Clients refuse the certificate of a port.
     #[error(
         "the certificate in `{port}.tls_cert_file` expired at {}, and clients refuse it: renew it and send the node SIGHUP",
@@ -256,7 +265,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 26] = [
+const KINDS: [(&str, Severity); 28] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -283,6 +292,8 @@ const KINDS: [(&str, Severity); 26] = [
     ("clock_unconfirmed", Severity::Notice),
     ("snapshot_failed", Severity::Warning),
     ("layout_withdrawn", Severity::Warning),
+    ("backup_failed", Severity::Warning),
+    ("backup_late", Severity::Warning),
 ];
 
 impl Finding {
@@ -315,6 +326,8 @@ impl Finding {
             Finding::ClockUnconfirmed(_) => 23,
             Finding::SnapshotFailed(_) => 24,
             Finding::LayoutWithdrawn { .. } => 25,
+            Finding::BackupFailed(_) => 26,
+            Finding::BackupLate(_) => 27,
         }]
     }
 
@@ -329,6 +342,8 @@ impl Finding {
             Finding::NodeAway { node, .. } => Finding::NodeAway { node, state: "", under_way: None },
             Finding::DiskLow(_) => Finding::DiskLow(0),
             Finding::SnapshotFailed(_) => Finding::SnapshotFailed(String::new()),
+            Finding::BackupFailed(_) => Finding::BackupFailed(String::new()),
+            Finding::BackupLate(_) => Finding::BackupLate(0),
             other => other,
         }
     }
@@ -395,6 +410,14 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     }));
     findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 1000)));
     let snapshot = admin.control.snapshot();
+    if let Some(backup) = admin
+        .view
+        .backup()
+        .filter(|_| snapshot.layout.is_assigned() && !snapshot.lacks_role(admin.identity.node))
+    {
+        findings.extend(backup.is_late().then(|| Finding::BackupLate(backup.age().as_secs())));
+        findings.extend(backup.failure.map(Finding::BackupFailed));
+    }
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_withdrawal(&snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));

@@ -5,7 +5,7 @@ use super::model::{
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
 use std::io::Read;
-use troupe_backup::{BackupError, BackupRequest};
+use troupe_backup::{BackupError, BackupRequest, BackupStatus};
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
@@ -134,6 +134,9 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// Starts, pauses or cancels a repair of this node's rows. The error is human-readable.
     fn launch_repair(&self, repair: RepairType) -> Result<(), String>;
+
+    /// The state of the continuous backup; `None` if this node has no repository.
+    fn backup(&self) -> Option<BackupStatus>;
 
     /// Answers a request of `troupe backup`.
     fn serve_backup(&self, request: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>>;

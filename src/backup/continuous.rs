@@ -7,15 +7,17 @@ use crate::capture::{BackupOptions, CreatedBackup, Run};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, HEARTBEAT, LEASE_RENEWAL, STANDBY_PAUSE};
+use crate::limits::{CLOCK_SKEW_MAX, HEARTBEAT, LATE_AGE, LATE_LAG, LEASE_RENEWAL, STANDBY_PAUSE};
 use crate::meter::Meter;
 use crate::repository::Repository;
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
+use crate::repository::names::Name;
 use crate::time::BackupTime;
-use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, TryStreamExt};
 use std::ops::ControlFlow;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -36,8 +38,10 @@ pub struct ContinuousBackup {
 }
 
 /// What a node knows about the continuous backup.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupStatus {
+    /// When this node started.
+    pub started: BackupTime,
     /// The node that ships; `None` if none is known to.
     pub shipper: Option<NodeId>,
     /// The time of the newest backup. A node that does not ship looks twice a minute, and an idle cluster is backed up
@@ -49,16 +53,46 @@ pub struct BackupStatus {
     pub failure: Option<String>,
 }
 
+impl BackupStatus {
+    /// The status of a node that starts now.
+    pub fn starting() -> BackupStatus {
+        BackupStatus {
+            started: BackupTime::now(),
+            shipper: None,
+            newest: None,
+            complete_until: None,
+            failure: None,
+        }
+    }
+
+    /// The age of the newest backup. If none is known, the time since this node started.
+    pub fn age(&self) -> Duration {
+        BackupTime::now().since(self.newest.unwrap_or(self.started))
+    }
+
+    /// If this node ships: the age of the oldest write that the repository may lack.
+    pub fn lag(&self) -> Option<Duration> {
+        self.complete_until.map(|time| BackupTime::now().since(time))
+    }
+
+    /// Whether an operator should look. It goes by the clock, so it also holds if the backup hangs.
+    pub fn is_late(&self) -> bool {
+        self.age() > LATE_AGE || self.lag().is_some_and(|lag| lag > LATE_LAG)
+    }
+}
+
 impl ContinuousBackup {
     /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a thread of its own.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
         Box::pin(job::repeat(async move || {
             // A node that has no role or no peers reports that elsewhere.
             if self.service.membership().is_ok() {
-                let failure = self.take_turn().await.err().map(|error| error.to_string());
+                let failure = match AssertUnwindSafe(self.take_turn()).catch_unwind().await {
+                    Ok(ended) => ended.err().map(|error| error.to_string()),
+                    Err(_) => Some("it panicked: please report what the log shows".to_owned()),
+                };
                 let mut status = self.status.lock();
-                *status =
-                    BackupStatus { shipper: None, complete_until: None, failure, newest: status.newest };
+                *status = BackupStatus { shipper: None, complete_until: None, failure, ..*status };
             }
             Some(STANDBY_PAUSE.mul_f64(rand::random_range(0.5..1.0)))
         }))
@@ -67,6 +101,9 @@ impl ContinuousBackup {
     async fn take_turn(&self) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
         let (repository, (id, _)) = (Repository::open_or_create(&self.location)?, service.membership()?);
+        if status.get().newest.is_some() && !repository.has(Name::Repository).await? {
+            return Err(BackupError::Vanished(self.location.to_string()));
+        }
         repository.claim(id, options.recipient.is_some()).await?;
         self.stand_by(&repository).await?;
         let (leases, meter) = (&Leases::new(&repository), &Meter::default());
@@ -81,8 +118,14 @@ impl ContinuousBackup {
             let run = Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval };
             let report = &mut |backup: CreatedBackup| {
                 let (newest, complete_until) = (Some(backup.time), Some(backup.complete_until));
-                *status.lock() =
-                    BackupStatus { shipper: Some(service.node), newest, complete_until, failure: None };
+                let mut status = status.lock();
+                *status = BackupStatus {
+                    shipper: Some(service.node),
+                    newest,
+                    complete_until,
+                    failure: None,
+                    ..*status
+                };
                 ControlFlow::Continue(())
             };
             let outranked = async {
@@ -116,7 +159,7 @@ impl ContinuousBackup {
                 let newest =
                     repository.manifests(Some(BackupTime::now().plus(CLOCK_SKEW_MAX))).try_next().await?;
                 let (newest, mut status) = (newest.map(|manifest| manifest.time), self.status.lock());
-                if std::mem::replace(&mut status.newest, newest) < newest {
+                if newest.is_some() && std::mem::replace(&mut status.newest, newest) < newest {
                     status.failure = None;
                 }
             }
@@ -141,5 +184,22 @@ impl ContinuousBackup {
                 },
             );
         nodes.filter(|node| *node != self.service.node && self.service.replicas.reaches(*node)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_is_late_if_it_is_old_or_lags_or_never_came() {
+        let (ago, status) =
+            (|seconds| BackupTime::now().minus(Duration::from_secs(seconds)), BackupStatus::starting);
+        assert!(!status().is_late() && BackupStatus { started: ago(400), ..status() }.is_late());
+        assert!(!BackupStatus { started: ago(400), newest: Some(ago(150)), ..status() }.is_late());
+        assert!(BackupStatus { newest: Some(ago(400)), ..status() }.is_late());
+        assert!(
+            BackupStatus { newest: Some(ago(150)), complete_until: Some(ago(150)), ..status() }.is_late()
+        );
     }
 }

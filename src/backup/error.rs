@@ -38,6 +38,10 @@ pub enum BackupError {
     #[error("{0} is no backup repository, because the object `repository` is missing there: check the path")]
     NoRepository(String),
     #[error(
+        "the backups in {0} have vanished: mount its disk again, or restart the node to begin a new repository there"
+    )]
+    Vanished(String),
+    #[error(
         "{0} holds the backups of another cluster. They can be restored here, but this cluster's own backups need another \
          folder or prefix"
     )]
@@ -86,7 +90,7 @@ pub enum BackupError {
     NameTaken(String),
     #[error("the changes cannot be sorted in a temporary file: {0}. TMPDIR names another folder for it")]
     TemporaryFile(#[source] io::Error),
-    #[error("an object cannot be compressed and encrypted: {0}")]
+    #[error("an object cannot be made: {0}")]
     Encoding(#[source] io::Error),
 }
 

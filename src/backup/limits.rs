@@ -18,8 +18,8 @@ pub(crate) const OBJECT_BYTES: usize = 16 * CHUNK_BYTES as usize;
 /// The same while batches are held: they should not wait for an upload.
 pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 
-/// The largest object, before and after decompression. A larger one is damaged: it exceeds any item that nodes exchange.
-pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
+/// The largest object, before and after decompression. Its items fit into a request. A backup of a larger item fails.
+pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 
 /// A request or an answer ends with the item that exceeds this size.
 pub(crate) const MESSAGE_BYTES: usize = 2 << 20;
@@ -98,3 +98,9 @@ pub(crate) const DELETIONS_MAX: usize = 1000;
 
 /// Faults at which a verification stops looking for more missing objects.
 pub(crate) const FAULTS_MAX: usize = 100_000;
+
+/// The lag at which the node that ships raises an alarm: a minute beyond the longest interval.
+pub(crate) const LATE_LAG: Duration = Duration::from_secs(120);
+
+/// The age of the newest backup at which every node raises an alarm.
+pub(crate) const LATE_AGE: Duration = Duration::from_secs(300);

@@ -70,7 +70,7 @@ pub fn prune<'a>(
             }
             meter.begin("Deleting objects", (old.len() + unneeded.len()) as u64);
             for names in
-                old.rchunks(DELETIONS_MAX).chain(unneeded.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run)
+                old.chunks(DELETIONS_MAX).chain(unneeded.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run)
             {
                 leases.check()?;
                 repository.delete(names).await?;
@@ -98,7 +98,7 @@ async fn exclude_scans(
     }
 }
 
-/// Returns the manifests to delete, the newest first, and what the others need.
+/// Returns the manifests to delete, the oldest first, and what the others need.
 async fn mark(
     repository: &Repository,
     cutoff: BackupTime,
@@ -129,6 +129,8 @@ async fn mark(
             old.push(Name::Manifest(manifest));
         }
     }
+    // An interruption must leave no hole in a span, which would look like a loss.
+    old.reverse();
     Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
 }
 

@@ -1,4 +1,4 @@
-use super::client::Client;
+use super::client::{Client, ClientError};
 use super::confirm::confirm;
 use super::error::CliError;
 use super::permission::permission_text;
@@ -7,12 +7,13 @@ use super::search::{find_bucket, find_key};
 use super::table::{fields, table};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use hyper::StatusCode;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use troupe_admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
-    CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
+    CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
     ListBucketsResponseItem, ListLargestPartitionsResponse, SetBucketCorsRequest, UpdateBucketRequestBody,
 };
 use troupe_config::Bytes;
@@ -43,6 +44,16 @@ pub(super) enum BucketCommand {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+    },
+    /// Bring back a bucket within a day of its deletion, with its names, permissions, quotas and CORS rules
+    ///
+    /// Only an empty bucket can be deleted. Items that were deleted before it come back with `troupe backup restore`.
+    Undelete {
+        /// A name that it had, or its id; without it, the deleted buckets are listed
+        bucket: Option<String>,
+        /// A new name, if another bucket has taken an old one
+        #[arg(long = "as", value_name = "NAME", requires = "bucket")]
+        alias: Option<String>,
     },
     /// Add an alias to a bucket
     Alias(AliasArgs),
@@ -171,7 +182,12 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
             let found = find_bucket(client, &bucket).await?;
             confirm(yes, &format!("Delete bucket {bucket}, {}?", found.id))?;
             client.post::<()>("DeleteBucket", &[("id", &found.id)], &json!({})).await?;
-            Ok(Report::done(format!("Bucket {bucket} was deleted.")))
+            Ok(Report::done(format!(
+                "Bucket {bucket} was deleted. For a day, `troupe bucket undelete` brings it back."
+            )))
+        }
+        BucketCommand::Undelete { bucket, alias } => {
+            undelete(client, bucket, &alias.unwrap_or_default()).await
         }
         BucketCommand::Alias(args) => alias(client, args).await,
         BucketCommand::Unalias(args) => unalias(client, args).await,
@@ -183,6 +199,25 @@ pub(super) async fn run(client: &Client, command: BucketCommand) -> Result<Repor
             change_permissions(client, args, Extent::default(), "DenyBucketKey", "deny").await
         }
         BucketCommand::Cors(args) => cors(client, args).await,
+    }
+}
+
+async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<Report, CliError> {
+    let mut deleted: Vec<DeletedBucketResp> = client.get("ListDeletedBuckets", &[]).await?;
+    let Some(name) = name else {
+        let rows = deleted
+            .iter()
+            .map(|bucket| vec![bucket.id.clone(), bucket.deleted.clone(), bucket.global_aliases.join(", ")]);
+        return Ok(Report::new(&deleted, table(&["ID", "Deleted", "Global aliases"], rows)));
+    };
+    deleted.retain(|bucket| bucket.id == name || bucket.global_aliases.contains(&name));
+    let [bucket] = &deleted[..] else { return Err(CliError::WhichDeleted { name, count: deleted.len() }) };
+    match client.post("UndeleteBucket", &[("id", &bucket.id), ("globalAlias", alias)], &json!({})).await {
+        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, message }) => {
+            Err(ClientError::Refused { status, message: format!("{message}: choose another with --as") }
+                .into())
+        }
+        undeleted => Ok(show(&undeleted?)),
     }
 }
 

@@ -19,6 +19,11 @@ pub(super) enum CliError {
     Backup(#[from] BackupError),
     #[error("{0}")]
     BadBackups(&'static str),
+    #[error(
+        "{count} buckets called `{name}` were deleted within the last day: `troupe bucket undelete` lists the ids, and \
+         `troupe backup restore` reaches further back"
+    )]
+    WhichDeleted { name: String, count: usize },
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
@@ -130,6 +135,7 @@ impl CliError {
             | CliError::CorsFile { .. } => 2,
             CliError::Node(_)
             | CliError::Backup(_)
+            | CliError::WhichDeleted { .. }
             | CliError::BadBackups(_)
             | CliError::Identity(_)
             | CliError::Provision(_)

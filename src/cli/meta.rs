@@ -17,16 +17,16 @@ use troupe_config::{Bytes, Config};
 use troupe_control::NewCluster;
 use troupe_node::NewClusterPlan;
 
-/// The limit of a download, for an operator who takes it for a backup of the cluster.
-const ONE_NODE: &str =
-    "It has only this node's data: in a cluster, acknowledged writes may be on other nodes alone.";
+/// A node cannot know which writes the others have acknowledged without it, so this holds for every node of a cluster.
+const INCOMPLETE: &str = "warning: a snapshot has only one node's data. In a cluster it may lack acknowledged writes, \
+                          above all after the node was down. `troupe backup create` backs up all of them.";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetaCommand {
     /// Take a snapshot of a running node: a folder that the node can be started with
     ///
     /// It holds what this node has stored. In a cluster that may lack acknowledged writes, above all after the node was
-    /// down, and it lacks the shards of other nodes. Only the snapshots of all nodes together (--all) hold everything.
+    /// down, and it lacks the shards of other nodes. `troupe backup` backs up a whole cluster.
     Snapshot(SnapshotArgs),
     /// Turn the data of this stopped node, or of a snapshot, into a new cluster
     ///
@@ -61,10 +61,15 @@ fn file_name(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 pub(super) async fn snapshot(client: &Client, args: &SnapshotArgs) -> Result<Report, CliError> {
-    match &args.file {
-        Some(path) => download(client, path).await,
-        None => snapshot_on_nodes(client, args.all).await,
+    let report = match &args.file {
+        Some(path) => download(client, path).await?,
+        None => snapshot_on_nodes(client, args.all).await?,
+    };
+    let health = client.json("GetClusterHealth", &[], None).await;
+    if !health.is_ok_and(|health| health["knownNodes"] == 1) {
+        eprintln!("{INCOMPLETE}");
     }
+    Ok(report)
 }
 
 /// The file gets its name only when it is complete and durable.
@@ -85,8 +90,7 @@ async fn download(client: &Client, path: &Path) -> Result<Report, CliError> {
     };
     let bytes = receive.await.inspect_err(|_| _ = fs::remove_file(&partial))?;
     let path = path.display().to_string();
-    let text =
-        format!("Wrote {path} ({}). It holds all secret keys: keep it private.\n{ONE_NODE}", Bytes(bytes));
+    let text = format!("Wrote {path} ({}). It holds all secret keys: keep it private.", Bytes(bytes));
     Ok(Report::new(&json!({ "file": path, "bytes": bytes }), text).short(path))
 }
 
@@ -126,12 +130,16 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
         plan.cancel().await?;
         return Err(declined);
     }
-    let node = plan.node.to_string();
+    // The new cluster has taken one version.
+    let (node, next_version) = (plan.node.to_string(), version + 2);
     let answer = json!({ "node": node, "shardsHeld": shards_held, "oldLayoutVersion": version });
     plan.make().await?;
     let text = format!(
-        "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, and start it. To add nodes, start \
-         them with an empty `metadata_dir`, and give them roles with `troupe layout assign`."
+        "{question}\n\nThis node is a cluster by itself now, with the id {node}. Remove the old nodes from `bootstrap_peers`, and start it. \
+         It keeps one copy of each item.\n\nFor three copies, start two nodes with an empty `metadata_dir`, set \
+         `replication_factor = 3` on all, and run:\n\n    troupe node connect ID@HOST:PORT      # for each new node\n    \
+         troupe layout assign ID -z ZONE -c SIZE    # for each new node\n    troupe layout config --replication-factor 3\n    \
+         troupe layout apply --version {next_version}"
     );
     Ok(Report::new(&answer, text).short(node))
 }

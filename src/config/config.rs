@@ -31,6 +31,8 @@ pub struct Config {
     pub store: StoreConfig,
     /// The snapshot settings.
     pub snapshots: SnapshotConfig,
+    /// The continuous backup, if a repository is set.
+    pub backup: Option<BackupConfig>,
     /// The limits on requests.
     pub requests: RequestConfig,
     /// HTTP threads; by default one per core.
@@ -137,6 +139,19 @@ pub struct SnapshotConfig {
     pub interval: Option<Duration>,
 }
 
+/// The settings of the continuous backup. The node parses the repository and the recipient when it starts.
+#[derive(Clone, Debug)]
+pub struct BackupConfig {
+    /// A folder, or `s3://bucket/prefix`.
+    pub repository: String,
+    /// The public key that backups are encrypted to.
+    pub recipient: Option<String>,
+    /// Whether backups hold the secrets of access keys even without encryption.
+    pub has_plain_secrets: bool,
+    /// The time from one backup to the next.
+    pub interval: Duration,
+}
+
 /// When a write counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DurabilitySetting {
@@ -204,6 +219,7 @@ impl Config {
                 map_size_bytes: MAP_SIZE_BYTES_DEFAULT,
             },
             snapshots: SnapshotConfig::default(),
+            backup: None,
             requests: RequestConfig {
                 value_bytes_max: limits::VALUE_BYTES_MAX_DEFAULT,
                 body_bytes_max: limits::BODY_BYTES_MAX_DEFAULT,

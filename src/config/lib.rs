@@ -26,7 +26,7 @@ mod tests;
 
 pub use clean::{cleaned, variable};
 pub use config::{
-    AdminConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, K2vConfig,
+    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, K2vConfig,
     MAP_SIZE_BYTES_DEFAULT, RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 pub use error::{ConfigError, Origin};

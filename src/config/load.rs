@@ -1,26 +1,32 @@
 //! Builds a [`Config`] from the parsed shape: applies defaults, converts old spellings and checks for conflicts.
 
 use super::config::{
-    AdminConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, RequestConfig, RpcConfig,
-    SnapshotConfig, StoreConfig, TlsFiles,
+    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, RequestConfig,
+    RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 use super::error::ConfigError;
 use super::keys;
 use super::listen::ListenAddr;
 use super::secret::{Secret, open_config_notice, read_secret_file};
 use super::settings::Settings;
-use super::shape::{AdminApi, Count, Engine, Limit, Shape, Text, TroupeSection};
+use super::shape::{AdminApi, BackupSection, Count, Engine, Limit, Shape, Text, TroupeSection};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::num::NonZeroUsize;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use troupe_base::limits::ROW_BYTES_MAX;
 use troupe_causality::Item;
 
 /// The default paths of the configuration file, in order.
 pub const DEFAULT_FILES: [&str; 2] = ["/etc/troupe.toml", "/etc/garage.toml"];
+
+const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
+
+/// The alarm for a late backup relies on it.
+const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 impl Config {
     /// Reads `file`, or else the first of [`DEFAULT_FILES`] that exists, under this process's environment.
@@ -150,12 +156,46 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
             dir: shape.metadata_snapshots_dir.map(|dir| dir.0.into()),
             interval: shape.metadata_auto_snapshot_interval.map(|interval| interval.0),
         },
+        backup: backup(settings, shape.backup, &mut notices)?,
         http_workers: own.http_workers.map(|count| count.0),
         connections_max: own.connections_max.map(|count| count.0),
         shard_workers: own.shard_workers.map(|count| count.0),
         stop_delay: own.stop_delay_seconds.map_or(default.stop_delay, |delay| delay.0),
         notices,
     })
+}
+
+fn backup(
+    settings: &Settings,
+    section: BackupSection,
+    notices: &mut Vec<String>,
+) -> Result<Option<BackupConfig>, ConfigError> {
+    let BackupSection { repository, recipient, plain_secrets, interval } = section;
+    let Some(Text(repository)) = repository else {
+        if recipient.is_some() || plain_secrets.0 || interval.is_some() {
+            notices.push("this node takes no backups, because `backup.repository` is not set".to_owned());
+        }
+        return Ok(None);
+    };
+    let interval = interval.map_or(BACKUP_INTERVAL_DEFAULT, |interval| interval.0);
+    if interval > BACKUP_INTERVAL_MAX {
+        return Err(settings.refuse(
+            "backup.interval",
+            "at most a minute; for rarer backups, run `troupe backup create` from a timer",
+        ));
+    }
+    if recipient.is_none() && !plain_secrets.0 {
+        notices.push(
+            "backups are not encrypted, and so lack the secrets of access keys: set `backup.recipient`"
+                .to_owned(),
+        );
+    }
+    Ok(Some(BackupConfig {
+        repository,
+        recipient: recipient.map(|text| text.0),
+        has_plain_secrets: plain_secrets.0,
+        interval,
+    }))
 }
 
 /// The reminder that a rotation of `rpc_secret` is not finished.

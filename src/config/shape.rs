@@ -39,7 +39,18 @@ pub(super) struct Shape {
     #[serde(default)]
     pub(super) admin: AdminApi,
     #[serde(default)]
+    pub(super) backup: BackupSection,
+    #[serde(default)]
     pub(super) troupe: TroupeSection,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct BackupSection {
+    pub(super) repository: Option<Text>,
+    pub(super) recipient: Option<Text>,
+    pub(super) plain_secrets: Flag,
+    pub(super) interval: Option<Interval>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -19,7 +19,7 @@ use troupe_admin::{
     BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
     SnapshotArchive, UsageError, VariableError, local,
 };
-use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
+use troupe_backup::{BackupError, BackupRequest, BackupStatus, ClusterAccess};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
@@ -135,6 +135,22 @@ impl NodeView for StoreView {
             gauge("partitions", "Partitions that hold a value.", tree.partitions as f64);
             gauge("store_used_bytes", "Bytes of the store that are in use.", tree.used_bytes as f64);
             gauge("store_map_bytes", "The maximum size of the store: lmdb_map_size.", tree.map_bytes as f64);
+        }
+        if let Some(backup) = self.backup() {
+            gauge("backup_age_seconds", "The age of the newest backup.", backup.age().as_secs_f64());
+            let is_shipping = backup.shipper == Some(self.prober.node);
+            gauge(
+                "backup_shipping",
+                "1 if this node ships the continuous backup.",
+                f64::from(u8::from(is_shipping)),
+            );
+            if let Some(lag) = backup.lag() {
+                gauge(
+                    "backup_lag_seconds",
+                    "The age of the oldest write that the backups may lack.",
+                    lag.as_secs_f64(),
+                );
+            }
         }
         let journal = self.store.journal_stats();
         gauge(
@@ -254,15 +270,15 @@ impl NodeView for StoreView {
     }
 
     fn take_snapshot(&self) -> Result<String, String> {
-        self.upkeep.backups.take().map(|path| path.display().to_string()).map_err(|error| error.to_string())
+        self.upkeep.snapshots.take().map(|path| path.display().to_string()).map_err(|error| error.to_string())
     }
 
     fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
-        self.upkeep.backups.archive().map_err(|error| error.to_string())
+        self.upkeep.snapshots.archive().map_err(|error| error.to_string())
     }
 
     fn automatic_snapshot_failure(&self) -> Option<String> {
-        self.upkeep.backups.progress().automatic_failure
+        self.upkeep.snapshots.progress().automatic_failure
     }
 
     fn clock_jump_ms(&self) -> Option<i64> {
@@ -287,13 +303,12 @@ impl NodeView for StoreView {
         Ok(())
     }
 
+    fn backup(&self) -> Option<BackupStatus> {
+        Some(self.upkeep.backup.as_ref()?.get())
+    }
+
     fn serve_backup(&self, request: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>> {
-        let service = BackupService {
-            node: self.prober.node,
-            replicas: self.replicas.clone(),
-            control: self.control.clone(),
-        };
-        Box::pin(async move { service.call(&request).await })
+        Box::pin(async move { self.upkeep.backup_service.call(&request).await })
     }
 
     fn workers(&self) -> Vec<WorkerInfoResp> {

@@ -27,6 +27,20 @@ pub enum NodeError {
         /// The cause.
         source: io::Error,
     },
+    /// The node is to start from a snapshot that does not match its checksums.
+    #[error(
+        "the snapshot fails the check against {}: {source}. Copy it again, or use another one. To use a damaged snapshot, \
+         remove that file, and run `troupe repair scrub` after the start", path.display()
+    )]
+    Snapshot {
+        /// The file of checksums.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A setting of the continuous backup is invalid.
+    #[error("`backup.{0}` is invalid: {1}")]
+    BackupSetting(&'static str, #[source] troupe_backup::BackupError),
     /// The node's key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -1,5 +1,6 @@
 //! The node's store and the lane that writes to it.
 
+use super::integrity::checksums;
 use super::{NodeError, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
@@ -44,6 +45,7 @@ impl Lane {
             journal_bytes_max: JOURNAL_BYTES_MAX,
             fresh_epoch: Epoch(rand::rng().next_u64()),
         };
+        checksums::check_and_remove(home).map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
         let arbiter = vital::arbiter(beats, "lane")?;
         let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());

@@ -10,7 +10,7 @@ mod admin;
 mod admin_view;
 mod archive;
 mod availability;
-mod backups;
+mod backup;
 mod certificates;
 mod disk;
 mod disk_reads;
@@ -31,6 +31,7 @@ mod removed;
 mod rpc;
 mod sample;
 mod servers;
+mod snapshots;
 mod stop_signals;
 mod threads;
 mod upkeep;
@@ -42,6 +43,7 @@ mod workers;
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
 use availability::Prober;
+use backup::BackupSettings;
 use certificates::Certificates;
 use disk::Disk;
 use identity::Identity;
@@ -117,6 +119,7 @@ pub struct Node {
     beats: Beats,
     certificates: Certificates,
     stop: Stop,
+    backup_stop: Stop,
     stop_delay: Duration,
 }
 
@@ -145,7 +148,7 @@ impl Node {
     pub async fn prepare(config: &Config) -> Result<Node, NodeError> {
         let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
-        let certificates = Certificates::read(config)?;
+        let (certificates, backup) = (Certificates::read(config)?, BackupSettings::read(config)?);
         let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
         std::fs::create_dir_all(dir)
@@ -180,8 +183,8 @@ impl Node {
 
         let (stop, metrics) = (Stop::default(), Arc::new(CallMetrics::default()));
         let (store, peering) = (lane.store.clone(), rpc.peering());
-        let upkeep = Upkeep::start(config, &engine, &lane, &stop);
-        let is_open = Arc::new(AtomicBool::new(false));
+        let upkeep = Upkeep::start(config, backup, id, &engine, &lane, &stop)?;
+        let (is_open, backup_stop) = (Arc::new(AtomicBool::new(false)), upkeep.backup_stop.clone());
         let prober = Prober {
             node: id,
             control: control.clone(),
@@ -275,6 +278,7 @@ impl Node {
             beats,
             certificates,
             stop,
+            backup_stop,
             stop_delay: config.stop_delay,
         })
     }
@@ -361,6 +365,7 @@ impl Node {
             k2v.stop().await;
         }
         admin.stop().await;
+        self.backup_stop.begin();
         engine.leave().await;
         rpc.stop().await;
         // An interrupted round restarts after the next boot, and skips what it had repaired.
@@ -384,7 +389,7 @@ impl Node {
 /// Workers beyond the first of each kind.
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
-    http + shards - 2
+    http + shards - 2 + config.backup.as_ref().map_or(0, |_| backup::WORKERS_OF_DESCRIPTORS)
 }
 
 impl EngineThreads {

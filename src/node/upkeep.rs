@@ -1,28 +1,48 @@
-//! Maintenance of a running node's store: snapshots and repairs.
+//! Maintenance of a running node's store: backups, snapshots and repairs.
 
-use super::backups::Backups;
+use super::NodeError;
+use super::backup::BackupSettings;
 use super::integrity::damaged_rows;
 use super::integrity::repair::{RepairParts, Repairs};
 use super::lane::Lane;
+use super::snapshots::Snapshots;
 use tokio::runtime::Handle;
 use troupe_actors::Engine;
-use troupe_base::job::Stop;
+use troupe_backup::{BackupService, BackupStatus};
+use troupe_base::ids::NodeId;
+use troupe_base::job::{Progress, Stop};
 use troupe_config::Config;
 
 /// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {
-    pub(super) backups: Backups,
+    pub(super) backup_service: BackupService,
+    /// `None` without a continuous backup.
+    pub(super) backup: Option<Progress<BackupStatus>>,
+    /// Ends it. That comes later than the rest, because other nodes take over only when this one has left.
+    pub(super) backup_stop: Stop,
+    pub(super) snapshots: Snapshots,
     pub(super) repairs: Repairs,
 }
 
 impl Upkeep {
     /// Starts the tasks. Work in progress ends soon after `stop` begins.
-    pub(super) fn start(config: &Config, engine: &Engine, lane: &Lane, stop: &Stop) -> Upkeep {
+    pub(super) fn start(
+        config: &Config,
+        backup: Option<BackupSettings>,
+        node: NodeId,
+        engine: &Engine,
+        lane: &Lane,
+        stop: &Stop,
+    ) -> Result<Upkeep, NodeError> {
         let Engine { control, shards, replicas, .. } = engine.clone();
+        let backup_service = BackupService { node, replicas: replicas.clone(), control: control.clone() };
+        let backup_stop = Stop::default();
+        let backup =
+            backup.map(|backup| backup.start(backup_service.clone(), backup_stop.clone())).transpose()?;
         let (dir, store) = (&config.metadata_dir, &lane.store);
-        let backups = Backups::new(&config.snapshots, dir, store.clone(), stop.clone());
+        let snapshots = Snapshots::new(&config.snapshots, dir, store.clone(), stop.clone());
         if let Some(interval) = config.snapshots.interval {
-            backups.keep_taking(interval);
+            snapshots.keep_taking(interval);
         }
         let repairs = Repairs::start(RepairParts {
             metadata_dir: dir.clone(),
@@ -35,6 +55,6 @@ impl Upkeep {
             stop: stop.clone(),
         });
         damaged_rows::keep_replacing(store.clone(), repairs.clone());
-        Upkeep { backups, repairs }
+        Ok(Upkeep { backup_service, backup, backup_stop, snapshots, repairs })
     }
 }

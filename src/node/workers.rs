@@ -1,9 +1,10 @@
 //! Describes a node's background workers for operators.
 
-use super::backups::SnapshotProgress;
 use super::integrity::repair::{RepairKind, RepairProgress, RepairState};
+use super::snapshots::SnapshotProgress;
 use super::view::StoreView;
 use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
+use troupe_backup::BackupStatus;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
@@ -21,10 +22,11 @@ pub(super) fn list(view: &StoreView) -> Vec<WorkerInfoResp> {
     let progress = view.entropy.progress();
     let mut workers =
         vec![anti_entropy(&progress), hand_over(&progress), control(view), membership(&view.membership)];
-    workers.extend([snapshots(&view.upkeep.backups.progress()), repair(view.upkeep.repairs.progress())]);
+    workers.extend([snapshots(&view.upkeep.snapshots.progress()), repair(view.upkeep.repairs.progress())]);
     workers.push(tombstone_collector(view.tombstone_collector.get()));
     workers.push(expirer(view.expirer.get()));
     workers.push(checkpoint(&view.store.journal_stats()));
+    workers.extend(view.upkeep.backup.as_ref().map(|status| backup(&status.get(), view.prober.node)));
     workers.extend(comparisons(&progress));
     for (number, worker) in (1..).zip(&mut workers) {
         worker.id = number;
@@ -218,6 +220,25 @@ fn snapshots(progress: &SnapshotProgress) -> WorkerInfoResp {
         worker.progress = Some(format!("{copied} of about {all} copied"));
     }
     worker.freeform.extend(progress.last.as_ref().map(|path| format!("the last one is {}", path.display())));
+    worker
+}
+
+/// It is busy unless another node ships.
+fn backup(status: &BackupStatus, node: NodeId) -> WorkerInfoResp {
+    let mut worker = worker(WorkerInfoResp::BACKUP, status.shipper.is_none_or(|shipper| shipper == node));
+    let age = status.newest.map_or("no backup is known".to_owned(), |_| {
+        format!("the newest backup is {} old", duration(status.age().as_secs()))
+    });
+    let work = match (status.shipper, status.lag()) {
+        (_, Some(lag)) => format!("ships with a lag of {}", duration(lag.as_secs())),
+        (Some(shipper), None) if shipper == node => "scans the buckets".to_owned(),
+        (Some(shipper), None) => format!("stands by for node {}", short(shipper)),
+        (None, None) => "does not ship".to_owned(),
+    };
+    worker.progress = Some(format!("{work}; {age}"));
+    worker.consecutive_errors = u64::from(status.failure.is_some());
+    worker.errors = worker.consecutive_errors;
+    worker.freeform.extend(status.failure.clone());
     worker
 }
 

@@ -1,4 +1,4 @@
-//! Backups: copies a snapshot row by row into a new environment.
+//! Copies a snapshot row by row into a new environment.
 //!
 //! LMDB's own copy does not report which transaction it captured, so the journal's rows could not be added to it.
 //! Copying in key order also fills pages completely and omits free ones.

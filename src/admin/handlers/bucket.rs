@@ -4,8 +4,8 @@ use crate::deletion::finish_deletion;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
-    BucketLocalAlias, CreateBucketRequest, GetBucketInfoKey, GetBucketInfoResponse, ListBucketsResponseItem,
-    SetBucketCorsRequest, UpdateBucketRequestBody,
+    BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
+    ListBucketsResponseItem, SetBucketCorsRequest, UpdateBucketRequestBody,
 };
 use crate::{Admin, BucketUsage, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,20 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         .by_id()
         .takes::<SetBucketCorsRequest>(),
         Endpoint::post::<()>("DeleteBucket", delete, "Delete an empty bucket").by_id(),
+        Endpoint::get::<Vec<DeletedBucketResp>>(
+            "ListDeletedBuckets",
+            list_deleted,
+            "The buckets that were deleted within a day",
+        )
+        .extension(),
+        Endpoint::post::<GetBucketInfoResponse>(
+            "UndeleteBucket",
+            undelete,
+            "Bring back a deleted bucket, with its names and permissions",
+        )
+        .extension()
+        .by_id()
+        .accepts("globalAlias", "A new name, if another bucket has taken an old one"),
     ]
 }
 
@@ -134,6 +148,27 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
     log::info!("bucket {id} deleted");
     json(&())
+}
+
+async fn list_deleted(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let mut buckets = admin.control.snapshot().deleted_buckets.clone();
+    buckets.sort_by_key(|bucket| bucket.deleted_ms);
+    let buckets =
+        buckets.iter().filter(|bucket| bucket.can_return(call.now.0)).map(|bucket| DeletedBucketResp {
+            id: bucket.id.to_string(),
+            deleted: rfc3339(bucket.deleted_ms),
+            global_aliases: bucket.names.global.iter().map(Alias::to_string).collect(),
+        });
+    json(&buckets.collect::<Vec<_>>())
+}
+
+async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let id = call.needed("id")?;
+    let id = id.parse().map_err(|_| AdminError::NoBucketFound(id.to_owned()))?;
+    let alias = call.parameter("globalAlias").map(str::parse).transpose()?;
+    call.change(admin, Command::UndeleteBucket { id, alias }).await?;
+    log::info!("bucket {id} undeleted");
+    info(admin, id).await
 }
 
 /// The bucket with exactly this id.

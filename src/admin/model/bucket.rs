@@ -22,6 +22,18 @@ pub struct ListBucketsResponseItem {
     pub totals: Option<BucketUsage>,
 }
 
+/// A bucket that `UndeleteBucket` can bring back.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeletedBucketResp {
+    /// The bucket id: 64 hex digits.
+    pub id: String,
+    /// The time of its deletion, in RFC 3339.
+    pub deleted: String,
+    /// The global aliases that it had.
+    pub global_aliases: Vec<String>,
+}
+
 /// How much a bucket holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BucketUsage {

@@ -55,6 +55,8 @@ pub struct WorkerInfoResp {
 }
 
 impl WorkerInfoResp {
+    /// The name of the continuous backup.
+    pub const BACKUP: &str = "Backup";
     /// The name of the worker that compares and repairs replicas.
     pub const ANTI_ENTROPY: &str = "Anti-entropy";
 

@@ -21,7 +21,7 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use troupe_backup::{BackupError, BackupRequest};
+use troupe_backup::{BackupError, BackupRequest, BackupStatus};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_config::Secret;
@@ -211,6 +211,10 @@ impl NodeView for FixedView {
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         matches!(repair, RepairType::Scrub(_)).then_some(()).ok_or_else(|| "nothing to pause".to_owned())
+    }
+
+    fn backup(&self) -> Option<BackupStatus> {
+        None
     }
 
     fn serve_backup(&self, _: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>> {

@@ -35,7 +35,8 @@ pub(super) struct Follower {
     positions: BTreeMap<NodeId, LogPosition>,
     /// Whether nothing has changed since a hold, so that no batch is stored in part.
     is_settled: bool,
-    next_hold: Instant,
+    /// Until then, the batches must not be held again.
+    pub(super) next_hold: Instant,
     /// How often changes may have been missed. A scan counts only if it began after the last gap. The start is a gap.
     pub(super) gaps: u64,
     /// Gaps and failed holds. The run resets it.
@@ -101,14 +102,17 @@ impl Follower {
             if !self.catch_up(cluster, writer).await? {
                 return Ok(false);
             }
-            if self.is_settled || Instant::now() < self.next_hold {
-                return Ok(self.is_settled);
+            if self.is_settled {
+                return Ok(true);
             }
         }
         let (bucket, hold, began) = (self.bucket, rand::random(), Instant::now());
-        let is_caught_up = cluster.ask(Request::Hold { bucket, hold }).await?
-            && self.follow(cluster, writer, HELD_OBJECT_BYTES).await?;
-        self.is_settled = cluster.ask(Request::Release { bucket, hold }).await? && is_caught_up;
+        let is_caught_up = match cluster.ask(Request::Hold { bucket, hold }).await {
+            Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
+            failed => failed,
+        };
+        let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
+        self.is_settled = is_caught_up? && has_lasted?;
         self.setbacks += u32::from(!self.is_settled);
         self.next_hold = Instant::now() + began.elapsed().min(troupe_replication::BATCH_HOLD) * REST_FACTOR;
         Ok(self.is_settled)

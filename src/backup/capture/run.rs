@@ -211,7 +211,10 @@ impl RunState<'_> {
         // A scan must have ended before the hold, or it may have read a part of a later batch.
         self.buckets.values_mut().for_each(BucketState::receive_scan);
         let is_due = self.settled.is_none_or(|settled| began >= settled + interval)
-            && self.buckets.values().all(|bucket| bucket.scan.is_some());
+            && self
+                .buckets
+                .values()
+                .all(|bucket| bucket.scan.is_some() && began >= bucket.follower.next_hold);
         let rounds = self.buckets.values_mut().map(|bucket| bucket.follow(cluster, &self.writer, is_due));
         let outcomes: Vec<(bool, u64)> =
             stream::iter(rounds).buffer_unordered(REQUESTS_MAX).try_collect().await?;

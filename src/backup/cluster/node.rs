@@ -69,10 +69,6 @@ impl BackupService {
                 encode(&self.partitions(*bucket, prefix, after.as_ref()).await?)
             }
             Request::Items { bucket, reads } => encode(&self.pages(*bucket, reads).await?),
-            // Rows of a deleted bucket vanish without an entry in the logs, which is a gap.
-            Request::Changes { bucket, .. } if control.snapshot().bucket(*bucket).is_none() => {
-                encode(&troupe_replication::LoggedChanges::default())
-            }
             Request::Changes { bucket, positions } => {
                 encode(&replicas.logged_changes(*bucket, positions, MESSAGE_BYTES).await?)
             }

@@ -29,6 +29,9 @@ pub(crate) fn pack(name: Name, content: &[u8], recipient: Option<&Recipient>) ->
         None => object.extend(compressed),
     }
     object.extend(checksum(name, &object));
+    if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
+        return Err(io::Error::other("it has an item of more than 100 MiB, which could not be restored"));
+    }
     Ok(object)
 }
 

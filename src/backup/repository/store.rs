@@ -5,7 +5,7 @@ use super::location::RepositoryLocation;
 use super::names::{Contents, Manifest, Name, RunId};
 use super::object::{pack, unpack};
 use crate::error::BackupError;
-use crate::limits::OBJECT_BYTES_MAX;
+use crate::limits::{DELETIONS_MAX, OBJECT_BYTES_MAX};
 use crate::record::{decode, encode};
 use crate::time::BackupTime;
 use futures_util::stream::{self, LocalBoxStream};
@@ -190,7 +190,16 @@ impl Repository {
         }
     }
 
+    /// Deletes in order. A folder would work on several files at once, and an S3 store takes them in one request.
     pub(crate) async fn delete(&self, names: &[Name]) -> Result<(), BackupError> {
+        let is_folder = matches!(self.location, RepositoryLocation::Folder(_));
+        for names in names.chunks(if is_folder { 1 } else { DELETIONS_MAX }) {
+            self.delete_together(names).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_together(&self, names: &[Name]) -> Result<(), BackupError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(path(*name))).collect();
         let mut outcomes = self.store.delete_stream(stream::iter(paths).boxed());
         while let Some(outcome) = outcomes.next().await {

@@ -49,7 +49,7 @@ pub struct RestoreReport {
     pub buckets: Vec<RestoredBucket>,
     /// The ids of the access keys that are created.
     pub keys: Vec<String>,
-    /// What is not restored, and what to do about it.
+    /// What the operator may not expect.
     pub warnings: Vec<String>,
 }
 
@@ -133,6 +133,7 @@ impl<'a> Restore<'a> {
                 restore.check_empty(is_origin).await?;
             }
             restore.plan_keys(catalog.keys, is_origin);
+            restore.warn_of_side_effects();
             restore.sort_present_keys().await?;
             restore.sort_changes(manifest, &contents).await?;
             meter.begin("Comparing items", records);
@@ -219,6 +220,37 @@ impl<'a> Restore<'a> {
                      {0} SECRET` before the restore.",
                     key.id, key.name
                 ));
+            }
+        }
+    }
+
+    fn warn_of_side_effects(&mut self) {
+        let RestoreOptions { bucket, partitions, into, .. } = self.options;
+        for Part { target, .. } in &self.parts {
+            let name = target.settings.name();
+            if target.is_new() && into.is_none() && *partitions != PartitionFilter::All {
+                self.report
+                    .warnings
+                    .push(format!("The bucket `{name}` returns with only the chosen partitions."));
+            }
+            let Some(present) =
+                target.id().and_then(|id| self.present.bucket(id)).filter(|_| bucket.is_none())
+            else {
+                continue;
+            };
+            for grant in target
+                .settings
+                .grants
+                .iter()
+                .filter(|grant| !target.is_new() && !present.grants.contains(grant))
+            {
+                if self.present.keys.iter().any(|key| key.id == grant.key) {
+                    let warning = format!(
+                        "The key {} gets the permissions on `{name}` that it has in the backup.",
+                        grant.key
+                    );
+                    self.report.warnings.push(warning);
+                }
             }
         }
     }

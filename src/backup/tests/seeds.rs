@@ -72,7 +72,7 @@ async fn work(world: &World, lifetime: Duration) {
 #[tokio::test(start_paused = true)]
 async fn every_backup_restores_a_state_of_its_time_with_whole_batches() {
     let mut checked = 0;
-    for seed in 0..if std::env::var_os("TROUPE_TEST_WHOLE").is_some() { 10 * SEEDS } else { SEEDS } {
+    for seed in 0..std::env::var("TROUPE_TEST_BACKUP_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap()) {
         checked += run(seed, None).await.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
     }
     assert!(checked > 3 * SEEDS as usize, "only {checked} backups were completed");

@@ -31,10 +31,20 @@ pub(super) async fn page(visit: &Visit<'_>) -> Page {
             (or_reason("Alarms", alarms(findings, status.as_ref().ok())))
             (or_reason("Traffic", traffic.map(|traffic| plot::traffic(&traffic))))
             (or_reason("Nodes", status.map(|status| nodes(&status))))
+            @if let Ok(workers) = &workers { (backup(workers)) }
             (or_reason("Repairs", workers.map(|workers| repairs(&workers))))
         }
     };
     Page { updates: Updates::Periodic, ..Page::of("Overview", body) }
+}
+
+/// Nothing if no node has a repository.
+fn backup(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
+    let lines = workers.success.iter().filter_map(|(node, workers)| {
+        Some((node, workers.iter().find(|worker| worker.name == WorkerInfoResp::BACKUP)?.progress.as_ref()?))
+    });
+    let lines = html! { @for (node, progress) in lines { p { "Node " code { (short_id(node)) } " " (progress) "." } } };
+    if lines.0.is_empty() { lines } else { card("Backup", &lines) }
 }
 
 fn verdict(health: &GetClusterHealthResponse) -> Markup {
@@ -167,6 +177,7 @@ pub(super) fn node_state(node: &NodeResp) -> Markup {
 pub(super) fn repairs(workers: &MultiResponse<Vec<WorkerInfoResp>>) -> Markup {
     let of_nodes =
         workers.success.iter().flat_map(|(node, workers)| workers.iter().map(move |worker| (node, worker)));
+    let of_nodes = of_nodes.filter(|(_, worker)| worker.name != WorkerInfoResp::BACKUP);
     let busy: Vec<_> =
         of_nodes.filter_map(|(node, worker)| Some((node, worker, worker.progress.as_deref()?))).collect();
     if busy.is_empty() {

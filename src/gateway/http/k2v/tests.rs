@@ -27,9 +27,9 @@ use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole
 use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
 use troupe_shard::{ShardLimits, ShardParts, Shards};
+use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
-use troupe_store::{Epoch, Store};
 use troupe_test_kit::store::memory_store;
 use troupe_transport::NoPeers;
 

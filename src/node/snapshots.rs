@@ -6,8 +6,9 @@
 //!                       /20310201T000000Z.partial     being written or removed, or left by a crash
 //! ```
 //!
-//! Each is a `metadata_dir` that a node can start with: the store, and the node's key.
+//! Each is a `metadata_dir` that a node can start with: the store, the node's key, and their checksums.
 
+use super::integrity::checksums;
 use super::{archive, identity};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -72,9 +73,9 @@ pub(super) enum SnapshotError {
 
 /// Takes snapshots, one at a time.
 #[derive(Clone)]
-pub(super) struct Backups(Arc<BackupsInner>);
+pub(super) struct Snapshots(Arc<SnapshotsInner>);
 
-struct BackupsInner {
+struct SnapshotsInner {
     store: Arc<NodeStore>,
     metadata_dir: PathBuf,
     dir: PathBuf,
@@ -101,15 +102,15 @@ pub(super) struct SnapshotProgress {
     pub(super) last: Option<PathBuf>,
 }
 
-impl Backups {
+impl Snapshots {
     pub(super) fn new(
         config: &SnapshotConfig,
         metadata_dir: &Path,
         store: Arc<NodeStore>,
         stop: Stop,
-    ) -> Backups {
+    ) -> Snapshots {
         let dir = config.dir.clone().unwrap_or_else(|| metadata_dir.join(FOLDER));
-        Backups(Arc::new(BackupsInner {
+        Snapshots(Arc::new(SnapshotsInner {
             store,
             metadata_dir: metadata_dir.to_owned(),
             dir,
@@ -171,7 +172,7 @@ impl Backups {
     }
 }
 
-impl BackupsInner {
+impl SnapshotsInner {
     /// Takes an automatic snapshot if one is due. Returns the time until the next check.
     fn take_if_due(&self, interval: Duration) -> Result<Duration, SnapshotError> {
         let wait = self.until_due(interval);
@@ -287,8 +288,8 @@ impl BackupsInner {
         let key = partial.join(identity::KEY_FILE);
         fs::copy(self.metadata_dir.join(identity::KEY_FILE), &key)
             .and_then(|_| File::open(&key)?.sync_all())
-            .and_then(|()| sync_dir(partial))
-            .map_err(|source| SnapshotError::Io { path: key, source })
+            .map_err(|source| SnapshotError::Io { path: key, source })?;
+        checksums::write(partial).map_err(|source| SnapshotError::Io { path: partial.to_owned(), source })
     }
 }
 

@@ -1,0 +1,97 @@
+//! The checksums of a snapshot, in the format of `sha256sum`. The first start from the snapshot checks and removes them.
+//!
+//! The folder `store` has a file of its own, because it is often restored alone.
+
+use sha2::{Digest, Sha256};
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use troupe_base::whole_file;
+
+const FILE: &str = "SHA256SUMS";
+const STORE: &str = "store";
+
+/// Records the checksums of all files of the snapshot in `home`.
+pub(crate) fn write(home: &Path) -> io::Result<()> {
+    for folder in [home.to_owned(), home.join(STORE)] {
+        let (mut lines, mut unvisited) = (String::new(), vec![PathBuf::new()]);
+        while let Some(name) = unvisited.pop() {
+            let path = folder.join(&name);
+            if !path.is_dir() {
+                lines += &format!("{}  {}\n", checksum(&path)?, name.display());
+            } else if name != Path::new(STORE) {
+                for entry in fs::read_dir(path)? {
+                    unvisited.push(name.join(entry?.file_name()));
+                }
+            }
+        }
+        fs::write(folder.join(FILE), lines)?;
+        File::open(folder.join(FILE))?.sync_all()?;
+        whole_file::sync_dir(&folder)?;
+    }
+    Ok(())
+}
+
+/// Call it before the store is opened. The error has the file of checksums that does not hold.
+pub(crate) fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
+    let folders: Vec<PathBuf> =
+        [home.to_owned(), home.join(STORE)].into_iter().filter(|folder| folder.join(FILE).exists()).collect();
+    let remove =
+        |folder: &Path| fs::remove_file(folder.join(FILE)).and_then(|()| whole_file::sync_dir(folder));
+    for step in [check, remove] {
+        folders.iter().try_for_each(|folder| step(folder).map_err(|error| (folder.join(FILE), error)))?;
+    }
+    Ok(())
+}
+
+fn check(folder: &Path) -> io::Result<()> {
+    log::info!("checking the snapshot in {}", folder.display());
+    for line in fs::read_to_string(folder.join(FILE))?.trim_end_matches('\n').split('\n') {
+        let (expected, name) =
+            line.split_once("  ").ok_or_else(|| io::Error::other("a line is no checksum"))?;
+        match checksum(&folder.join(name)) {
+            Ok(found) if found == expected => {}
+            Ok(_) => return Err(io::Error::other(format!("{name} has changed"))),
+            Err(error) => return Err(io::Error::other(format!("{name}: {error}"))),
+        }
+    }
+    Ok(())
+}
+
+fn checksum(path: &Path) -> io::Result<String> {
+    let (mut file, mut hasher) = (BufReader::with_capacity(1 << 20, File::open(path)?), Sha256::new());
+    while let bytes @ [_, ..] = file.fill_buf()? {
+        hasher.update(bytes);
+        let length = bytes.len();
+        file.consume(length);
+    }
+    Ok(hex::encode(hasher.finalize()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_flipped_bit_is_refused_and_an_intact_snapshot_is_checked_once() {
+        let home = tempfile::tempdir().unwrap();
+        let files =
+            ["node_key", "store/lane/data.mdb", FILE, "store/SHA256SUMS"].map(|name| home.path().join(name));
+        fs::create_dir_all(files[1].parent().unwrap()).unwrap();
+        files[..2].iter().for_each(|file| fs::write(file, "content").unwrap());
+        write(home.path()).unwrap();
+        for file in &files {
+            let intact = fs::read(file).unwrap();
+            for bit in 0..intact.len() * 8 {
+                let mut flipped = intact.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                fs::write(file, flipped).unwrap();
+                assert!(check_and_remove(home.path()).is_err(), "bit {bit} of {}", file.display());
+            }
+            fs::write(file, intact).unwrap();
+        }
+        check_and_remove(home.path()).unwrap();
+        fs::write(&files[1], "the node has written").unwrap();
+        check_and_remove(home.path()).unwrap();
+    }
+}
