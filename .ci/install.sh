@@ -3,6 +3,7 @@
 # Installs what the gate's later parts need, beside the builds. A part that still lacks something reports that itself.
 packages() {
     local name
+    provide_conda garage || true
     provide libfaketime nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
     for name in kubernetes grafana signers openapi; do
         provide_python "$name" || true

@@ -27,6 +27,7 @@ torture() {
     draw_seed TROUPE_TORTURE_SEED
     TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture -- --nocapture 2>&1 | tee "$scratch/torture"
     TROUPE_TORTURE_MODE=race cargo test --workspace --test torture keeps_its_promises -- --nocapture
+    TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture keeps_its_promises -- --nocapture
     local why
     why=$(sed -n 's/^skipped: torture: //p' "$scratch/torture")
     [ -z "$why" ] || skip "the torture suite" "$why"
@@ -61,6 +62,7 @@ benchmarks() {
     "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
         --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
     "${gateway[@]}" --no-disk-probe --cluster 3 --only insert
+    "${gateway[@]}" --no-disk-probe --only backup --backup-items 2000 --partition-items 100 --span 0.1
     "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
     "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \
         --cold-items 2000 --refill-items 2000 --records 2000 | tee -a "$scratch/gateway"
@@ -97,8 +99,8 @@ container_obstacle() {
         echo "no container engine runs here"
     elif ! docker compose version >/dev/null 2>&1 && ! command -v docker-compose >/dev/null; then
         echo "there is no docker compose"
-    elif ! provide debootstrap >&2; then
-        echo "apt cannot install debootstrap, which the base image is made with"
+    elif ! provide debootstrap age >&2; then
+        echo "apt cannot install debootstrap for the base image, or age for a key"
     fi
 }
 

@@ -5,6 +5,7 @@
 //!
 //! `-- --help` says what else it measures.
 
+mod backup;
 mod bare;
 mod cgroup;
 mod cleanup;
@@ -118,7 +119,10 @@ struct Options {
     /// Items that `refill` stores on three nodes
     #[arg(long, value_name = "ITEMS", default_value = "1000000")]
     refill_items: NonZeroUsize,
-    /// Items in a partition; `cold` and `refill` measure each of these, and `ycsb` the first
+    /// Items that `backup` stores on three nodes
+    #[arg(long, value_name = "ITEMS", default_value = "2000000")]
+    backup_items: NonZeroUsize,
+    /// Items in a partition; `backup`, `cold` and `refill` measure each of these, and `ycsb` the first
     #[arg(long, value_name = "ITEMS", value_delimiter = ',', default_value = "1000,1")]
     partition_items: Vec<NonZeroUsize>,
     /// Records of 1,000 bytes that `ycsb` stores
@@ -183,6 +187,7 @@ fn workloads() -> PossibleValuesParser {
         ),
         (cold::NAME, "A single node whose store is larger than its memory; only if named"),
         (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
+        (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
         (ycsb::NAME, "YCSB's workloads A to F on a single node, in memory and cold; only if named"),
     ];
     let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
@@ -216,6 +221,9 @@ fn main() {
     }
     if options.names(cold::NAME) {
         cold::print(&options);
+    }
+    if options.names(backup::NAME) {
+        backup::print(&options);
     }
     if options.names(refill::NAME) {
         refill::print(&options);

@@ -14,8 +14,7 @@ const PAGES: &str = concat!(
     include_str!("../../docs/how-to/monitor.md"),
     include_str!("../../docs/how-to/replace-node.md"),
     include_str!("../../docs/how-to/upgrade.md"),
-    include_str!("../../docs/how-to/back-up.md"),
-    include_str!("../../docs/how-to/restore.md"),
+    include_str!("../../docs/how-to/snapshots.md"),
     include_str!("../../docs/how-to/single-node.md"),
     include_str!("../../docs/how-to/commands.md"),
     include_str!("../../docs/how-to/connect-nodes.md"),
@@ -99,7 +98,7 @@ impl Machine {
         machine
     }
 
-    fn shim(&self, name: &str, script: &str) {
+    pub(crate) fn shim(&self, name: &str, script: &str) {
         let path = self.root.path().join("shims").join(name);
         fs::write(&path, script).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -108,7 +107,7 @@ impl Machine {
     /// Translates the paths and addresses in a text of the guide to this machine's.
     fn here(&self, text: &str) -> String {
         let root = self.root.path().display();
-        let places = ["/etc/", "/var/lib/", "/usr/local/bin/"];
+        let places = ["/etc/", "/var/lib/", "/var/backups/", "/usr/local/bin/"];
         let text = text.replace("10.0.0.1", &self.site.address(""));
         places.iter().fold(text, |text, place| text.replace(place, &format!("{root}{place}")))
     }
@@ -191,7 +190,9 @@ fn every_guide_with_marked_steps_is_followed_by_a_test() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/how-to")).unwrap() {
         let path = entry.unwrap().path();
         let page = fs::read_to_string(&path).unwrap();
-        let is_followed = PAGES.contains(&page) || crate::growth::PAGES.contains(&page);
+        let is_followed = [PAGES, crate::growth::PAGES, crate::backup::guide::PAGES]
+            .iter()
+            .any(|pages| pages.contains(&page));
         assert!(is_followed || !page.contains("<!-- tried on "), "no test follows {}", path.display());
     }
 }
@@ -255,7 +256,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
 }
 
 /// The configuration names no peers.
-fn lone_machine(number: usize) -> Machine {
+pub(crate) fn lone_machine(number: usize) -> Machine {
     let machine = Machine::new(Site::Operating, number);
     machine.run(
         "install -m 755 troupe /usr/local/bin/troupe

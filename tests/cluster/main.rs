@@ -7,6 +7,7 @@ mod intruder;
 mod load;
 mod replicas;
 
+mod backup;
 mod catch_up;
 mod clocks;
 mod cold;

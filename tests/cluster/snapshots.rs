@@ -6,6 +6,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::path::Path;
 use troupe_harness::Cluster;
+use troupe_harness::home::find;
 
 #[test]
 fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() {
@@ -13,7 +14,9 @@ fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() 
     let load = Load::start(WRITERS, &addrs(&cluster), &cluster.credentials, 6);
     let mut rng = StdRng::seed_from_u64(6);
     for_a_while(&mut rng);
-    let taken = cluster.command(0, &["meta", "snapshot", "--all"]);
+    let ran = cluster.try_command(0, &["meta", "snapshot", "--all"]);
+    assert!(ran.is_success() && ran.err.contains("may lack acknowledged writes"), "{ran:?}");
+    let taken = ran.text();
     let snapshots: Vec<&str> = taken
         .lines()
         .filter_map(|line| line.split_whitespace().last().filter(|path| Path::new(path).is_dir()))
@@ -27,6 +30,12 @@ fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() 
     let old = cluster.home(2).path().join("old");
     std::fs::rename(&meta, &old).unwrap();
     std::fs::rename(old.join(Path::new(snapshot).strip_prefix(&meta).unwrap()), &meta).unwrap();
+    let data = find(&meta.join("store"), "data.mdb").unwrap();
+    let (intact, mut flipped) = (std::fs::read(&data).unwrap(), std::fs::read(&data).unwrap());
+    flipped[intact.len() / 2] ^= 1;
+    std::fs::write(&data, flipped).unwrap();
+    assert!(cluster.members[2].cli.fail(&["server"]).err.contains("data.mdb has changed"));
+    std::fs::write(&data, intact).unwrap();
     cluster.start_node(2);
     cluster.wait_until_served(2);
     wait_until_whole(&cluster, 2);

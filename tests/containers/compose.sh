@@ -102,7 +102,7 @@ three_nodes() {
 
 # The commands of the guides behind `<!-- tried in containers: NAME -->`, with this test's secrets.
 documented() { # NAME
-    sed -n "/^<!-- tried in containers: $1 -->\$/,/^\`\`\`\$/p" docs/how-to/grow.md docs/how-to/shrink.md | sed "1,2d;\$d;s|deploy/secrets|$scratch|g;s|--wait 1h|--wait 5m|"
+    sed -n "/^<!-- tried in containers: $1 -->\$/,/^\`\`\`\$/p" docs/how-to/*.md | sed "1,2d;\$d;s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
 }
 
 # `docker`, where `docker compose` may only be there as the older docker-compose, which cannot wait until services are healthy.
@@ -151,6 +151,38 @@ growth() {
     file=
 }
 
+# A continuous backup brings back an item, a bucket and a site, as the pages say.
+backups() {
+    file=deploy/docker-compose.yml
+    age-keygen -o "$scratch/backup.key"
+    eval "$(documented back-up)"
+    wait_for k2v node1 insert ann first --text hello
+    wait_for is_shipped 1
+    local before page
+    before=$(date --utc +%FT%T.%3NZ)
+    eval "$(documented check-backup)"
+    for page in restore undelete-bucket lost-site; do
+        if [ $page = lost-site ]; then
+            k2v node1 insert bob first --text last
+            wait_for is_shipped 2
+            compose down --volumes --timeout 20
+        else
+            k2v node1 rm ann first
+            [ $page = restore ] || compose exec -T node1 troupe bucket delete data --yes
+        fi
+        eval "$(documented $page | sed "s/20m ago/$before/")"
+        [ "$(k2v node1 read ann first --raw)" = hello ] || fail "docs/how-to/$page.md does not bring the item back"
+    done
+    unset COMPOSE_FILE
+    compose down --volumes --timeout 20
+    file=
+}
+
+is_shipped() { # ITEMS
+    compose exec -T node1 troupe backup restore /backups/first --identity /dev/stdin --bucket data --dry-run -o json \
+        <"$scratch/backup.key" | grep "\"unchanged\": $1"
+}
+
 single_node() {
     file=deploy/docker-compose.single.yml
     compose up --detach --no-build
@@ -183,6 +215,7 @@ beside_garage
     single_node
     three_nodes
     growth
+    backups
     echo "the compose files of one and of three nodes come up, serve, survive a kill, and follow each other with their data"
 }
 echo "the compose file of Troupe beside Garage is well-formed"

@@ -19,10 +19,11 @@ tests/containers/base.sh minimal
 cargo build --profile dist --locked
 built=${CARGO_TARGET_DIR:-target}/dist
 install -D --strip "$built/troupe" "$built/k2v-cli" --target-directory="$context/out"
+install -D -m 644 /etc/ssl/certs/ca-certificates.crt --target-directory="$context/etc/ssl/certs"
 mkdir "$context/deploy"
 cp deploy/troupe.toml "$context/deploy/"
 {
     echo "FROM $base"
-    sed -e '1,/^FROM ${RUNTIME_IMAGE}$/d' -e 's|^COPY --from=build /out/|COPY out/|' deploy/Dockerfile
+    sed -e '1,/^FROM ${RUNTIME_IMAGE}$/d' -e 's|^COPY --from=build /|COPY |' deploy/Dockerfile
 } >"$context/Dockerfile"
 DOCKER_BUILDKIT=0 docker build --quiet --tag "$tag" "$context"

@@ -12,10 +12,12 @@ use std::time::Duration;
 /// no better use for them. They are the page cache under another name and go away under pressure; what the process
 /// itself allocates does not.
 pub fn anonymous_kib(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the process runs");
-    let line =
-        status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("the kernel counts RssAnon");
-    line.trim().trim_end_matches(" kB").parse().expect("a number of KiB")
+    kib_while_running(pid).expect("the process runs")
+}
+
+fn kib_while_running(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.trim().trim_end_matches(" kB").parse().ok()
 }
 
 /// Waits up to a minute until a process uses at most `kib_max`. Returns its memory at that point.
@@ -24,7 +26,7 @@ pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
     poll(TIMEOUT, Duration::from_millis(100), settled).unwrap_or_else(|| anonymous_kib(pid))
 }
 
-/// Samples the memory of a process every two milliseconds, and keeps the peak.
+/// Samples the memory of a process every two milliseconds while it runs, and keeps the peak.
 #[derive(Debug)]
 pub struct Watch {
     kib: Arc<AtomicU64>,
@@ -39,8 +41,10 @@ impl Watch {
         let watcher = std::thread::spawn({
             let (kib, is_over) = (Arc::clone(&kib), Arc::clone(&is_over));
             move || {
-                while !is_over.load(Ordering::Relaxed) {
-                    kib.fetch_max(anonymous_kib(pid), Ordering::Relaxed);
+                while !is_over.load(Ordering::Relaxed)
+                    && let Some(now) = kib_while_running(pid)
+                {
+                    kib.fetch_max(now, Ordering::Relaxed);
                     std::thread::sleep(Duration::from_millis(2));
                 }
             }

@@ -27,6 +27,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: b, finding: snapshot_failed}
             exp_annotations: {summary: The automatic snapshots of b fail}
+  - name: two nodes report a late backup
+    interval: 1m
+    input_series:
+      - {series: 'troupe_findings{instance="a",finding="backup_late",severity="warning"}', values: 1x22}
+      - {series: 'troupe_findings{instance="b",finding="backup_late",severity="warning"}', values: 1x22}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
+      - eval_time: 6m
+        alertname: TroupeBackupLate
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: The continuous backup is behind}
   - name: a disk hangs
     interval: 1m
     input_series:

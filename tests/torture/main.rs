@@ -4,7 +4,7 @@
 //! `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them), `TROUPE_TORTURE_SEED`,
 //! `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
-//! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `many` runs, a `soak`, what distance costs (`latency`), the
+//! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
 //! `table` of a report, or a `race` of `TROUPE_TORTURE_ROUNDS` rounds for conditional writes. See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
@@ -14,6 +14,7 @@
 mod intruder;
 
 mod arena;
+mod backups;
 mod caller;
 mod calm;
 mod checker;
@@ -62,10 +63,11 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
     network::sweep();
     match mode.as_str() {
         "" => driver::run_and_judge(&Options::given(60, Pace::fast())),
+        "backups" => backups::run(),
         "many" => many::run(),
         "race" => race::run(),
         "soak" => soak::run(),
         "latency" => latency::run(),
-        other => panic!("there is no mode `{other}`: many, race, soak, latency, table"),
+        other => panic!("there is no mode `{other}`: backups, many, race, soak, latency, table"),
     }
 }

@@ -1,0 +1,65 @@
+use super::repository::{Repository, fill, items};
+use serde_json::json;
+use std::fs;
+use troupe_harness::{Cluster, program, wait_for_text, wait_until};
+
+fn the_shipper(cluster: &Cluster) -> usize {
+    wait_until("one node ships", || {
+        let shipping =
+            (0..3).filter(|at| cluster.is_running(*at) && cluster.gauge(*at, "backup_shipping") == 1);
+        <[usize; 1]>::try_from(shipping.collect::<Vec<_>>()).map(|[at]| at).map_err(|all| format!("{all:?}"))
+    })
+}
+
+#[test]
+fn another_node_takes_over_from_a_dead_one_and_each_time_can_be_restored() {
+    let repository = Repository::folder();
+    let mut cluster = Cluster::start_under(3, "", &repository.settings());
+    let first = the_shipper(&cluster);
+    let other = (first + 1) % 3;
+    let (client, cli, mut states) = (cluster.client(other), cluster.members[other].cli.clone(), Vec::new());
+    for step in 0..4 {
+        if step == 2 {
+            cluster.kill(first);
+            cluster.wait_until_served(other);
+        }
+        fill(&client, "p", 3, 2 + step, 8);
+        client.delete_batch(&json!([{ "partitionKey": format!("p{}", step % 3) }])).expect(200);
+        states.push((repository.wait_until_shipped(&cli), items(&client)));
+    }
+    for (time, state) in states {
+        assert_eq!(repository.restored(&cluster, other, &format!("--at {time}")), state);
+    }
+    assert!(repository.run(&cli, "list").as_array().unwrap().len() >= 2);
+    let second = the_shipper(&cluster);
+    assert!(cluster.admin(second).metrics().contains("\ntroupe_backup_lag_seconds "));
+    assert!(cluster.command(second, &["worker", "list"]).contains("ships with a lag of"));
+    repository.run(&cli, "verify --max-age 1h");
+}
+
+#[test]
+fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_backups_alone() {
+    let repository = Repository::folder();
+    fs::write(&repository.location, "in the way").unwrap();
+    let mut cluster = Cluster::start_under(1, "", &repository.settings());
+    let alarms = |cluster: &Cluster| cluster.try_command(0, &["alarms"]).text();
+    wait_for_text("backup_failed", || alarms(&cluster));
+    fill(&cluster.client(0), "p", 2, 2, 8);
+    let stored = items(&cluster.client(0));
+    fs::remove_file(&repository.location).unwrap();
+    repository.wait_until_shipped(&cluster.members[0].cli);
+    wait_until("the alarm ends", || {
+        Some(alarms(&cluster)).filter(|text| text.contains("backup_")).map_or(Ok(()), Err)
+    });
+    let unmounted = repository.home.path().join("unmounted");
+    fs::rename(&repository.location, &unmounted).unwrap();
+    wait_for_text("have vanished", || alarms(&cluster));
+    cluster.stop(0);
+    fs::remove_dir_all(&repository.location).unwrap();
+    fs::rename(unmounted, &repository.location).unwrap();
+
+    let new = Cluster::start_at_once(&program(), 1, "", &repository.settings());
+    wait_for_text("another cluster", || alarms(&new));
+    repository.run(&new.members[0].cli, "restore --yes");
+    assert_eq!(items(&new.client(0)), stored);
+}

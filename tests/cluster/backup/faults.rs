@@ -1,0 +1,122 @@
+use super::repository::{Repository, fill, items, text};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, thread};
+use troupe_harness::{BUCKET, Cluster, Node, Process, run, wait_until};
+
+#[test]
+fn a_backup_through_a_node_that_is_behind_has_everything_although_another_node_dies() {
+    let (mut cluster, repository) = (Cluster::start(3), Repository::folder());
+    cluster.stop(0);
+    fill(&cluster.client(1), "p", 40, 100, 1000);
+    let stored = items(&cluster.client(1));
+    cluster.start_node(0);
+    cluster.wait_until_served(0);
+    let mut backup =
+        Process::spawn(repository.command(&cluster.members[0].cli, "create").stdout(Stdio::null()));
+    wait_until("the backup has begun", || {
+        fs::metadata(Path::new(&repository.location).join("items")).map_err(|error| error.to_string())
+    });
+    cluster.kill(2);
+    assert!(backup.wait().success());
+    assert!(repository.restored(&cluster, 0, "") == stored);
+}
+
+#[test]
+fn batches_over_several_partitions_are_in_a_backup_whole_or_not_at_all() {
+    const PARTITIONS: usize = 8;
+    let (cluster, repository) = (Cluster::start(3), Repository::folder());
+    let (cli, clients) = (&cluster.members[0].cli, [0, 1, 2].map(|at| cluster.client(at)));
+    let commands = [(); 3].map(|()| repository.command(cli, "create"));
+    let backups = thread::spawn(|| commands.map(run));
+    thread::scope(|scope| {
+        for (client, backups) in clients.into_iter().map(|client| (client, &backups)) {
+            scope.spawn(move || {
+                for batch in (0..).take_while(|_| !backups.is_finished()) {
+                    let item = |at| json!({ "pk": format!("p{at}"), "sk": format!("{}-{batch}", client.addr), "v": "" });
+                    client.insert_batch(&(0..PARTITIONS).map(item).collect()).expect(204);
+                }
+            });
+        }
+    });
+    let mut parts = BTreeMap::new();
+    for backup in backups.join().unwrap() {
+        assert!(backup.is_success(), "{backup:?}");
+        parts.clear();
+        for (_, batch) in
+            repository.restored(&cluster, 0, &format!("--at {}", text(&backup.json()["time"]))).into_keys()
+        {
+            *parts.entry(batch).or_insert(0) += 1;
+        }
+        assert_eq!(parts.iter().find(|(_, count)| **count != PARTITIONS), None);
+    }
+    assert!(!parts.is_empty());
+}
+
+#[test]
+fn a_command_that_is_killed_at_any_moment_damages_nothing_and_can_be_run_again() {
+    let (cluster, repository, mut rng) = (Cluster::start(1), Repository::folder(), StdRng::seed_from_u64(1));
+    let (client, cli) = (cluster.client(0), &cluster.members[0].cli);
+    let mut took = [Duration::ZERO; 3];
+    for round in 0..6 {
+        fill(&client, &format!("round{round}-"), 10, 30, 2000);
+        let copy = format!("copy{round}");
+        let lines = [
+            &format!("create --bucket {BUCKET}"),
+            "prune --keep 1ms",
+            &format!("restore --bucket {BUCKET} --into {copy} --yes"),
+        ];
+        for (line, took) in lines.iter().zip(&mut took) {
+            let mut killed =
+                Process::spawn(repository.command(cli, line).stdout(Stdio::null()).stderr(Stdio::null()));
+            thread::sleep(took.mul_f64(rng.random()));
+            killed.kill();
+            if round > 0 {
+                repository.run(cli, "verify");
+            }
+            expire_leases(&repository);
+            let (began, again) = (Instant::now(), run(repository.command(cli, line)));
+            assert!(again.is_success() || again.err.contains("is taken"), "{line}: {again:?}");
+            *took = began.elapsed();
+        }
+        cluster.admin(0).allow(&cluster.admin(0).bucket_id(&copy), &cluster.credentials, &["read"]);
+        assert!(items(&client.in_bucket(&copy)) == items(&client));
+    }
+    assert_eq!(cluster.admin(0).gauge("buckets"), 7, "no unfinished bucket is left");
+}
+
+fn expire_leases(repository: &Repository) {
+    for entry in fs::read_dir(&repository.location).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with("lease-") {
+            fs::File::open(entry.path())
+                .unwrap()
+                .set_modified(SystemTime::now() - Duration::from_secs(600))
+                .unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_flipped_bit_fails_the_verification_and_the_restore_until_the_object_is_uploaded_again() {
+    let (node, repository) = (Node::dev(), Repository::folder());
+    fill(&node.client(), "p", 1, 3, 1000);
+    let time = repository.run(&node.cli, "create")["time"].clone();
+    repository.refuses(&node.cli, "verify --max-age 1ms", "--max-age");
+    let below = |folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let objects = below(Path::new(&repository.location).join("items")).flat_map(below);
+    let chunk = objects.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&chunk).unwrap();
+    bytes[1500] ^= 4;
+    fs::write(&chunk, bytes).unwrap();
+    let verified = run(repository.command(&node.cli, "verify"));
+    assert_eq!((verified.code, &verified.json()["faults"][0]["from"]), (1, &time));
+    repository.refuses(&node.cli, &format!("restore --bucket {} --yes", node.bucket), "damaged");
+    fs::remove_file(chunk).unwrap();
+    repository.run(&node.cli, "create");
+    assert_eq!(repository.run(&node.cli, "verify --max-age 1h")["backups"], 2);
+}

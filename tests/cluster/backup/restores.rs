@@ -1,0 +1,139 @@
+use super::repository::{IDENTITY, RECIPIENT, Repository, fill, items, text, written};
+use serde_json::{Value, json};
+use troupe_harness::{Admin, BUCKET, Cluster, Node, base64, now_s, program, wait_for_status};
+
+/// What `bucket info` shows of a bucket's settings.
+fn settings(admin: &Admin, alias: &str) -> [Value; 4] {
+    let info = admin.get("/v2/GetBucketInfo", &[("globalAlias", alias)]).expect(200).json();
+    ["globalAliases", "keys", "quotas", "corsRules"].map(|field| info.get(field).unwrap().clone())
+}
+
+/// Creates the bucket `mail` with every kind of setting.
+fn create_mail(cluster: &Cluster) {
+    let (admin, key) = (cluster.admin(0), &cluster.credentials);
+    let id = admin.create_bucket("mail");
+    admin.allow(&id, key, &["read", "write"]);
+    admin.allow_prefix(&id, &admin.create_key("ann", "garage"), &["read"], "ann/");
+    admin.add_local_alias(&id, key, "mine");
+    admin.set_cors(&id, &json!([{ "allowedOrigins": ["*"], "allowedMethods": ["GET"] }]));
+    cluster.command(0, &["bucket", "alias", "mail", "post"]);
+    cluster.command(0, &["bucket", "set-quotas", "--max-objects", "100000", "mail"]);
+}
+
+#[test]
+fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
+    let (cluster, repository) = (Cluster::start(4), Repository::folder());
+    create_mail(&cluster);
+    let (client, expires) = (cluster.client(0).in_bucket("mine"), now_s() + 9_000);
+    fill(&client, "session", 1_200, 1, 10);
+    fill(&client, "large", 1, 2_500, 600);
+    fill(&client, "wide", 2, 3, 1 << 20);
+    fill(&client, "within", 3, 1, 300 << 10);
+    let odd = |sk: &str, v: Value| json!({ "pk": "ü/\u{1}%", "sk": sk, "v": v });
+    let lease = json!({ "pk": "lease", "sk": "l", "v": "", "expires": expires });
+    let batch = [
+        odd("two", base64("a").into()),
+        odd("two", base64("b").into()),
+        odd("two", Value::Null),
+        odd("gone", Value::Null),
+        lease,
+    ];
+    client.insert_batch(&json!(batch)).expect(204);
+    let stored = items(&client);
+    assert_eq!(stored[&("lease".into(), "l".into())], [format!("\"\" {expires}")]);
+    let create = format!("create --recipient {RECIPIENT}");
+    assert_eq!(repository.run(&cluster.members[0].cli, &create)["items"], stored.len());
+    let again = repository.run(&cluster.members[3].cli, &create);
+    assert!(again["uploadedBytes"].as_u64().unwrap() < 10_000, "{again}");
+
+    let new = Cluster::start_at_once(&program(), 1, "", &[]);
+    let cli = &new.members[0].cli;
+    let restore = format!("restore --yes --identity {}", repository.home.write("key", IDENTITY).display());
+    repository.refuses(cli, "restore --yes", "--identity");
+    repository.refuses(&cluster.members[0].cli, &restore, "--bucket");
+    repository.refuses(cli, &create, "another cluster");
+    for _ in 0..2 {
+        repository.run(cli, &restore);
+        assert!(items(&new.client(0).with_key(&cluster.credentials).in_bucket("mine")) == stored);
+        assert_eq!(settings(&new.admin(0), "mail"), settings(&cluster.admin(0), "mail"));
+    }
+}
+
+#[test]
+fn each_mode_changes_what_it_announces_and_followers_see_it() {
+    let (node, repository) = (Node::dev(), Repository::folder());
+    let (client, cli) = (node.client(), &node.cli);
+    fill(&client, "p", 2, 3, 4);
+    let before = items(&client);
+    repository.run(cli, "create");
+    for partition in ["p0", "p1"] {
+        client.delete(partition, "0", Some(&client.read(partition, "0").token)).expect(204);
+        client.write(partition, "1", Some(&client.read(partition, "1").token), "newer");
+        client.write(partition, "3", None, "new");
+    }
+    let (changed, mut follower) = (items(&client), client.watch(&[]));
+    follower.until("ready");
+    let restore =
+        |options: &str| written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)));
+    assert_eq!(restore("--mode exact --dry-run --yes"), [2, 2, 2]);
+    repository.refuses(cli, &format!("restore --bucket {}", node.bucket), "--yes");
+    repository.refuses(cli, &format!("restore --bucket {0} --into {0} --yes", node.bucket), "is taken");
+    repository.refuses(cli, "restore --bucket typo --yes", "has no bucket");
+    assert_eq!(items(&client), changed);
+    assert_eq!(restore("--partition p0 --yes"), [1, 0, 0]);
+    assert!(client.read("p0", "1").holds(&[Some("newer")]));
+    assert_eq!(restore("--prefix p --mode replace --yes"), [1, 2, 0]);
+    assert!(client.read("p0", "3").holds(&[Some("new")]));
+    assert_eq!(restore("--mode exact --yes"), [0, 0, 2]);
+    assert_eq!(items(&client), before);
+    follower.until_equal(&client.contents());
+}
+
+#[test]
+fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permission_does_not() {
+    let (cluster, repository) = (Cluster::start(3), Repository::folder());
+    create_mail(&cluster);
+    let (client, cli, admin) =
+        (cluster.client(0).in_bucket("mail"), &cluster.members[0].cli, cluster.admin(0));
+    fill(&client, "p", 1, 3, 4);
+    let before = (items(&client), settings(&admin, "mail"));
+    repository.run(cli, "create --bucket mail");
+    repository.run(cli, &format!("create --bucket {BUCKET}"));
+    let empty = || client.delete_batch(&json!([{ "partitionKey": "p0" }])).expect(200);
+    for is_undeleted in [true, false, false] {
+        empty();
+        cli.run(&["bucket", "delete", "mail", "--yes"]);
+        client.index(&[]).expect(403);
+        if is_undeleted {
+            cli.run(&["bucket", "undelete", "post"]);
+            assert_eq!(settings(&admin, "mail"), before.1);
+            wait_for_status("every node serves it", 200, || cluster.client(2).in_bucket("mine").index(&[]));
+        }
+        repository.run(cli, "restore --bucket mail --yes");
+        assert_eq!((items(&client), settings(&admin, "mail")), before);
+    }
+    assert!(cli.fail(&["bucket", "undelete", "mail"]).err.contains("2 buckets"));
+    empty();
+    admin.deny(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
+    assert_eq!(written(&repository.run(cli, "restore --bucket mail --yes")), [3, 0, 0]);
+    client.put("p0", "x", None, "v").expect(403);
+}
+
+#[test]
+fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
+    let (node, new, repository) = (Node::dev(), Node::dev(), Repository::folder());
+    let key = node.admin().create_key("app", "garage");
+    let token = node.cli.run(&["admin-token", "create", "backups", "--scope", "CreateBackup", "-q"]);
+    let remote = format!("--endpoint http://{} --admin-token {token}", node.admin_addr());
+    repository.run(&node.cli, &format!("create {remote}"));
+    repository.refuses(
+        &node.cli,
+        &format!("restore --bucket {} --yes {remote}", node.bucket),
+        "RestoreBackup",
+    );
+    let report = repository.run(&new.cli, "restore --yes");
+    assert!(report["keys"] == json!([]) && text(&report["warnings"][0]).contains("key import"), "{report}");
+    repository.run(&node.cli, &format!("create --plain-secrets {remote}"));
+    repository.run(&new.cli, "restore --yes");
+    assert!(new.cli.run(&["key", "info", "app", "--show-secret"]).contains(&key.secret));
+}

@@ -1,0 +1,166 @@
+//! A cluster ships a continuous backup under faults. Restores to ten random times must agree with the recorded history.
+
+use crate::arena::Arena;
+use crate::caller::{Caller, bucket, entry};
+use crate::driver::{self, Options, Pace};
+use crate::faults::ALL;
+use crate::history::Outcome;
+use jiff::Timestamp;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use troupe_harness::{BUCKET, Client, Home, Request};
+
+const WRITERS: u64 = 4;
+const RESTORES: usize = 10;
+
+/// A batch has one item in each.
+const PARTITIONS: [&str; 3] = ["a", "b", "c"];
+
+/// A backup is dated by its node's clock, which the history could then not be compared with.
+const LEFT_OUT: &str = "clock";
+
+/// Under these, a node that the shipping node cannot reach may still acknowledge batches.
+const PARTIAL_CUTS: [&str; 4] = ["cut-one-way", "bridge", "loss", "limits"];
+
+#[derive(Debug)]
+struct Call {
+    began: Timestamp,
+    ended: Timestamp,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+struct Batch {
+    inserted: Call,
+    deleted: Option<Call>,
+}
+
+pub(crate) fn run() {
+    let (home, mut options) = (Home::new(), Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() }));
+    let repository = home.path().join("backups").display().to_string();
+    if options.faults.is_empty() {
+        let is_left_out =
+            |name| name == LEFT_OUT || (options.seed.is_multiple_of(2) && PARTIAL_CUTS.contains(&name));
+        let faults = ALL.iter().filter(|fault| !fault.is_on_request && !is_left_out(fault.name));
+        options.faults = faults.map(|fault| fault.name.to_owned()).collect();
+    }
+    options.extra += &format!("\nbackup = {{ repository = '{repository}', interval = '1s' }}");
+    println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
+    let mut first = Timestamp::MIN;
+    let (mut arena, history) = driver::disturb(&options, |arena| {
+        let plan = || arena.command(0, &["backup", "restore", &repository, "--bucket", BUCKET, "--dry-run"]);
+        troupe_harness::wait_until("the bucket is backed up", plan);
+        first = Timestamp::now();
+        let end = Instant::now() + Duration::from_secs(options.seconds);
+        let start = |writer| {
+            let caller =
+                Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed + writer);
+            std::thread::spawn(move || write(caller, writer, end))
+        };
+        let writers: Vec<_> = (0..WRITERS).map(start).collect();
+        std::thread::spawn(|| {
+            writers.into_iter().flat_map(|writer| writer.join().expect("no panic")).collect()
+        })
+    });
+    arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
+    let recovered = arena.wait_until("the backups go on", |arena| {
+        arena.command(0, &["backup", "verify", &repository, "--max-age", "3s"]).map(drop)
+    });
+    arena.findings.check("the repository", recovered);
+    let (mut rng, span) = (StdRng::seed_from_u64(options.seed), Duration::from_secs(options.seconds));
+    let may_be_torn = options.faults.iter().any(|fault| PARTIAL_CUTS.contains(&fault.as_str()));
+    let mut times = BTreeSet::new();
+    for at in (0..RESTORES).map(|_| first + span.mul_f64(rng.random())).chain([Timestamp::now()]) {
+        let checked = check(&arena, &repository, at, &history, may_be_torn);
+        arena.findings.check(&format!("the restore to {at}"), checked.map(|time| _ = times.insert(time)));
+    }
+    if times.len() < 3 {
+        arena.findings.add(format!("hardly any backup was taken under the faults: {times:?}"));
+    }
+    if !arena.findings.all().is_empty() {
+        driver::keep_logs(&arena);
+    }
+    assert_eq!(arena.findings.all(), Vec::<String>::new());
+}
+
+/// Inserts batches, and deletes a third of them later.
+fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> {
+    let call = |caller: &mut Caller, request: Request, body: [Value; 3]| {
+        let (began, node) = (Timestamp::now(), caller.pick());
+        let answer = caller.call(node, request.with_body(json!(body).to_string()));
+        // A damaged row may fail any call, and a refused batch may be stored in part.
+        let is_done = answer.is_some_and(|answer| answer.status < 300);
+        Call {
+            began,
+            ended: Timestamp::now(),
+            outcome: if is_done { Outcome::Done } else { Outcome::Unknown },
+        }
+    };
+    let mut batches: Vec<(String, Batch)> = Vec::new();
+    while Instant::now() < end {
+        let key = format!("{writer}-{}", batches.len());
+        let inserted = call(&mut caller, bucket("POST", &[]), PARTITIONS.map(|pk| entry(pk, &key, &key)));
+        batches.push((key, Batch { inserted, deleted: None }));
+        let old = caller.rng.random_range(0..2 * batches.len());
+        if let Some((key, batch)) = batches
+            .get_mut(old)
+            .filter(|(_, old)| old.inserted.outcome == Outcome::Done && old.deleted.is_none())
+        {
+            let queries =
+                PARTITIONS.map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
+            batch.deleted = Some(call(&mut caller, bucket("POST", &[("delete", "")]), queries));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    batches
+}
+
+/// Returns the time of the backup that it has compared.
+fn check(
+    arena: &Arena,
+    repository: &str,
+    at: Timestamp,
+    history: &BTreeMap<String, Batch>,
+    may_be_torn: bool,
+) -> Result<Timestamp, String> {
+    let (node, name) = (arena.replicas()[0], format!("at-{}", at.as_nanosecond()));
+    let line = format!("-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes");
+    let report: Value =
+        serde_json::from_str(&arena.command(node, &line.split(' ').collect::<Vec<_>>())?).expect("JSON");
+    let [complete, time] = ["completeUntil", "time"]
+        .map(|field| report[field].as_str().and_then(|time| time.parse::<Timestamp>().ok()).expect("a time"));
+    arena.command(node, &["bucket", "allow", &name, "--read", "--key", &arena.credentials.key_id])?;
+    let client =
+        Client::new(arena.network.address(node, crate::arena::K2V_PORT), arena.credentials.clone(), &name);
+    let mut parts: BTreeMap<String, usize> = BTreeMap::new();
+    for (key, item) in PARTITIONS.iter().flat_map(|pk| client.list(&json!({ "partitionKey": pk }))) {
+        if !history.contains_key(&key) || !item.holds(&[Some(&key)]) {
+            return Err(format!("nobody wrote {key} as {item:?}"));
+        }
+        *parts.entry(key).or_default() += 1;
+    }
+    arena.say(&format!("the backup {:#} before {at} has {} batches", at.duration_since(time), parts.len()));
+    let is_certain = |call: &Call| call.outcome == Outcome::Done && call.ended < complete;
+    for (key, batch @ Batch { inserted, deleted }) in history {
+        let deleted = deleted.as_ref().filter(|call| call.began <= time);
+        let found = parts.get(key).copied().unwrap_or(0);
+        let is_right = if inserted.began > time || deleted.is_some_and(is_certain) {
+            found == 0
+        } else if is_certain(inserted) && deleted.is_none() {
+            found == PARTITIONS.len()
+        } else {
+            found % PARTITIONS.len() == 0
+                || may_be_torn
+                || deleted.unwrap_or(inserted).outcome != Outcome::Done
+        };
+        if !is_right || time > at {
+            return Err(format!(
+                "the backup from {complete} to {time} has {found} items of {key}: {batch:?}"
+            ));
+        }
+    }
+    Ok(time)
+}
