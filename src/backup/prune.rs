@@ -92,9 +92,14 @@ async fn exclude_scans(
         if others.iter().all(|lease| matches!(lease.purpose, Purpose::Ship(_))) {
             return Ok((now, others.iter().map(|lease| lease.run).collect()));
         }
-        leases.release(Purpose::Prune).await;
+        // A scan goes first, and of two prunes the one with the lower id.
+        if others.iter().any(|lease| {
+            lease.purpose == Purpose::Scan || (lease.purpose == Purpose::Prune && lease.run < leases.run)
+        }) {
+            leases.release(Purpose::Prune).await;
+        }
         meter.begin("Waiting for a backup or another prune; one that was killed counts for two minutes", 0);
-        sleep(RETRY_PAUSE.mul_f64(rand::random_range(1.0..4.0))).await;
+        sleep(3 * RETRY_PAUSE).await;
     }
 }
 
@@ -109,12 +114,7 @@ async fn mark(
     let (mut has_whole, mut buckets) = (false, BTreeSet::new());
     let mut manifests = repository.manifests(None);
     while let Some(manifest) = manifests.try_next().await? {
-        // By numbers, because a clock may have gone back.
-        let is_latest = needed
-            .contents
-            .range((manifest.run, manifest.contents)..=(manifest.run, u64::MAX))
-            .next()
-            .is_none();
+        let is_latest = !needed.runs.contains_key(&manifest.run);
         let mut is_kept = manifest.time > cutoff || (is_latest && running.contains(&manifest.run));
         if manifest.time <= cutoff && !has_whole {
             let (contents, known) = (repository.contents(manifest).await?, buckets.len());

@@ -243,9 +243,14 @@ impl RunState<'_> {
         complete_until: BackupTime,
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
-        let Run { leases, options, interval, .. } = self.run;
-        // Both the clock and the duration were rounded down.
-        let time = complete_until.plus(began.elapsed() + Duration::from_millis(2));
+        let Run { cluster, leases, options, interval, .. } = self.run;
+        // The clock was rounded down.
+        let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
+        let last = self.written.as_ref().map(|(last, ..)| *last);
+        // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
+        if time <= complete_until || last.is_some_and(|last| time <= last.time) {
+            return Err(BackupError::Refused("the node's clock has gone back: try again".to_owned()));
+        }
         let contents = Contents {
             is_whole: options.buckets.is_empty(),
             is_encrypted: options.recipient.is_some(),
@@ -255,13 +260,12 @@ impl RunState<'_> {
         self.writer.flush_above(0).await?;
         let is_in_span =
             self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
-        let last = self.written.as_ref().map(|(last, ..)| *last);
         let is_known =
             self.written.as_ref().is_some_and(|written| (&written.1, &written.2) == (&contents, &catalog));
         let manifest = Manifest {
             time,
             run: leases.run,
-            position: last.filter(|last| is_in_span && last.time < time).map_or(0, |last| last.position + 1),
+            position: last.filter(|_| is_in_span).map_or(0, |last| last.position + 1),
             contents: last.map_or(0, |last| last.contents + u64::from(!is_known)),
             changes: self.writer.next_number(),
         };

@@ -61,6 +61,7 @@ impl BackupService {
                 let (now_ms, catalog) = (wall_now().0, Catalog::of(&control.snapshot(), *with_secrets));
                 encode(&Description { cluster, now_ms, catalog })
             }
+            Request::Now => encode(&wall_now().0),
             Request::Count(buckets) => {
                 let totals = replicas.bucket_totals(buckets).await.held;
                 encode(&totals.values().map(|total| total.counters.entries).sum::<u64>())

@@ -22,6 +22,8 @@ pub struct BackupRequest(pub(crate) Request);
 pub(crate) enum Request {
     /// Answered by a [`Description`].
     Describe { with_secrets: bool },
+    /// The node's clock, in milliseconds since 1970.
+    Now,
     /// About how many items these buckets hold: a `u64`.
     Count(Vec<BucketId>),
     /// The next [`ListedPartition`]s; none at the end.
@@ -131,6 +133,7 @@ impl BackupRequest {
     pub fn is_write(&self) -> bool {
         match self.0 {
             Request::Describe { .. }
+            | Request::Now
             | Request::Count(_)
             | Request::Partitions { .. }
             | Request::Items { .. }

@@ -120,6 +120,7 @@ impl Model {
                     Catalog { buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())], keys: Vec::new() };
                 encode(&Description { cluster: self.id, now_ms: BackupTime::now().0, catalog })
             }
+            Request::Now => encode(&BackupTime::now().0),
             Request::Count(_) => encode(&self.rows.borrow().len()),
             Request::Partitions { prefix, after, .. } => encode(&self.partitions(prefix, after.as_ref())),
             Request::Items { reads, .. } => {

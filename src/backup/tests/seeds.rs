@@ -3,7 +3,7 @@
 
 use super::model::{Flaw, Model};
 use super::world::World;
-use crate::{BackupError, PartitionFilter};
+use crate::{BackupError, BackupTime, PartitionFilter};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -36,6 +36,7 @@ async fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
             {
                 return Err(format!("the backup of {time} holds no state of its time"));
             }
+            assert!(time <= BackupTime::now());
             checked += 1;
         }
     }
