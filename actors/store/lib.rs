@@ -42,6 +42,7 @@ mod write_set;
 
 pub use epoch::Epoch;
 pub use error::{CommitError, Failure, FailureCause, StoreError};
+pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 
 use partition::{PartitionDelta, PartitionState, StoredPartition};

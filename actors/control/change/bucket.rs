@@ -7,6 +7,7 @@ use crate::names::{Alias, KeyId};
 use crate::snapshot::{DeletedBucket, Permissions};
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
+use troupe_store::BUCKET_TAG_BYTES;
 
 /// Old deletions that one deletion makes final, which bounds the size of the change.
 const FINAL_DELETIONS_MAX: usize = 8;
@@ -18,7 +19,9 @@ pub(super) fn create(
     global_alias: Option<Alias>,
     local_alias: Option<(KeyId, Alias, Permissions)>,
 ) -> Result<ControlState, ControlError> {
-    if state.buckets.contains_key(&id) {
+    // The rows of a bucket's index hold only the beginning of its id, and a restore chooses ids.
+    let tag = |fill| BucketId(std::array::from_fn(|at| if at < BUCKET_TAG_BYTES { id.0[at] } else { fill }));
+    if state.buckets.range(tag(0)..=tag(u8::MAX)).next().is_some() {
         return Err(ControlError::BucketIdTaken(id));
     }
     let bucket = BucketState { created_ms: stamp.time_ms, cors_rules: Latest::unset(Vec::new()) };
@@ -178,6 +181,16 @@ impl ControlState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_two_buckets_share_the_rows_of_an_index() {
+        let (mut id, mut state) = (BucketId([1; 32]), ControlState::default());
+        state.merge_with(&create(&state, Stamp::ZERO, id, None, None).unwrap());
+        id.0[BUCKET_TAG_BYTES] = 2;
+        assert_eq!(create(&state, Stamp::ZERO, id, None, None), Err(ControlError::BucketIdTaken(id)));
+        id.0[BUCKET_TAG_BYTES - 1] = 2;
+        assert!(create(&state, Stamp::ZERO, id, None, None).is_ok());
+    }
 
     #[test]
     fn a_bucket_returns_for_a_day_and_takes_no_name_from_another() {

@@ -4,8 +4,8 @@
 //! tag[8]  →  bucket[32] ‖ checksum[2]
 //! ```
 //!
-//! A bucket's tag is the first eight bytes of its id. The rows of partitions have the tag instead of the id. The server
-//! draws ids at random, so two of 10,000 buckets share a tag with a probability of 3 in 10^12.
+//! A bucket's tag is the first eight bytes of its id. The rows of partitions have the tag instead of the id. The control
+//! plane refuses an id whose tag is taken.
 
 use super::{short_checksum, verified};
 use crate::StoreError;
@@ -14,7 +14,8 @@ use troupe_base::ids::BucketId;
 
 pub(crate) const NAME: &str = "buckets";
 
-pub(crate) const TAG_BYTES: usize = 8;
+/// The bytes of an id by which the index tells buckets apart.
+pub const TAG_BYTES: usize = 8;
 
 /// A bucket's tag, which is the key of its row.
 pub(crate) fn tag(bucket: &BucketId) -> &[u8] {

@@ -1,6 +1,6 @@
-mod actor;
 mod chance;
 mod decisions;
 mod layouts;
+mod running;
 mod runs;
 mod world;

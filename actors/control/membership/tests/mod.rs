@@ -1,6 +1,6 @@
-mod actor;
 mod failures;
 mod messages;
+mod running;
 mod world;
 
 use super::{About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now};
