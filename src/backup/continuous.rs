@@ -18,6 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryStreamExt};
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -33,6 +34,8 @@ pub struct ContinuousBackup {
     pub options: BackupOptions,
     /// The time from one backup to the next.
     pub interval: Duration,
+    /// A file of the node, which names the repository once that exists. It tells a lost repository from a new one.
+    pub witness: PathBuf,
     /// Where it reports.
     pub status: Progress<BackupStatus>,
 }
@@ -101,10 +104,15 @@ impl ContinuousBackup {
     async fn take_turn(&self) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
         let (repository, (id, _)) = (Repository::open_or_create(&self.location)?, service.membership()?);
-        if status.get().newest.is_some() && !repository.has(Name::Repository).await? {
+        let name = format!("{id} {}\n", self.location);
+        let has_existed = std::fs::read_to_string(&self.witness).is_ok_and(|known| known == name);
+        if has_existed && !repository.has(Name::Repository).await? {
             return Err(BackupError::Vanished(self.location.to_string()));
         }
         repository.claim(id, options.recipient.is_some()).await?;
+        if !has_existed && let Err(error) = std::fs::write(&self.witness, name) {
+            log::warn!("cannot write {}: {error}", self.witness.display());
+        }
         self.stand_by(&repository).await?;
         let (leases, meter) = (&Leases::new(&repository), &Meter::default());
         let is_outranked =

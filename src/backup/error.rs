@@ -33,12 +33,14 @@ pub enum BackupError {
         "the repository belongs to the user with id {0}, who could not use what root adds to it: run the command as that user"
     )]
     OtherOwner(u32),
+    #[error("{} is behind a symbolic link, which could lead into another repository: replace the link by a folder", .0.display())]
+    Link(PathBuf),
     #[error("the repository {location} cannot be used: {}. {advice}", with_cause(.source))]
     Store { location: String, source: Box<object_store::Error>, advice: &'static str },
     #[error("{0} is no backup repository, because the object `repository` is missing there: check the path")]
     NoRepository(String),
     #[error(
-        "the backups in {0} have vanished: mount its disk again, or restart the node to begin a new repository there"
+        "the backups in {0} have vanished: mount its disk again, or begin anew with another `backup.repository`"
     )]
     Vanished(String),
     #[error(
@@ -98,8 +100,10 @@ pub enum BackupError {
 fn with_cause(error: &object_store::Error) -> String {
     let (text, cause) =
         (error.to_string(), std::iter::successors(error.source(), |&error| error.source()).last());
-    match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
+    let text = match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
         Some(cause) => format!("{text}: {cause}"),
         None => text,
-    }
+    };
+    // It may hold the name of any file, or the words of a server.
+    text.replace(char::is_control, " ")
 }

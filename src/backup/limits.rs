@@ -60,7 +60,7 @@ pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 /// Pages of one bucket's changes that are read before the other buckets have their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
-/// Gaps in one bucket's changes, or expired holds of its batches, after which a backup fails.
+/// Gaps in one bucket's changes, or expired holds of its batches, after which a single backup fails.
 pub(crate) const SETBACKS_MAX: u32 = 8;
 
 /// A bucket is scanned again when its changes exceed its base and this size. That bounds what a restore must sort.
@@ -74,6 +74,9 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(60);
 
 /// A continuous backup that is later than its interval by this much begins a new span.
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
+
+/// A continuous backup that is later than its interval by this much goes on without the buckets that delay it.
+pub(crate) const OMIT_AFTER: Duration = Duration::from_secs(5);
 
 /// How often a node that does not ship looks whether it should.
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(3);

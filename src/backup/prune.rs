@@ -1,7 +1,7 @@
 //! Deletes old backups, and then the objects that no backup needs. An interruption leaves only objects too many.
 
 use crate::error::BackupError;
-use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
+use crate::limits::{DELETIONS_MAX, LOOKUPS_MAX, RETRY_PAUSE};
 use crate::meter::Meter;
 use crate::repository::Repository;
 use crate::repository::lease::{Leases, Purpose};
@@ -41,7 +41,7 @@ struct Needed {
 /// for scans that are under way.
 ///
 /// # Errors
-/// [`BackupError`]. If it cannot tell what a remaining backup needs, it deletes nothing.
+/// [`BackupError`]. If it cannot tell what a remaining backup needs, or if the newest one lacks an object, it deletes nothing.
 pub fn prune<'a>(
     repository: &'a Repository,
     keep: Duration,
@@ -68,6 +68,7 @@ pub fn prune<'a>(
                     unneeded.push(name);
                 }
             }
+            check_newest(repository).await?;
             meter.begin("Deleting objects", (old.len() + unneeded.len()) as u64);
             for names in
                 old.chunks(DELETIONS_MAX).chain(unneeded.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run)
@@ -80,6 +81,26 @@ pub fn prune<'a>(
         };
         leases.keep_during(work).await
     })
+}
+
+/// Fails if the newest backup lacks an object: an older one may then be the last that can be restored.
+async fn check_newest(repository: &Repository) -> Result<(), BackupError> {
+    let Some(newest) = repository.manifests(None).try_next().await? else { return Ok(()) };
+    repository.content(Name::Manifest(newest)).await?;
+    let mut needed = Needed::default();
+    needed.add(repository, newest).await?;
+    let changes =
+        (needed.runs[&newest.run].1..newest.changes).map(|number| Name::Changes(newest.run, number));
+    let names = needed
+        .items
+        .into_iter()
+        .map(Name::Items)
+        .chain(changes)
+        .chain([Name::Catalog(newest.run, newest.contents)]);
+    let check = async |name| {
+        if repository.has(name).await? { Ok(()) } else { Err(BackupError::Missing(name.to_string())) }
+    };
+    stream::iter(names).map(check).buffer_unordered(LOOKUPS_MAX).try_collect().await
 }
 
 /// Returns the store's time, and the runs that are in progress.
@@ -112,18 +133,20 @@ async fn mark(
     let (mut pruned, mut old, mut needed) = (Pruned::default(), Vec::new(), Needed::default());
     // What a restore to the cutoff finds in the backups that were kept for it.
     let (mut has_whole, mut buckets) = (false, BTreeSet::new());
-    let mut manifests = repository.manifests(None);
+    // A run in progress builds on all since its last backup of every bucket.
+    let (mut manifests, mut building) = (repository.manifests(None), running.clone());
     while let Some(manifest) = manifests.try_next().await? {
-        let is_latest = !needed.runs.contains_key(&manifest.run);
-        let mut is_kept = manifest.time > cutoff || (is_latest && running.contains(&manifest.run));
+        let mut is_kept = manifest.time > cutoff || building.contains(&manifest.run);
         if manifest.time <= cutoff && !has_whole {
             let (contents, known) = (repository.contents(manifest).await?, buckets.len());
             buckets.extend(contents.buckets.into_keys());
             has_whole = contents.is_whole;
-            is_kept |= has_whole || buckets.len() > known;
+            is_kept |= has_whole || buckets.len() > known || needed.runs.contains_key(&manifest.run);
         }
         if is_kept {
-            needed.add(repository, manifest).await?;
+            if needed.add(repository, manifest).await?.is_some_and(|contents| contents.is_whole) {
+                building.remove(&manifest.run);
+            }
             (pruned.kept_backups, pruned.oldest) = (pruned.kept_backups + 1, Some(manifest.time));
         } else {
             old.push(Name::Manifest(manifest));
@@ -135,9 +158,14 @@ async fn mark(
 }
 
 impl Needed {
-    async fn add(&mut self, repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
+    /// Returns the contents, unless they were added before.
+    async fn add(
+        &mut self,
+        repository: &Repository,
+        manifest: Manifest,
+    ) -> Result<Option<Contents>, BackupError> {
         if !self.contents.insert((manifest.run, manifest.contents)) {
-            return Ok(());
+            return Ok(None);
         }
         let contents: Contents = repository.contents(manifest).await?;
         let lowest = self.runs.entry(manifest.run).or_insert((u64::MAX, u64::MAX));
@@ -148,7 +176,7 @@ impl Needed {
                 self.items.extend(chunks.into_iter().chain(lists));
             }
         }
-        Ok(())
+        Ok(Some(contents))
     }
 
     fn includes(&self, name: Name, running: &BTreeSet<RunId>) -> bool {

@@ -27,6 +27,8 @@ pub struct Verification {
     pub bytes: u64,
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
+    /// Objects that are intact, but that the private keys do not decrypt.
+    pub for_another_key: u64,
     /// What is wrong.
     pub faults: Vec<ObjectFault>,
 }
@@ -36,7 +38,7 @@ pub struct Verification {
 pub struct ObjectFault {
     /// Its path in the repository.
     pub object: String,
-    /// `damaged`, `missing`, or `encrypted to another key`.
+    /// `damaged` or `missing`.
     pub fault: &'static str,
     /// How many backups are affected.
     pub backups: u64,
@@ -109,6 +111,7 @@ impl Verifier<'_> {
             self.result.objects += 1;
             self.result.bytes += bytes;
             self.result.not_decrypted += u64::from(matches!(outcome, Err(BackupError::NoIdentity)));
+            self.result.for_another_key += u64::from(matches!(outcome, Err(BackupError::WrongIdentity)));
             self.note(name, outcome)?;
         }
         Ok(())
@@ -122,10 +125,9 @@ impl Verifier<'_> {
             _ => {}
         }
         let fault = match outcome {
-            Err(BackupError::NoIdentity) => return Ok(None),
+            Err(BackupError::NoIdentity | BackupError::WrongIdentity) => return Ok(None),
             Err(BackupError::Missing(_)) => MISSING,
             Err(BackupError::Damaged(_)) => "damaged",
-            Err(BackupError::WrongIdentity) => "encrypted to another key",
             outcome => return outcome.map(Some),
         };
         self.faults.entry(name).or_insert(ObjectFault {
@@ -166,6 +168,12 @@ impl Verifier<'_> {
             self.result.faults.push(ObjectFault { object, fault: MISSING, backups, from, to });
         }
         let visited = match later {
+            // Its numbers mean nothing. So the next backup shares nothing with it.
+            _ if self.faults.contains_key(&Name::Manifest(manifest)) => VisitedBackup {
+                manifest: Manifest { contents: u64::MAX, ..manifest },
+                faults: Vec::new(),
+                changes: u64::MAX..u64::MAX,
+            },
             Some(later)
                 if later.manifest.contents == manifest.contents && manifest.changes <= later.changes.end =>
             {

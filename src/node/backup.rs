@@ -17,6 +17,7 @@ pub(super) struct BackupSettings {
     location: RepositoryLocation,
     options: BackupOptions,
     config: BackupConfig,
+    witness: PathBuf,
 }
 
 impl BackupSettings {
@@ -28,7 +29,12 @@ impl BackupSettings {
         let recipient = recipient.map_err(|error| NodeError::BackupSetting("recipient", error))?;
         let options =
             BackupOptions { buckets: Vec::new(), recipient, has_plain_secrets: backup.has_plain_secrets };
-        Ok(Some(BackupSettings { location, options, config: backup }))
+        Ok(Some(BackupSettings {
+            location,
+            options,
+            config: backup,
+            witness: config.metadata_dir.join("has-backups"),
+        }))
     }
 
     /// The backup ends when `stop` begins. The stop does not wait for the thread, because its repository may hang.
@@ -37,13 +43,14 @@ impl BackupSettings {
         service: BackupService,
         stop: Stop,
     ) -> Result<Progress<BackupStatus>, NodeError> {
-        let (BackupSettings { location, options, config }, status) =
+        let (BackupSettings { location, options, config, witness }, status) =
             (self, Progress::new(BackupStatus::starting()));
         let backup = ContinuousBackup {
             service,
             location,
             options,
             interval: config.interval,
+            witness,
             status: status.clone(),
         };
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();

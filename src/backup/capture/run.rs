@@ -2,13 +2,13 @@
 
 use super::changes::{ChangeWriter, Follower};
 use super::scan::Scanner;
-use crate::catalog::Catalog;
+use crate::catalog::{BucketEntry, Catalog};
 use crate::cluster::Cluster;
 use crate::cluster::request::{Description, Request};
 use crate::error::BackupError;
 use crate::limits::{
-    FOLLOW_PAUSE, HEARTBEAT, ITEM_BYTES_FIXED, OBJECT_BYTES, REQUESTS_MAX, RESCAN_AGE, RESCAN_BYTES_MIN,
-    RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
+    FOLLOW_PAUSE, HEARTBEAT, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_AGE,
+    RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
 };
 use crate::meter::Meter;
 use crate::repository::Repository;
@@ -87,7 +87,7 @@ pub(crate) struct Run<'a> {
     pub(crate) leases: &'a Leases<'a>,
     pub(crate) options: &'a BackupOptions,
     pub(crate) meter: &'a Meter,
-    /// The time from one backup to the next.
+    /// The time from one backup to the next; zero for a single backup.
     pub(crate) interval: Duration,
 }
 
@@ -97,8 +97,10 @@ struct RunState<'a> {
     buckets: BTreeMap<BucketId, BucketState>,
     /// The last manifest, and what it names.
     written: Option<(Manifest, Contents, Catalog)>,
-    /// When the last round began that settled all buckets.
+    /// When the last round began that completed a backup.
     settled: Option<Instant>,
+    /// The same for a backup that omitted no bucket; at first, the start.
+    all_settled: Instant,
 }
 
 struct BucketState {
@@ -120,15 +122,21 @@ struct ScanOrder {
 }
 
 impl<'a> Run<'a> {
-    /// Takes backups until `on_backup` ends the run.
+    /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a bucket.
     pub(crate) async fn capture(
         self,
         on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
     ) -> Result<CreatedBackup, BackupError> {
         let writer =
             ChangeWriter::new(self.leases.repository, self.options.recipient.as_ref(), self.leases.run);
-        let mut state =
-            RunState { run: self, writer, buckets: BTreeMap::new(), written: None, settled: None };
+        let mut state = RunState {
+            run: self,
+            writer,
+            buckets: BTreeMap::new(),
+            written: None,
+            settled: None,
+            all_settled: Instant::now(),
+        };
         // A prune must see the run before its first object.
         self.leases.take(Purpose::Scan).await?;
         // A new bucket does not wait for the daily scan of a large one.
@@ -210,22 +218,32 @@ impl RunState<'_> {
             ids.iter().map(|id| (*id, known.remove(id).unwrap_or_else(|| BucketState::new(*id)))).collect();
         // A scan must have ended before the hold, or it may have read a part of a later batch.
         self.buckets.values_mut().for_each(BucketState::receive_scan);
+        let is_ready = |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
+        // One bucket that cannot be followed must not cost the others their backups.
+        let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
         let is_due = self.settled.is_none_or(|settled| began >= settled + interval)
-            && self
-                .buckets
-                .values()
-                .all(|bucket| bucket.scan.is_some() && began >= bucket.follower.next_hold);
-        let rounds = self.buckets.values_mut().map(|bucket| bucket.follow(cluster, &self.writer, is_due));
-        let outcomes: Vec<(bool, u64)> =
-            stream::iter(rounds).buffer_unordered(REQUESTS_MAX).try_collect().await?;
-        if let Some(bucket) =
-            catalog.buckets.iter().find(|bucket| self.buckets[&bucket.id].follower.setbacks > SETBACKS_MAX)
-        {
-            return Err(BackupError::Outpaced(bucket.name()));
-        }
+            && (may_omit || self.buckets.values().all(is_ready));
+        let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
+            let (is_settled, bytes) =
+                bucket.follow(cluster, &self.writer, is_due && is_ready(bucket)).await?;
+            Ok::<_, BackupError>((is_settled.then_some(*id), bytes))
+        });
+        let outcomes: Vec<_> = stream::iter(rounds).buffer_unordered(REQUESTS_MAX).try_collect().await?;
+        let settled: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
         let mut backup = None;
-        if is_due && outcomes.iter().all(|(is_settled, _)| *is_settled) {
+        if is_due && settled.len() == ids.len() {
             backup = Some(self.complete(catalog, BackupTime(now_ms), began).await?);
+            self.all_settled = began;
+            self.buckets.values_mut().for_each(|bucket| bucket.follower.setbacks = 0);
+            if self.buckets.values().all(|bucket| bucket.scanning.is_none()) {
+                self.run.leases.release(Purpose::Scan).await;
+            }
+        } else {
+            self.report_setbacks(&catalog)?;
+            if may_omit && !settled.is_empty() {
+                catalog.narrow_to(&settled);
+                self.complete(catalog, BackupTime(now_ms), began).await?;
+            }
         }
         let is_busy = outcomes.iter().any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
         let until_due =
@@ -236,7 +254,22 @@ impl RunState<'_> {
         ))
     }
 
-    /// Writes the manifest of a round that `began` before the node's clock showed `complete_until`.
+    /// A single backup gives up, and a continuous one keeps trying.
+    fn report_setbacks(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
+        for (id, bucket) in
+            self.buckets.iter_mut().filter(|(_, bucket)| bucket.follower.setbacks > SETBACKS_MAX)
+        {
+            let error = BackupError::Outpaced(catalog.bucket(*id).map(BucketEntry::name).unwrap_or_default());
+            if self.run.interval.is_zero() {
+                return Err(error);
+            }
+            log::warn!("{error}");
+            bucket.follower.setbacks = 0;
+        }
+        Ok(())
+    }
+
+    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the node's clock showed `complete_until`.
     async fn complete(
         &mut self,
         catalog: Catalog,
@@ -252,14 +285,19 @@ impl RunState<'_> {
             return Err(BackupError::Refused("the node's clock has gone back: try again".to_owned()));
         }
         let contents = Contents {
-            is_whole: options.buckets.is_empty(),
+            is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
             is_encrypted: options.recipient.is_some(),
             has_secrets: options.has_secrets(),
-            buckets: self.buckets.iter().filter_map(|(id, bucket)| Some((*id, bucket.scan?))).collect(),
+            buckets: catalog
+                .buckets
+                .iter()
+                .filter_map(|bucket| Some((bucket.id, self.buckets[&bucket.id].scan?)))
+                .collect(),
         };
         self.writer.flush_above(0).await?;
         let is_in_span =
-            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
+            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP)
+                && self.written.as_ref().is_some_and(|written| written.1.is_whole == contents.is_whole);
         let is_known =
             self.written.as_ref().is_some_and(|written| (&written.1, &written.2) == (&contents, &catalog));
         let manifest = Manifest {
@@ -289,10 +327,6 @@ impl RunState<'_> {
                 return repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
             }
             self.written = Some((manifest, contents, catalog));
-        }
-        self.buckets.values_mut().for_each(|bucket| bucket.follower.setbacks = 0);
-        if self.buckets.values().all(|bucket| bucket.scanning.is_none()) {
-            leases.release(Purpose::Scan).await;
         }
         let (uploaded_bytes, encrypted, secrets) =
             (repository.uploaded_bytes(), options.recipient.is_some(), options.has_secrets());
@@ -349,7 +383,7 @@ impl BucketState {
         if follower.gaps != gaps {
             (self.scan, self.scanning) = (None, None);
         }
-        Ok((is_settled, follower.bytes - bytes))
+        Ok((is_settled && is_due, follower.bytes - bytes))
     }
 }
 

@@ -26,7 +26,8 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn ask<T: DeserializeOwned>(self, request: Request) -> Result<T, BackupError> {
         let (request, began) = (BackupRequest(request), Instant::now());
         loop {
-            let silent = |_| Err(BackupError::Unavailable("the node does not answer".to_owned()));
+            let silent =
+                |_| Err(BackupError::Unavailable("the node does not answer: try another one".to_owned()));
             match timeout(REQUEST_TIMEOUT, self.0.call(&request)).await.unwrap_or_else(silent) {
                 Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_PATIENCE => {
                     sleep(RETRY_PAUSE).await;

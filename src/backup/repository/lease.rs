@@ -156,8 +156,9 @@ impl<'r> Leases<'r> {
 }
 
 impl Lease {
+    /// A date in the future must not make it last for years.
     pub(crate) fn is_in_force(&self, now: BackupTime) -> bool {
-        now.since(self.renewed) < LEASE_EXPIRY
+        now.since(self.renewed).max(self.renewed.since(now)) < LEASE_EXPIRY
     }
 }
 

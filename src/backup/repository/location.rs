@@ -5,7 +5,7 @@ use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs, io};
 
@@ -41,6 +41,14 @@ impl RepositoryLocation {
                 _ => Ok(()),
             },
         }
+    }
+
+    /// Refuses an object of a folder that really lies elsewhere.
+    pub(super) fn check_inside(&self, object: &str) -> Result<(), BackupError> {
+        let RepositoryLocation::Folder(root) = self else { return Ok(()) };
+        let path = root.join(object);
+        let is_linked = path.ancestors().skip(1).take(object.matches('/').count()).any(Path::is_symlink);
+        if is_linked { Err(BackupError::Link(path)) } else { Ok(()) }
     }
 
     pub(super) fn connect(&self) -> Result<Box<dyn ObjectStore>, BackupError> {

@@ -194,6 +194,7 @@ impl Repository {
     pub(crate) async fn delete(&self, names: &[Name]) -> Result<(), BackupError> {
         let is_folder = matches!(self.location, RepositoryLocation::Folder(_));
         for names in names.chunks(if is_folder { 1 } else { DELETIONS_MAX }) {
+            self.location.check_inside(&names[0].to_string())?;
             self.delete_together(names).await?;
         }
         Ok(())

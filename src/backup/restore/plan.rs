@@ -22,10 +22,13 @@ use troupe_base::ids::{BucketId, ClusterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
 
+const NEWER_BUCKETS: &str =
+    "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
+
 /// What to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The name or id that a bucket has in the backup; `None` for everything, into an empty cluster.
+    /// The id of a bucket, its name in the backup, or else its name now; `None` for everything, into an empty cluster.
     pub bucket: Option<String>,
     /// Which of the bucket's partitions.
     pub partitions: PartitionFilter,
@@ -98,7 +101,8 @@ impl<'a> Restore<'a> {
     ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
         Box::pin(async move {
             let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
-            let (manifest, contents, catalog) = choose(repository, options, BackupTime(now_ms)).await?;
+            let (manifest, contents, catalog) =
+                choose(repository, options, &present, BackupTime(now_ms)).await?;
             let is_origin = repository.get_if_intact::<ClusterId>(Name::Repository).await? == Some(id);
             let complete_until = BackupTime(repository.get(Name::Manifest(manifest)).await?);
             let report = RestoreReport {
@@ -131,6 +135,9 @@ impl<'a> Restore<'a> {
             }
             if options.bucket.is_none() {
                 restore.check_empty(is_origin).await?;
+                if repository.manifests(options.at).try_next().await? != Some(manifest) {
+                    restore.report.warnings.push(NEWER_BUCKETS.to_owned());
+                }
             }
             restore.plan_keys(catalog.keys, is_origin);
             restore.warn_of_side_effects();
@@ -228,6 +235,14 @@ impl<'a> Restore<'a> {
         let RestoreOptions { bucket, partitions, into, .. } = self.options;
         for Part { target, .. } in &self.parts {
             let name = target.settings.name();
+            if let Some(original) = self.present.bucket(target.settings.id)
+                && matches!(target.state, TargetState::Existing(id) if id != original.id)
+            {
+                self.report.warnings.push(format!(
+                    "`{name}` is now another bucket than in the backup. For the original, use `--bucket {}`.",
+                    original.name()
+                ));
+            }
             if target.is_new() && into.is_none() && *partitions != PartitionFilter::All {
                 self.report
                     .warnings
@@ -350,6 +365,7 @@ impl<'a> Restore<'a> {
 async fn choose(
     repository: &Repository,
     options: &RestoreOptions,
+    present: &Catalog,
     now: BackupTime,
 ) -> Result<(Manifest, Contents, Catalog), BackupError> {
     let latest = now.plus(CLOCK_SKEW_MAX);
@@ -359,13 +375,23 @@ async fn choose(
     {
         return Err(BackupError::Future(at, now));
     }
+    let mut passed = None;
     while let Some(manifest) = manifests.try_next().await? {
+        if passed.replace((manifest.run, manifest.contents)) == Some((manifest.run, manifest.contents)) {
+            continue;
+        }
         let mut contents = repository.contents(manifest).await?;
         let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
-        match options.bucket.as_ref().map(|name| (name, catalog.named(name).map(|bucket| bucket.id))) {
+        let find = |name: &str| catalog.named(name).or_else(|| catalog.bucket(present.named(name)?.id));
+        match options.bucket.as_ref().map(|name| (name, find(name).map(|bucket| bucket.id))) {
             Some((name, Some(id))) => {
                 catalog.narrow_to(&[id]);
                 // The name that the operator gave decides which bucket of the cluster is meant.
+                if let Some(same) =
+                    present.named(name).filter(|same| same.id == id && !same.aliases.is_empty())
+                {
+                    catalog.buckets[0].aliases.clone_from(&same.aliases);
+                }
                 catalog.buckets[0].aliases.sort_by_key(|alias| alias != name);
                 contents.buckets.retain(|bucket, _| *bucket == id);
             }

@@ -17,6 +17,9 @@ use troupe_shard::{LogId, LogPosition};
 
 pub(super) const BUCKET: BucketId = BucketId([1; 32]);
 
+/// Its log always has a gap.
+const FLOODED: BucketId = BucketId([2; 32]);
+
 pub(super) type Key = (PartitionKey, SortKey);
 pub(super) type Items = BTreeMap<Key, Vec<u8>>;
 
@@ -31,6 +34,7 @@ pub(super) enum Flaw {
 
 pub(super) struct Model {
     pub(super) id: ClusterId,
+    pub(super) has_flooded_bucket: Cell<bool>,
     pub(super) flaw: Option<Flaw>,
     /// How many of a hundred requests meet each kind of fault.
     pub(super) faults: Cell<u32>,
@@ -56,6 +60,7 @@ impl Model {
         let history = RefCell::new(vec![(BackupTime(0), BackupTime(0), Items::new())]);
         Model {
             id: ClusterId(rng.random()),
+            has_flooded_bucket: Cell::new(false),
             flaw: None,
             faults,
             items_read,
@@ -116,8 +121,11 @@ impl Model {
     async fn answer(&self, request: &Request) -> Vec<u8> {
         match request {
             Request::Describe { .. } => {
-                let catalog =
+                let mut catalog =
                     Catalog { buckets: vec![BucketEntry::new(BUCKET, "mail".to_owned())], keys: Vec::new() };
+                catalog.buckets.extend(
+                    self.has_flooded_bucket.get().then(|| BucketEntry::new(FLOODED, "flooded".to_owned())),
+                );
                 encode(&Description { cluster: self.id, now_ms: BackupTime::now().0, catalog })
             }
             Request::Now => encode(&BackupTime::now().0),
@@ -127,6 +135,7 @@ impl Model {
                 let reads = reads.iter().take(1 + self.below(4) as usize);
                 encode(&reads.map(|(partition, keys)| self.page(partition, keys)).collect::<Vec<_>>())
             }
+            Request::Changes { bucket: FLOODED, .. } => encode(&LoggedChanges::default()),
             Request::Changes { positions, .. } => encode(&self.changes(positions.first())),
             Request::Hold { hold, .. } => {
                 self.holds.borrow_mut().push(*hold);

@@ -193,3 +193,53 @@ async fn a_continuous_backup_notices_that_its_repository_was_emptied() {
     };
     assert!(matches!(tokio::join!(world.ship(30), empty).0, Err(BackupError::NoRepository(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_keeps_the_last_intact_backup_if_the_newest_lacks_an_object() {
+    let world = filled(8);
+    world.create().await.unwrap();
+    let old = world.paths().await;
+    world.cluster.set(key(1, 1), None);
+    world.create().await.unwrap();
+    for path in world
+        .paths()
+        .await
+        .iter()
+        .filter(|path| !old.contains(path) && !path.as_ref().starts_with("manifests"))
+    {
+        world.store.rename(path, &"aside".into()).await.unwrap();
+        assert!(matches!(world.prune(0).await, Err(BackupError::Missing(_))), "{path}");
+        world.store.rename(&"aside".into(), path).await.unwrap();
+    }
+    assert_eq!(world.prune(0).await.unwrap().deleted_backups, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_private_key_is_no_damage() {
+    let mut world = filled(1);
+    world.options.recipient = Some(age::pq::Identity::generate().to_public().to_string().parse().unwrap());
+    world.create().await.unwrap();
+    world.add_private_key();
+    let found = world.verify().await;
+    assert!(found.faults.is_empty() && found.for_another_key > 0, "{found:?}");
+    assert!(matches!(world.restored(None).await, Err(BackupError::WrongIdentity)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_from_continuous_ones() {
+    let world = filled(2);
+    let flood = async {
+        sleep(Duration::from_secs(3)).await;
+        world.cluster.has_flooded_bucket.set(true);
+        assert!(matches!(world.create().await, Err(BackupError::Outpaced(name)) if name == "flooded"));
+        world.cluster.set(key(1, 1), None);
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+        world.cluster.has_flooded_bucket.set(false);
+    };
+    tokio::join!(world.ship(8), flood).0.unwrap();
+    let spans = world.repository.spans().await.unwrap();
+    assert_eq!(spans.iter().map(|span| span.whole).collect::<Vec<_>>(), [true, false, true]);
+    world.prune(12).await.unwrap();
+    assert!(world.verify().await.faults.is_empty() && world.repository.spans().await.unwrap()[0].whole);
+}

@@ -14,7 +14,9 @@ use super::report::Report;
 use args::{IdentityArg, RepositoryArg, RestoreArgs};
 use node_access::NodeAccess;
 use progress::Display;
-use troupe_backup::{BackupOptions, BackupTime, Cluster, PrivateKeys, Repository, Restore};
+use troupe_backup::{
+    BackupOptions, BackupTime, Cluster, PartitionFilter, PrivateKeys, Repository, Restore, RestoreCounts,
+};
 
 /// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its configuration.
 pub(super) async fn run(
@@ -42,6 +44,9 @@ pub(super) async fn run(
             let found = display.during(troupe_backup::verify(&repository, &display.meter)).await?;
             let failure = match found.newest_intact {
                 _ if !found.faults.is_empty() => Some("some objects of the repository cannot be used"),
+                _ if found.for_another_key > 0 => {
+                    Some("some backups are encrypted to another key than those in the file of --identity")
+                }
                 None => Some("the repository has no complete backup"),
                 Some(newest) => max_age
                     .filter(|age| BackupTime::now().since(newest) > *age)
@@ -67,11 +72,17 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
     let (plan, text) = (restore.report(), text::planned(restore.report(), &options));
     let has_work = options.bucket.is_none()
         || plan.buckets.iter().any(|bucket| bucket.new || bucket.items.written() > 0);
+    if options.partitions != PartitionFilter::All
+        && plan.buckets.iter().all(|bucket| bucket.items == RestoreCounts::default())
+    {
+        let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
+        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
+    }
     if args.dry_run || !has_work {
         return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
     }
     if !(display.is_quiet && args.yes) {
-        eprintln!("{text}");
+        eprintln!("{text}\nIf the restore is interrupted, run it again with --at {}.", plan.time);
     }
     confirm(args.yes, "Restore this?")?;
     let done = display.during(restore.apply()).await?;

@@ -33,14 +33,14 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
         match span.buckets {
             None => row.push("damaged".to_owned()),
             Some(buckets) => {
-                let which = if span.whole { "all" } else { "chosen" };
+                let which = if span.whole { "all" } else { "some" };
                 row.extend([format!("{buckets} ({which})"), word(span.encrypted), word(span.secrets)]);
             }
         }
         row
     });
     format!(
-        "{}\n\nThe newest backup is {} old.",
+        "{}\n\nThe newest backup is {} old. While nothing changes, a continuous backup adds one a minute.",
         table(&["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"], rows),
         age(newest)
     )
@@ -68,7 +68,8 @@ pub(super) fn verified(found: &Verification) -> String {
         });
         text += &format!("\n{}\n\n", table(&["Object", "Fault", "Backups affected", "From", "To"], rows));
         text += "Move the damaged objects out of the repository, and run `troupe backup create`. It uploads again what the \
-                 cluster still holds. Restart the node that ships a continuous backup, so that it does the same.\n";
+                 cluster still holds. Restart the node that ships a continuous backup, so that it does the same. \
+                 A backup that still lacks an object then is lost in part, and is reported until it is pruned.\n";
     }
     if let Some(newest) = found.newest_intact {
         text += &format!("The newest intact backup is of {newest}, {} ago.\n", age(newest));
@@ -105,7 +106,7 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String 
         text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
     }
     if options.bucket.is_none() || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new)) {
-        text += "Names, permissions, quotas and CORS rules are restored too.\n";
+        text += "Names, permissions, quotas and CORS rules are restored too, where none are set.\n";
     }
     if !plan.keys.is_empty() {
         text += &format!("Access keys to create: {}.\n", plan.keys.len());

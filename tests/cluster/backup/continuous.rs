@@ -52,7 +52,9 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
         Some(alarms(&cluster)).filter(|text| text.contains("backup_")).map_or(Ok(()), Err)
     });
     let unmounted = repository.home.path().join("unmounted");
+    cluster.stop(0);
     fs::rename(&repository.location, &unmounted).unwrap();
+    cluster.start_node(0);
     wait_for_text("have vanished", || alarms(&cluster));
     cluster.stop(0);
     fs::remove_dir_all(&repository.location).unwrap();

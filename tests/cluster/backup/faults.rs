@@ -120,3 +120,15 @@ fn a_flipped_bit_fails_the_verification_and_the_restore_until_the_object_is_uplo
     repository.run(&node.cli, "create");
     assert_eq!(repository.run(&node.cli, "verify --max-age 1h")["backups"], 2);
 }
+
+#[test]
+fn a_prune_follows_no_link_into_another_repository() {
+    let (node, [pruned, other]) = (Node::dev(), [(); 2].map(|()| Repository::folder()));
+    pruned.run(&node.cli, "create");
+    other.run(&node.cli, "create");
+    let run = fs::read_dir(Path::new(&other.location).join("runs")).unwrap().next().unwrap().unwrap();
+    std::os::unix::fs::symlink(run.path(), Path::new(&pruned.location).join("runs").join(run.file_name()))
+        .unwrap();
+    pruned.refuses(&node.cli, "prune --keep 35d", "symbolic link");
+    other.run(&node.cli, "verify");
+}

@@ -137,3 +137,18 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
     repository.run(&new.cli, "restore --yes");
     assert!(new.cli.run(&["key", "info", "app", "--show-secret"]).contains(&key.secret));
 }
+
+#[test]
+fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() {
+    let (node, repository) = (Node::dev(), Repository::folder());
+    let (cli, name) = (&node.cli, node.bucket.as_str());
+    fill(&node.client(), "p", 1, 3, 4);
+    repository.run(cli, "create");
+    cli.run(&["bucket", "alias", name, "archive"]);
+    cli.run(&["bucket", "unalias", name]);
+    cli.run(&["bucket", "create", name]);
+    let plan = repository.run(cli, &format!("restore --bucket {name} --dry-run"));
+    assert!(text(&plan["warnings"][0]).contains("--bucket archive"), "{plan}");
+    assert_eq!(repository.run(cli, "restore --bucket archive --dry-run")["buckets"][0]["unchanged"], 3);
+    repository.refuses(cli, "restore --bucket archive --partition typo --yes", "check the key");
+}
