@@ -458,6 +458,17 @@ pub const DISK_READ_TIMEOUT_S: u64 = 10;
 /// before a store is found to be cold. It is prime, so that no pattern of requests escapes the sample.
 pub const CHECKED_READS_ONE_IN: u32 = 31;
 
+/// Requests that a thread resumes after their wait for the disk before it looks for new ones. Fewer delay cached requests
+/// less, and lower the rate of cold ones.
+pub const RESUMED_READS_MAX: usize = 4;
+
+/// After a lookup has found its leaf absent, this many lookups of leaves that were not used lately go to the readers
+/// unchecked. A wrong guess costs two switches of threads.
+pub const GUESSES_AFTER_MISS: u32 = 15;
+
+/// How many leaves a store remembers as used lately, at 4 bytes each.
+pub const RECENT_LEAVES: usize = 1 << 16;
+
 /// Reads that are all checked after a start, and after a page was absent.
 pub const CHECKED_READS_AFTER_MISS: u32 = 16_384;
 

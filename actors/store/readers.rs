@@ -15,12 +15,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::{DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX};
+use troupe_base::limits::{
+    DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX, RESUMED_READS_MAX,
+};
 use troupe_base::request_timing::{RequestTiming, current_key};
+
+thread_local! {
+    /// The requests that this thread resumes before it next looks at its sockets.
+    static RESUMING: Arc<Semaphore> = Arc::new(Semaphore::new(RESUMED_READS_MAX));
+}
 
 /// The pool of a node. Cheap to clone. Its threads start on demand, and end when they are idle.
 #[derive(Clone)]
@@ -175,9 +182,22 @@ impl Fetch {
         let began = monotonic_now();
         // Boxed, so that a read that need not wait carries no timer.
         let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), queued.result())).await;
+        yield_to_cached_requests().await;
         RequestTiming::waited_for_disk(began.elapsed());
         waited.map(drop).map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
     }
+}
+
+/// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others can pass them.
+async fn yield_to_cached_requests() {
+    let resuming = RESUMING.with(Arc::clone);
+    // A task of its own, because a response whose client stalls is not polled, and would keep its permit.
+    let turn = tokio::spawn(async move {
+        let _permit = resuming.acquire().await;
+        tokio::task::yield_now().await;
+    });
+    // It fails only if the runtime stops.
+    let _ = turn.await;
 }
 
 impl<T> Queued<T> {
@@ -243,6 +263,7 @@ impl PoolState {
 mod tests {
     use super::*;
     use std::sync::{Barrier, mpsc};
+    use std::task::{Context, Waker};
 
     /// A pool of one thread, which is busy until the sender is dropped.
     fn busy_pool() -> (Readers, mpsc::Sender<()>, Queued<()>) {
@@ -304,6 +325,25 @@ mod tests {
             drop(readers.queue(QueueOwner::Key([1; 12]), move || drop(body)));
         }
         assert_eq!((Arc::strong_count(&body), readers.stats().in_flight), (1, 2));
+    }
+
+    #[tokio::test]
+    async fn a_cached_request_passes_those_whose_rows_have_arrived_and_a_stalled_one_delays_none() {
+        let arrived = || {
+            let (answer, done) = oneshot::channel();
+            answer.send(()).unwrap();
+            Fetch(Some(Queued { done, _job: Arc::default() })).done()
+        };
+        let mut stalled: Vec<_> = (0..RESUMED_READS_MAX).map(|_| Box::pin(arrived())).collect();
+        for request in &mut stalled {
+            assert!(request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        let cold: Vec<_> = (0..32).map(|_| tokio::spawn(arrived())).collect();
+        tokio::spawn(Fetch(None).done()).await.unwrap().unwrap();
+        assert!(cold.iter().filter(|request| request.is_finished()).count() <= RESUMED_READS_MAX);
+        for request in cold {
+            request.await.unwrap().unwrap();
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,7 +21,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use troupe_base::limits::{CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, READ_AHEAD_CALL_BYTES};
+use troupe_base::limits::{
+    CHECKED_READS_AFTER_MISS, CHECKED_READS_ONE_IN, GUESSES_AFTER_MISS, READ_AHEAD_CALL_BYTES, RECENT_LEAVES,
+};
 
 thread_local! {
     static UNCHECKED_READS: Cell<u32> = const { Cell::new(0) };
@@ -36,6 +38,10 @@ pub(super) struct PageCache {
     roots: ArcSwap<[Root; Keyspace::ALL.len()]>,
     /// How many more reads are all checked.
     checks_left: AtomicU32,
+    /// How many more leaves count as absent without a check, unless they are recent.
+    guesses_left: AtomicU32,
+    /// The numbers of the leaves that lookups have used lately. Each has one slot, and replaces what was there.
+    recent_leaves: Box<[AtomicU32]>,
     /// Set if the file system cannot tell what is in memory, as ZFS, FUSE and tmpfs. A file of more bytes than this then
     /// counts as absent, and a smaller one as present.
     present_bytes_max: Option<u64>,
@@ -68,6 +74,8 @@ impl PageCache {
             page_bytes,
             roots: ArcSwap::from_pointee([Root::default(); Keyspace::ALL.len()]),
             checks_left: AtomicU32::new(0),
+            guesses_left: AtomicU32::new(0),
+            recent_leaves: (0..RECENT_LEAVES).map(|_| AtomicU32::new(0)).collect(),
             present_bytes_max: (!can_tell).then_some(memory_bytes / 2),
         };
         if can_tell {
@@ -111,9 +119,23 @@ impl PageCache {
         if self.present_bytes_max.is_some() {
             return self.is_cold();
         }
-        let one_less = |left: u32| left.checked_sub(1);
-        self.checks_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+        take_one(&self.checks_left)
             || UNCHECKED_READS.replace((UNCHECKED_READS.get() + 1) % CHECKED_READS_ONE_IN) == 0
+    }
+
+    /// Like [`PageCache::holds`], but while many leaves are absent it guesses that an unfamiliar one is absent too. That
+    /// leaves it to a reader to free memory and to start the disk's read, which costs more than a whole cached request.
+    pub(super) fn probably_holds(&self, leaf: u64) -> bool {
+        let slot = &self.recent_leaves[leaf as usize % RECENT_LEAVES];
+        let is_recent = slot.swap(leaf as u32, Ordering::Relaxed) == leaf as u32;
+        if !is_recent && take_one(&self.guesses_left) {
+            return false;
+        }
+        let is_present = self.holds(leaf..leaf + 1);
+        if !is_present {
+            self.guesses_left.store(GUESSES_AFTER_MISS, Ordering::Relaxed);
+        }
+        is_present
     }
 
     /// Whether all of these pages are in memory. The kernel starts to fetch the first absent ones.
@@ -202,4 +224,9 @@ impl PageCache {
         // The largest offset has a meaning of its own.
         page.saturating_mul(self.page_bytes as u64).min(u64::MAX >> 1)
     }
+}
+
+/// Counts down; false at zero.
+fn take_one(left: &AtomicU32) -> bool {
+    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
 }

@@ -77,7 +77,12 @@ impl Probe<'_> {
             return true;
         }
         let Some(leaf) = cache.leaf_of(root, key) else { return false };
-        let is_present = cache.holds(leaf.page..leaf.page + 1);
+        // A reader fetches one leaf after the other, so the further reads of a batch are started here.
+        let is_present = if last.is_none() {
+            cache.probably_holds(leaf.page)
+        } else {
+            cache.holds(leaf.page..leaf.page + 1)
+        };
         *last = Some((keyspace, leaf, is_present));
         is_present
     }

@@ -138,3 +138,20 @@ fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
     assert!(sampled.take(100).any(|has_missed| has_missed));
     assert_eq!(probes(1000), 1000);
 }
+
+#[test]
+fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_row() {
+    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let has_missed = AtomicBool::new(false);
+    let finds = |row| tree.probe(&has_missed).unwrap().row(Keyspace::Items, &key(row)).is_ok();
+    let read = |row| check(tree.view().unwrap().row(Keyspace::Items, &key(row)).unwrap().unwrap());
+    // These bring the branches into memory.
+    (0..ROWS).step_by(60).for_each(read);
+    assert!(finds(0));
+    let before = pages_read();
+    let misses = (30..ROWS).step_by(60).filter(|row| !finds(*row)).count() as u64;
+    // A disk may be quick enough to deliver a page at once.
+    let delivered = u64::from(ROWS / 60) - misses;
+    assert!(pages_read() - before <= delivered + misses.div_ceil(2), "{} pages", pages_read() - before);
+    assert!(finds(0));
+}
