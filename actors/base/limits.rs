@@ -536,6 +536,13 @@ pub const CHECKPOINT_STEP_ROWS: std::ops::RangeInclusive<usize> = 64..=16_384;
 /// changes in memory until then.
 pub const CHECKPOINT_STEP_BYTES_MAX: usize = 8 << 20;
 
+/// Partitions whose items or names one transaction of a checkpoint writes. Each lies on a page of its own, and the pages
+/// that two transactions replace stay in the file as free space.
+pub const CHECKPOINT_STEP_PARTITIONS_MAX: usize = 1_024;
+
+/// Leaves behind a full one in which a checkpoint looks for room before it splits that one. More gain under 1 % each.
+pub const SHIFT_LEAVES_MAX: usize = 3;
+
 /// Target duration of one checkpoint transaction, in milliseconds.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
 

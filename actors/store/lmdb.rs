@@ -20,6 +20,7 @@ mod page;
 mod page_cache;
 mod read_ahead;
 pub(crate) mod reserve;
+mod shifting;
 mod snapshot;
 mod stats;
 mod tree;

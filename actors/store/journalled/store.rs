@@ -11,8 +11,8 @@ use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
 use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
-use crate::keys::buckets;
 use crate::keys::summary::{CHANGE_KEY, encode_change};
+use crate::keys::{buckets, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
@@ -29,8 +29,8 @@ use troupe_base::clock::monotonic_now;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::limits::{
     CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
-    DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
-    SUMMARY_STEP_ROWS,
+    CHECKPOINT_STEP_PARTITIONS_MAX, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
+    RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -850,10 +850,16 @@ impl<F: JournalFile> WriteState<F> {
 /// The memtable's next rows after `done`, and whether they are the last.
 fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (Vec<RowChange<'t>>, bool) {
     let mut rows = Vec::new();
-    let mut bytes = 0;
+    let (mut bytes, mut partitions, mut last_partition) = (0, 0, None);
     for row in table.after(done) {
+        if matches!(row.keyspace, Keyspace::Items | Keyspace::Names) {
+            let partition = items::hash_of(row.key);
+            partitions += usize::from(partition != last_partition);
+            last_partition = partition;
+        }
         bytes += row_bytes(&row);
-        if !rows.is_empty() && (rows.len() >= rows_max || bytes > CHECKPOINT_STEP_BYTES_MAX) {
+        let is_large = bytes > CHECKPOINT_STEP_BYTES_MAX || partitions > CHECKPOINT_STEP_PARTITIONS_MAX;
+        if !rows.is_empty() && (rows.len() >= rows_max || is_large) {
             return (rows, false);
         }
         rows.push(row);

@@ -19,16 +19,11 @@
 //! the operations: a wrong guess costs space, and never changes what the transaction stores.
 
 use super::databases::{Databases, RowTable};
+use super::page::{HEADER_BYTES, ROW_HEADER_BYTES};
 use crate::keys::items::hash_of;
 use crate::rows::{Keyspace, RowChange};
 use heed::{RoTxn, RwTxn};
 use std::ops::Bound;
-
-/// LMDB's header of a page, in bytes.
-const PAGE_HEADER_BYTES: usize = 16;
-
-/// LMDB's header of a row and its slot in the page, in bytes.
-const ROW_HEADER_BYTES: usize = 10;
 
 /// Applies `rows` to `txn`. `before` is the state in which `txn` began.
 pub(super) fn apply<'r>(
@@ -72,7 +67,7 @@ struct Run<'t, 'r> {
     bytes: usize,
     /// If the run extends a partition: the bytes of that partition on the page, which earlier runs probably appended.
     earlier_bytes: usize,
-    /// Whether it lies within a partition, and at the end of a page.
+    /// Whether it lies at the end of a page, and does not extend a partition.
     is_last_by_chance: bool,
     state: RunState<'t>,
 }
@@ -95,14 +90,12 @@ impl<'t> Pages<'t> {
         let next = self.table.get_greater_than_or_equal_to(self.before, row.key)?;
         let Some((next_key, _)) = next.filter(|(key, _)| *key != row.key) else { return Ok(None) };
         let partition = hash_of(row.key);
-        let (earlier_bytes, is_last_by_chance) = if row.keyspace == Keyspace::Names {
-            (0, false)
-        } else if hash_of(next_key) == partition {
-            let previous = self.table.get_lower_than(self.before, next_key)?;
-            (0, previous.is_some_and(|(key, _)| !self.share_a_page(key, next_key)))
-        } else {
-            (self.bytes_before(next_key, |key| hash_of(key) == partition)?, false)
-        };
+        let previous_key = self.table.get_lower_than(self.before, next_key)?.map(|(key, _)| key);
+        let is_appended = previous_key.and_then(hash_of) == partition && hash_of(next_key) != partition;
+        let earlier_bytes =
+            if is_appended { self.bytes_before(next_key, |key| hash_of(key) == partition)? } else { 0 };
+        let is_last_by_chance =
+            !is_appended && previous_key.is_some_and(|key| !self.share_a_page(key, next_key));
         Ok(Some(Run {
             keyspace: row.keyspace,
             last_key: row.key,
@@ -129,10 +122,7 @@ impl<'t> Pages<'t> {
             }
             (last_key, used_bytes) = (key, used_bytes + self.row_bytes(key, value));
         }
-        Ok(RunState::Fits {
-            free_bytes: self.page_bytes.saturating_sub(PAGE_HEADER_BYTES + used_bytes),
-            last_key,
-        })
+        Ok(RunState::Fits { free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes), last_key })
     }
 
     /// The bytes of the rows before `stored_key` on its page, back to the first that does not count.
@@ -159,7 +149,7 @@ impl<'t> Pages<'t> {
 
     /// Whether the value has pages of its own, and the row only their number.
     fn is_large(&self, key: &[u8], value: &[u8]) -> bool {
-        ROW_HEADER_BYTES + key.len() + value.len() > (self.page_bytes - PAGE_HEADER_BYTES) / 2
+        ROW_HEADER_BYTES + key.len() + value.len() > (self.page_bytes - HEADER_BYTES) / 2
     }
 }
 
@@ -294,6 +284,31 @@ mod tests {
         let bytes_per_row = stats.used_bytes / stats.items;
         // Left to itself, LMDB takes about 507.
         assert!(bytes_per_row < 498, "{bytes_per_row} bytes a row");
+    }
+
+    #[test]
+    fn new_partitions_in_random_order_share_the_room_of_their_pages_and_keep_every_row() {
+        let dir = tempfile::tempdir().unwrap();
+        let (tree, mut expected) = (open(&dir), BTreeMap::new());
+        let row = |number: u32| {
+            let hash =
+                Partition::new(BucketId([1; 32]), PartitionKey::new(&number.to_string()).unwrap()).hash;
+            ([&hash.0[..], b"k"].concat(), Some(vec![number as u8; 280 + number as usize % 20]))
+        };
+        for first in (0..10_000).step_by(100) {
+            let mut changes: BTreeMap<_, _> = (first..first + 100).map(row).collect();
+            // A row that is shifted may be removed or replaced in the same transaction.
+            changes.extend([(row(first / 2).0, None), (row(first / 3).0, row(first).1)]);
+            apply(&tree, &Vec::from_iter(changes.clone()));
+            expected.extend(changes);
+        }
+        let view = tree.view().unwrap();
+        let stored = view.range(Keyspace::Items, (Bound::Unbounded, Bound::Unbounded), false).unwrap();
+        let expected = expected.iter().filter_map(|(key, value)| Some((key.as_slice(), value.as_deref()?)));
+        assert!(stored.map(Result::unwrap).eq(expected));
+        // Splits alone fill two thirds.
+        let percent = percent_full(&tree, Keyspace::Items);
+        assert!(percent >= 72, "{percent} %");
     }
 
     /// The writes of `count` items, in the order of their keys.

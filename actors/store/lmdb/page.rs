@@ -1,7 +1,7 @@
 //! The layout of LMDB's pages, as far as finding the pages of a key needs it.
 //!
 //! ```text
-//! page:   number u64 ‖ unused u16 ‖ flags u16 ‖ end of the slots u16 ‖ unused u16 ‖ slot u16 … ‖ free ‖ nodes
+//! page:   number u64 ‖ unused u16 ‖ flags u16 ‖ end of the slots u16 ‖ start of the nodes u16 ‖ slot u16 … ‖ free ‖ nodes
 //! branch: child u48 ‖ key length u16 ‖ key                       the first node has no key
 //! leaf:   value length u32 ‖ flags u16 ‖ key length u16 ‖ key ‖ value, or the first of its own pages u64
 //! tree:   …[6] ‖ depth u16 ‖ …[32] ‖ root u64                    a value of the main tree, under the tree's name
@@ -9,12 +9,14 @@
 //! ```
 //!
 //! Integers are little-endian. A page is read without a transaction, so it may hold anything. No result of this module
-//! is more than a hint for the page cache.
+//! is more than a hint, for the page cache or for the placement of rows.
 
 use std::ops::Range;
 
-const HEADER_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
+/// The header of a node, and its slot.
+pub(super) const ROW_HEADER_BYTES: usize = NODE_HEADER_BYTES + 2;
 
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
@@ -59,11 +61,20 @@ impl Page {
         self.nodes
     }
 
+    pub(super) fn free_bytes(&self) -> usize {
+        usize::from(u16_at(&self.bytes, 14).unwrap_or(0)).saturating_sub(HEADER_BYTES + 2 * self.nodes)
+    }
+
+    /// The bytes of the nodes and their slots.
+    pub(super) fn used_bytes(&self) -> usize {
+        self.bytes.len().saturating_sub(HEADER_BYTES + self.free_bytes())
+    }
+
     pub(super) fn key(&self, node: usize) -> &[u8] {
         self.key_and_rest(node).map_or(&[], |(key, _)| key)
     }
 
-    /// The node of a branch under which `key` lies.
+    /// The node of a branch under which `key` lies, or the last node of a leaf that is not behind `key`.
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.nodes);
         while high - low > 1 {

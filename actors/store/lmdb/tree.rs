@@ -10,7 +10,7 @@ use super::page_cache::PageCache;
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
 use super::stats::{PageUse, StoreStats};
-use super::{open, packing};
+use super::{open, packing, shifting};
 use crate::integrity::damage::DamagedRows;
 use crate::integrity::{lost_files, witness};
 use crate::keys::environment;
@@ -168,8 +168,12 @@ impl LmdbTree {
     }
 
     /// Writes `rows` in one transaction.
-    fn write<'r>(&self, rows: impl Iterator<Item = RowChange<'r>>) -> Result<(), CommitError> {
+    fn write(&self, rows: &[RowChange<'_>]) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
+        for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
+            shifting::make_room(&self.cache, self.tables.of(rows[0].keyspace), &mut txn, rows)?;
+        }
+        let rows = rows.iter().copied();
         packing::apply(&self.tables, &mut txn, &*self.env.read_txn()?, self.cache.page_bytes(), rows)?;
         if self.reserve.take() {
             let pages = PageUse::of(&self.env);
@@ -234,12 +238,8 @@ impl Tree for LmdbTree {
             self.fetch_leaves(&rows);
         }
         let mut compactor = self.compactor();
-        let mut to_mirror = Vec::new();
-        let written = self.write(rows.into_iter().inspect(|row| {
-            if compactor.has_passed(row) {
-                to_mirror.push(*row);
-            }
-        }));
+        let to_mirror: Vec<_> = rows.iter().copied().filter(|row| compactor.has_passed(row)).collect();
+        let written = self.write(&rows);
         if written == Err(CommitError::MapFull) {
             // The retry can use the pages that dead readers pinned.
             clear_stale_readers(&self.env, &self.dir);
