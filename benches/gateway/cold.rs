@@ -1,14 +1,15 @@
 //! A single node whose store is larger than its memory, beside the same node with its store in memory.
 
 use crate::cgroup::MemoryLimit;
-use crate::load::{Load, Measured, Order};
+use crate::load::{Load, Measured, Order, send_all};
 use crate::node::{self, Node};
+use crate::response::Protocol;
 use crate::shape::Shape;
 use crate::slow_disk::SlowDisk;
 use crate::workload::{Operation, VALUE};
 use crate::{Options, files, k2v};
 use std::time::{Duration, Instant};
-use troupe_harness::Home;
+use troupe_harness::{Home, wait_within};
 
 /// The name for `--only`.
 pub(crate) const NAME: &str = "cold";
@@ -18,8 +19,12 @@ const READS_PER_SECOND_MAX: f64 = 60_000.0;
 const INSERTS_PER_SECOND_MAX: f64 = 40_000.0;
 /// The bystander reads this many items in turn, on one connection.
 const HOT_ITEMS: usize = 100;
-/// At the shorter delay the processor may limit the reads in flight. The longer one shows the node's own limit.
-const DISK_DELAYS_MS: [u64; 2] = [1, 10];
+/// Before a scan, this many random items are read this many times. Their pages take 8 MiB.
+const SPARED_ITEMS: usize = 2000;
+const SPARED_READS: usize = 4;
+const SCRUB_PATIENCE: Duration = Duration::from_secs(3600);
+/// At a short delay the processor may limit the reads in flight. A long one shows the node's own limit.
+const DISK_DELAYS_MS: [u64; 3] = [1, 10, 50];
 /// More than the reads that a node should have in flight.
 const SLOW_DISK_CONNECTIONS: usize = 128;
 
@@ -67,8 +72,15 @@ fn print_shape(options: &Options, shape: Shape, limit: &MemoryLimit) {
     let home = node.stop();
     files::evict(&folder);
     let node = node::start_within(home, limit);
-    let cold = Trial { options, shape, node: &node }.measure();
-    print_ratios(&cold, &warm);
+    print_ratios(&Trial { options, shape, node: &node }.measure(), &warm);
+
+    // The checkpoint of the inserts must not run during the scans.
+    let node = node::start_within(node.stop(), limit);
+    let cold = Trial { options, shape, node: &node };
+    cold.print_spared("a scrub", || cold.scrub());
+    if shape.partition_items > 1 {
+        cold.print_spared("ranges over all items", || cold.read_all_partitions());
+    }
 
     let home = node.stop();
     match SlowDisk::over(&folder) {
@@ -110,17 +122,72 @@ impl Trial<'_> {
         let reads = self.read(load, &requests);
         let kib_per_read = (server.read_bytes() - read_before) / 1024.0 / reads.requests as f64;
 
-        let hot = self.render(HOT_ITEMS, |n| Operation::Read(self.shape.key(n % self.shape.items)));
-        let (requests, lone) = (self.random_reads(load), Load { connections: 1, ..load });
-        self.read(Load { seconds: 0.0, ..lone }, &hot);
-        let (address, crowd) = (server.address, Load { body_bytes_min: VALUE.len(), ..load });
-        let bystander = std::thread::scope(|scope| {
-            scope.spawn(|| crowd.try_run(address, &requests, Order::Repeated));
-            self.read(lone, &hot)
-        });
-
+        let bystander = self.bystander(&self.random_reads(load));
         let requests = self.render(count(load, INSERTS_PER_SECOND_MAX), |_| self.shape.random_insert());
-        Figures { reads, kib_per_read, bystander, inserts: load.try_run(address, &requests, Order::Once) }
+        Figures {
+            reads,
+            kib_per_read,
+            bystander,
+            inserts: load.try_run(server.address, &requests, Order::Once),
+        }
+    }
+
+    /// Measures one connection that reads hot items, while the others send `requests`.
+    fn bystander(&self, requests: &[Vec<u8>]) -> Measured {
+        let hot = self.render(HOT_ITEMS, |n| Operation::Read(self.shape.key(n % self.shape.items)));
+        let (address, crowd) =
+            (self.node.server.address, Load { body_bytes_min: VALUE.len(), ..self.options.span() });
+        send_all(address, Protocol::Http, hot.iter().cloned());
+        std::thread::scope(|scope| {
+            scope.spawn(|| crowd.try_run(address, requests, Order::Repeated));
+            self.read(Load { connections: 1, ..crowd }, &hot)
+        })
+    }
+
+    /// Prints what hot items cost the disk after `scan`, beside other items. Nothing reads them during the scan.
+    fn print_spared(&self, what: &str, scan: impl FnOnce()) {
+        let server = &self.node.server;
+        let items = || self.render(SPARED_ITEMS, |_| Operation::Read(self.shape.random_key()));
+        let kib_per_read = |requests: &[Vec<u8>]| {
+            let before = server.read_bytes();
+            send_all(server.address, Protocol::Http, requests.iter().cloned());
+            (server.read_bytes() - before) / 1024.0 / requests.len() as f64
+        };
+        let (hot, others) = (items(), items());
+        for _ in 0..SPARED_READS {
+            kib_per_read(&hot);
+        }
+        let before = server.read_bytes();
+        scan();
+        let scanned_mib = (server.read_bytes() - before) / files::MIB;
+        let (hot, others) = (kib_per_read(&hot), kib_per_read(&others));
+        println!(
+            "| KiB for a hot read after {what} | {scanned_mib:.0} MiB scanned, {others:.1} for other items | {hot:.1} |"
+        );
+    }
+
+    fn scrub(&self) {
+        let node = self.node.started.as_ref().expect("the benchmark started it");
+        for command in
+            [&["worker", "set", "repair-bytes-per-second", "10GiB"][..], &["repair", "scrub", "start"]]
+        {
+            assert!(node.cli.try_run(command).is_success(), "the node refuses {command:?}");
+        }
+        wait_within(SCRUB_PATIENCE, "the scrub has ended", || {
+            let workers = node
+                .admin()
+                .post("/v2/ListWorkers", &[], &serde_json::json!({}))
+                .expect(200)
+                .json()
+                .to_string();
+            if workers.contains(r#""progress":"scrub: "#) { Err(workers) } else { Ok(()) }
+        });
+    }
+
+    fn read_all_partitions(&self) {
+        let (client, Shape { items, partition_items }) = (k2v::Client::new(self.node), self.shape);
+        let range = |first| client.request(&Operation::Range(self.shape.key(first), partition_items), &[]);
+        send_all(self.node.server.address, Protocol::Http, (0..items).step_by(partition_items).map(range));
     }
 
     fn print_in_flight(&self, disk: &SlowDisk) {
@@ -134,6 +201,10 @@ impl Trial<'_> {
                 "| reads in flight on a disk that takes {delay_ms} ms | {:.0} reads/s{} | {in_flight:.1} |",
                 reads.per_second, reads.failures
             );
+            let requests = self.random_reads(load);
+            let (Measured { p50_ms, p99_ms, failures, .. }, _) =
+                disk.delayed(Duration::from_millis(delay_ms), || self.bystander(&requests));
+            println!("| bystander's median on that disk | p99 {p99_ms:.2} ms{failures} | {p50_ms:.2} ms |");
         }
     }
 
