@@ -168,9 +168,9 @@ impl LmdbTree {
     }
 
     /// Writes `rows` in one transaction.
-    fn write(&self, rows: &[RowChange<'_>]) -> Result<(), CommitError> {
+    fn write(&self, rows: &[RowChange<'_>], may_shift: bool) -> Result<(), CommitError> {
         let mut txn = self.env.write_txn()?;
-        for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace) {
+        for rows in rows.chunk_by(|a, b| a.keyspace == b.keyspace).filter(|_| may_shift) {
             shifting::make_room(&self.cache, self.tables.of(rows[0].keyspace), &mut txn, rows)?;
         }
         let rows = rows.iter().copied();
@@ -239,7 +239,11 @@ impl Tree for LmdbTree {
         }
         let mut compactor = self.compactor();
         let to_mirror: Vec<_> = rows.iter().copied().filter(|row| compactor.has_passed(row)).collect();
-        let written = self.write(&rows);
+        // No space was reserved for the leaves that a shift rewrites.
+        let written = match self.write(&rows, self.reserve.is_ample()) {
+            Err(CommitError::MapFull) => self.write(&rows, false),
+            written => written,
+        };
         if written == Err(CommitError::MapFull) {
             // The retry can use the pages that dead readers pinned.
             clear_stale_readers(&self.env, &self.dir);
