@@ -29,8 +29,8 @@ pub(crate) fn evict(folder: &Path) {
 
 /// Reads the files below `folder` into the page cache.
 pub(crate) fn preload(folder: &Path) {
-    for path in below(folder) {
-        let mut file = File::open(path).expect("the file can be read");
+    // A running server may remove a file meanwhile.
+    for mut file in below(folder).into_iter().flat_map(File::open) {
         io::copy(&mut file, &mut io::sink()).expect("the file can be read");
     }
 }

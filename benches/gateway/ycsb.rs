@@ -86,7 +86,8 @@ pub(crate) fn print(options: &Options, folder: &Path) {
     let node = node::start(Home::for_build(&options.program));
     own_records.load(&Contestant::of_node("Troupe", &node));
     let home = node.stop();
-    let store_bytes = files::data_bytes(home.path());
+    let own_folder = home.path().to_owned();
+    let store_bytes = files::data_bytes(&own_folder);
     println!("Troupe's store takes {:.0} MiB.\n", store_bytes / MIB);
 
     let etcd_folder = folder.join("ycsb-etcd");
@@ -107,11 +108,15 @@ pub(crate) fn print(options: &Options, folder: &Path) {
         let redis = redis
             .iter()
             .map(|server| (Contestant { name: "Redis", server, api: Api::Redis }, &redis_records));
-        files::preload(home.path());
         let node = node::start(home);
         let mut all = vec![(Contestant::of_node("Troupe", &node), &own_records)];
         all.extend(etcd.iter().map(|server| (of_etcd(server), &etcd_records)));
         all.extend(redis.inspect(|(redis, records)| records.load(redis)));
+        // Some machines reclaim pages that stay idle while the other servers are filled.
+        files::preload(&own_folder);
+        if etcd.is_some() {
+            files::preload(&etcd_folder);
+        }
         print_table(options, "in memory", &all);
         node.stop()
     };
