@@ -98,7 +98,9 @@ const KEPT_SEEDS_OF_A_CLUSTER: [u64; 16] = [
 ];
 
 /// The same for clusters with any replication factor.
-const KEPT_SEEDS_OF_ANY_FACTOR: [u64; 1] = [
+const KEPT_SEEDS_OF_ANY_FACTOR: [u64; 2] = [
+    // A recovering replica chose the same peers again and again, and never had its round with the last one.
+    36,
     // With two replicas, a poll was subscribed at one and read from the other.
     6_846_187_685_030_100_854,
 ];

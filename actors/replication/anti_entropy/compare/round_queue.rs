@@ -7,6 +7,9 @@ use crate::anti_entropy::round::Round;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
 
+/// The place in the queue that comes before the logical time of every comparison.
+const FRONT: u64 = 0;
+
 /// A finished comparison: all its merges are durable on the side that records it.
 pub(super) struct FinishedComparison {
     pub(super) shard: ShardIndex,
@@ -137,10 +140,11 @@ impl Rounds {
     ///
     /// An incomplete replica is filled by its first round, so that one goes to the complete peer that serves the fewest
     /// rounds. Its rounds with the other peers move to the front: they find little, and make the replica complete.
+    /// They all run before a source is chosen again, or the preferred peers could keep another one waiting forever.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
         let is_free = |pair: &ReplicaPair| !self.running.keys().any(|running| running.shard == pair.shard);
-        let (_, _, first) = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
-        if self.start.get(&first)?.2.own.is_complete {
+        let (_, place, first) = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
+        if place == FRONT || self.start.get(&first)?.2.own.is_complete {
             return self.dequeue(first).map(|(_, start)| start);
         }
         let of_shard =
@@ -151,7 +155,7 @@ impl Rounds {
         starts.sort_by_key(|(_, start)| (!start.theirs.is_complete, load(start.pair.peer)));
         let mut starts = starts.into_iter();
         let (_, source) = starts.next()?;
-        starts.for_each(|(urgency, start)| self.enqueue(urgency, 0, start));
+        starts.for_each(|(urgency, start)| self.enqueue(urgency, FRONT, start));
         Some(source)
     }
 
