@@ -328,26 +328,6 @@ impl Mutation {
         Mutation::ShardDroppedBeforeRetirement,
     ];
 
-    /// The mutations that the layout and control plane tests detect.
-    pub const OF_THE_CONTROL_PLANE: &[Mutation] = &[
-        Mutation::ReadsMovedBeforeEveryReplicaSynced,
-        Mutation::FewerReplicasReadWithoutComparing,
-        Mutation::WritesLeaveAVersionBeforeItsReaders,
-        Mutation::ShardDroppedBeforeTheVersionRetired,
-        Mutation::LayoutAckBeforeOlderWritesEnded,
-        Mutation::DecreeWithoutMajority,
-        Mutation::AcceptedDecreeNotReported,
-        Mutation::AcceptorAnswersBeforePersist,
-        Mutation::ChangeAcknowledgedWithoutMajority,
-        Mutation::BallotUsedAgain,
-        Mutation::RecoveringAcceptorPromises,
-        Mutation::RecoveryWithoutANewBallot,
-        Mutation::NodeWithoutRoleObeyed,
-        Mutation::SecretsSentToNodeWithoutRole,
-        Mutation::EveryStampTaken,
-        Mutation::RecoveringNodeConfirms,
-    ];
-
     /// The mutations that the data loss simulator detects.
     pub const OF_INCARNATIONS: &[Mutation] = &[
         Mutation::UndecidedNodeVotes,
@@ -358,39 +338,6 @@ impl Mutation {
         Mutation::AskingSinceTheLastStart,
         Mutation::CommitsReportedBeforeDurable,
         Mutation::NewIncarnationNotAnnounced,
-    ];
-
-    /// The mutations that the tests of replicated shards detect.
-    pub const OF_THE_STATES: &[Mutation] = &[
-        Mutation::QuorumCountedOverVersionsTogether,
-        Mutation::AckOfAnEarlierIncarnationCounted,
-        Mutation::RecoveringReplicaVotes,
-        Mutation::IncompleteReplicaClosesWriters,
-        Mutation::ClockOfWhatWasMinted,
-        Mutation::StrippedByAClockNotStored,
-        Mutation::StateSentStripped,
-        Mutation::MergeSentAsDelta,
-        Mutation::OwnClockLeftOutOfMerges,
-        Mutation::MergeReplaces,
-        Mutation::MergeAcknowledgedBeforeTheCommit,
-    ];
-
-    /// The mutations that the tests of quorum reads detect.
-    pub const OF_THE_REPLICAS: &[Mutation] = &[
-        Mutation::SecondCoordinatorAfterSilence,
-        Mutation::MergeWithoutTheClock,
-        Mutation::ItemFromOneReplica,
-        Mutation::ReturnedBeforeTheNextVersionHoldsIt,
-        Mutation::RepairedOnAReadQuorum,
-        Mutation::IndexFromOneReplica,
-        Mutation::PageMergedBeyondItsEnd,
-        Mutation::FilterBeforeMerge,
-        Mutation::LostReplicaNotReadAgain,
-        Mutation::PollWaitsAtUnreadReplicas,
-        Mutation::MarkerOfAnotherReplica,
-        Mutation::MarkerOfReplicasNotRead,
-        Mutation::ChangesReturnedBeforeTheRepair,
-        Mutation::OmittedTombstoneTakenForNoRow,
     ];
 }
 
