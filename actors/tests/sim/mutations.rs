@@ -77,7 +77,7 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
 
 /// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::AckOfAnEarlierIncarnationCounted, 3_368),
+    (Mutation::AckOfAnEarlierIncarnationCounted, 4_679),
     (Mutation::RecoveringReplicaVotes, 440),
     (Mutation::ChangesReturnedBeforeTheRepair, 224),
     (Mutation::FewerReplicasReadWithoutComparing, 336),
@@ -87,13 +87,13 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::LostNodeVotes, 369),
     (Mutation::PollWaitsAtUnreadReplicas, 6_846_187_685_030_100_854),
     (Mutation::StrippedByAClockNotStored, 369),
-    (Mutation::UndecidedNodeVotes, 1_487),
+    (Mutation::UndecidedNodeVotes, 1_870),
     (Mutation::UnknownTombstoneDropped, 419),
 ];
 
 /// The same for a cluster with conditional writes.
 pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] =
-    &[(Mutation::RegisterCoveredByOneRound, 4_600)];
+    &[(Mutation::RegisterCoveredByOneRound, 5_365)];
 
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
