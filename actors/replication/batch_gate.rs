@@ -2,6 +2,9 @@
 //!
 //! A batch counts at the node that received it, from before its first write until its answer. So while every node keeps a
 //! hold, each batch that is ever acknowledged has either ended or not begun. Writes of single items pass.
+//!
+//! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without one has no write quorum.
+//! If it returns in the middle of a batch, it does not acknowledge that batch.
 
 use super::message::{Message, decode};
 use super::router::Router;
@@ -27,8 +30,12 @@ pub(crate) struct BatchGate {
 
 #[derive(Default)]
 struct State {
-    /// Only buckets with a running batch.
-    running: BTreeMap<BucketId, usize>,
+    /// Numbers batches and links in the order in which they begin.
+    sequence: u64,
+    /// When each batch began, by its bucket and its number.
+    running: BTreeMap<(BucketId, u64), Instant>,
+    /// The number of each link that is up.
+    links: BTreeMap<NodeId, u64>,
     /// When each hold expires.
     holds: BTreeMap<(BucketId, u64), Instant>,
 }
@@ -38,6 +45,8 @@ struct State {
 pub struct RunningBatch {
     gate: Arc<BatchGate>,
     bucket: BucketId,
+    number: u64,
+    had_links: bool,
 }
 
 impl BatchGate {
@@ -52,8 +61,9 @@ impl BatchGate {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
                         state.holds.retain(|hold, _| !of_bucket.contains(hold));
-                        *state.running.entry(bucket).or_default() += 1;
-                        return RunningBatch { gate: Arc::clone(self), bucket };
+                        let (number, had_links) = (state.next_number(), !state.links.is_empty());
+                        state.running.insert((bucket, number), now());
+                        return RunningBatch { gate: Arc::clone(self), bucket, number, had_links };
                     }
                 }
             };
@@ -63,7 +73,7 @@ impl BatchGate {
 
     /// With `is_held`, begins a hold and returns whether the running batches have ended in time. Otherwise ends it, and
     /// returns whether it has lasted.
-    pub(crate) async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {
+    async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {
         if !is_held {
             let has_lasted = self.state().holds.remove(&(bucket, hold)).is_some();
             self.changed.notify_waiters();
@@ -72,16 +82,15 @@ impl BatchGate {
         let expires = *self.state().holds.entry((bucket, hold)).or_insert(now() + BATCH_HOLD);
         loop {
             let changed = self.changed.notified();
-            if !self.state().running.contains_key(&bucket) {
-                return true;
-            }
-            if timeout_at(expires, changed).await.is_err() {
+            let Some(oldest) = self.state().oldest_batch(bucket) else { return true };
+            // The deletion of a range can take minutes. Other batches must not wait for it again and again.
+            if timeout_at(expires.min(oldest + BATCH_HOLD), changed).await.is_err() {
                 return false;
             }
         }
     }
 
-    /// [`BatchGate::set`] at those of `nodes` that can be reached. Returns whether it succeeded at all of them.
+    /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns whether it succeeded at all of them.
     pub(crate) async fn set_at(
         &self,
         router: &Router,
@@ -90,14 +99,27 @@ impl BatchGate {
         hold: u64,
         is_held: bool,
     ) -> bool {
-        let set = router.nearest(nodes).into_iter().map(async |node| {
+        let reached = router.nearest(nodes);
+        let set = reached.iter().map(async |&node| {
             if node == router.node() {
                 return self.set(bucket, hold, is_held).await;
             }
-            let answer = router.ask(node, &Message::HoldBatches { bucket, hold, is_held }).await;
+            let nodes =
+                nodes.iter().copied().filter(|other| *other == node || !reached.contains(other)).collect();
+            // A node that is reached by several paths has a hold for each, because each path releases one.
+            let hold = hold.rotate_left(1) ^ u64::from_be_bytes(std::array::from_fn(|at| node.0[at]));
+            let answer = router.ask(node, &Message::HoldBatches { bucket, hold, is_held, nodes }).await;
             answer.is_ok_and(|answer| decode(&answer) == Ok(true))
         });
         !join_all(set).await.contains(&false)
+    }
+
+    /// The link to `peer` came up or went down.
+    pub(crate) fn link(&self, peer: NodeId, is_up: bool) {
+        let mut state = self.state();
+        let number = state.next_number();
+        state.links.remove(&peer);
+        state.links.extend(is_up.then_some((peer, number)));
     }
 
     /// Without the holds that have expired.
@@ -108,16 +130,29 @@ impl BatchGate {
     }
 }
 
+impl State {
+    fn next_number(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    fn oldest_batch(&self, bucket: BucketId) -> Option<Instant> {
+        self.running.range((bucket, 0)..=(bucket, u64::MAX)).next().map(|(_, began)| *began)
+    }
+}
+
+impl RunningBatch {
+    /// Whether the node has lost all its links since the batch began, and has new ones. A backup may then have read a part of
+    /// the batch, so it must not be acknowledged.
+    pub fn was_cut_off(&self) -> bool {
+        self.had_links && self.gate.state().links.values().min().is_some_and(|oldest| *oldest > self.number)
+    }
+}
+
 impl Drop for RunningBatch {
     fn drop(&mut self) {
-        let mut state = self.gate.state();
-        match state.running.get_mut(&self.bucket) {
-            Some(running @ 2..) => *running -= 1,
-            Some(_) | None => {
-                state.running.remove(&self.bucket);
-                self.gate.changed.notify_waiters();
-            }
-        }
+        self.gate.state().running.remove(&(self.bucket, self.number));
+        self.gate.changed.notify_waiters();
     }
 }
 
@@ -165,5 +200,6 @@ mod tests {
         let _running = tokio::time::timeout(BATCH_HOLD / 2, batch).await.unwrap();
         assert!(!gate.set(HELD, 1, false).await && !gate.set(HELD, 2, false).await);
         assert!(!gate.set(HELD, 3, true).await, "the batch still runs");
+        assert_eq!(gate.set(HELD, 4, true).now_or_never(), Some(false), "no hold waits for a long batch");
     }
 }

@@ -29,7 +29,7 @@ pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
     REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
@@ -192,6 +192,8 @@ pub enum Message<'a> {
         hold: u64,
         /// Whether it begins.
         is_held: bool,
+        /// The receiver, and the nodes that the sender cannot reach.
+        nodes: Vec<NodeId>,
     },
 }
 

@@ -288,8 +288,8 @@ impl Replicas {
         range_read::shell::read_logged(self.router(), partition, reader, limits, unread, emit).await
     }
 
-    /// Call it before writes that a backup must hold together, and keep the result until they are acknowledged. It waits
-    /// while the bucket's batches are held, at most for [`crate::BATCH_HOLD`].
+    /// Call it before writes that a backup must hold together, and ask the result whether they may be acknowledged. It
+    /// waits while the bucket's batches are held, at most for [`crate::BATCH_HOLD`].
     pub async fn begin_batch(&self, bucket: BucketId) -> RunningBatch {
         self.operations.batch_gate.enter(bucket).await
     }

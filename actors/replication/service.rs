@@ -74,6 +74,7 @@ impl PeerService for ReplicaService {
     }
 
     fn link(&self, peer: NodeId, is_up: bool) {
+        self.inner.operations.batch_gate.link(peer, is_up);
         if !is_up {
             self.inner.router.subscriptions().link_lost(peer);
             self.inner.router.calls().link_lost(peer);
@@ -188,9 +189,9 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
-            Message::HoldBatches { bucket, hold, is_held } => {
-                Ok(encode(&self.operations.batch_gate.set(bucket, hold, is_held).await))
-            }
+            Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
+                &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
+            )),
             Message::Take(call, take) => {
                 let query = take.open().map_err(malformed)?;
                 let taken =

@@ -19,7 +19,7 @@ pub enum BackupError {
     NoSuchBucket(String),
     #[error(
         "no consistent backup of the bucket `{0}` was reached: it is written faster than the backup reads and uploads it, \
-         or nodes keep failing. Try again under less load; what was uploaded is reused"
+         a DeleteBatch is still running, or nodes keep failing. Try again under less load; what was uploaded is reused"
     )]
     Outpaced(String),
 

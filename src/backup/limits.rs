@@ -60,7 +60,10 @@ pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 /// Pages of one bucket's changes that are read before the other buckets have their turn.
 pub(crate) const CHANGE_PAGES_MAX: usize = 8;
 
-/// Gaps in one bucket's changes, or expired holds of its batches, after which a single backup fails.
+/// Holds that fail for so long count as one setback. They fail throughout the deletion of a long range.
+pub(crate) const HOLD_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Gaps in one bucket's changes, and other setbacks, after which a single backup fails.
 pub(crate) const SETBACKS_MAX: u32 = 8;
 
 /// A bucket is scanned again when its changes exceed its base and this size. That bounds what a restore must sort.

@@ -22,9 +22,6 @@ const PARTITIONS: [&str; 3] = ["a", "b", "c"];
 /// A backup is dated by its node's clock, which the history could then not be compared with.
 const LEFT_OUT: &str = "clock";
 
-/// Under these, a node that the shipping node cannot reach may still acknowledge batches.
-const PARTIAL_CUTS: [&str; 4] = ["cut-one-way", "bridge", "loss", "limits"];
-
 #[derive(Debug)]
 struct Call {
     began: Timestamp,
@@ -42,9 +39,7 @@ pub(crate) fn run() {
     let (home, mut options) = (Home::new(), Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() }));
     let repository = home.path().join("backups").display().to_string();
     if options.faults.is_empty() {
-        let is_left_out =
-            |name| name == LEFT_OUT || (options.seed.is_multiple_of(2) && PARTIAL_CUTS.contains(&name));
-        let faults = ALL.iter().filter(|fault| !fault.is_on_request && !is_left_out(fault.name));
+        let faults = ALL.iter().filter(|fault| !fault.is_on_request && fault.name != LEFT_OUT);
         options.faults = faults.map(|fault| fault.name.to_owned()).collect();
     }
     options.extra += &format!("\nbackup = {{ repository = '{repository}', interval = '1s' }}");
@@ -71,10 +66,9 @@ pub(crate) fn run() {
     });
     arena.findings.check("the repository", recovered);
     let (mut rng, span) = (StdRng::seed_from_u64(options.seed), Duration::from_secs(options.seconds));
-    let may_be_torn = options.faults.iter().any(|fault| PARTIAL_CUTS.contains(&fault.as_str()));
     let mut times = BTreeSet::new();
     for at in (0..RESTORES).map(|_| first + span.mul_f64(rng.random())).chain([Timestamp::now()]) {
-        let checked = check(&arena, &repository, at, &history, may_be_torn);
+        let checked = check(&arena, &repository, at, &history);
         arena.findings.check(&format!("the restore to {at}"), checked.map(|time| _ = times.insert(time)));
     }
     if times.len() < 3 {
@@ -124,7 +118,6 @@ fn check(
     repository: &str,
     at: Timestamp,
     history: &BTreeMap<String, Batch>,
-    may_be_torn: bool,
 ) -> Result<Timestamp, String> {
     let (node, name) = (arena.replicas()[0], format!("at-{}", at.as_nanosecond()));
     let line = format!("-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes");
@@ -152,9 +145,7 @@ fn check(
         } else if is_certain(inserted) && deleted.is_none() {
             found == PARTITIONS.len()
         } else {
-            found % PARTITIONS.len() == 0
-                || may_be_torn
-                || deleted.unwrap_or(inserted).outcome != Outcome::Done
+            found % PARTITIONS.len() == 0 || deleted.unwrap_or(inserted).outcome != Outcome::Done
         };
         if !is_right || time > at {
             return Err(format!(

@@ -4,6 +4,7 @@ mod batches;
 mod conditional;
 mod deleted_runs;
 mod hangs;
+mod holds;
 mod index;
 mod items;
 mod markers;

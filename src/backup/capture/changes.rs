@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
-use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, OBJECT_BYTES};
+use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, OBJECT_BYTES};
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::repository::encryption::Recipient;
@@ -37,9 +37,11 @@ pub(super) struct Follower {
     is_settled: bool,
     /// Until then, the batches must not be held again.
     pub(super) next_hold: Instant,
+    /// Since when holds have failed without counting as a setback.
+    failing_since: Option<Instant>,
     /// How often changes may have been missed. A scan counts only if it began after the last gap. The start is a gap.
     pub(super) gaps: u64,
-    /// Gaps and failed holds. The run resets it.
+    /// Gaps, and times of [`HOLD_PATIENCE`] in which all holds failed. The run resets it.
     pub(super) setbacks: u32,
     /// Bytes of all changes so far.
     pub(super) bytes: u64,
@@ -79,7 +81,16 @@ impl<'a> ChangeWriter<'a> {
 impl Follower {
     pub(super) fn new(bucket: BucketId) -> Follower {
         let (positions, next_hold) = (BTreeMap::new(), Instant::now());
-        Follower { bucket, positions, is_settled: false, next_hold, gaps: 0, setbacks: 0, bytes: 0 }
+        Follower {
+            bucket,
+            positions,
+            is_settled: false,
+            next_hold,
+            failing_since: None,
+            gaps: 0,
+            setbacks: 0,
+            bytes: 0,
+        }
     }
 
     /// Stores changes. Returns whether they include every write that was acknowledged before the call.
@@ -113,7 +124,9 @@ impl Follower {
         };
         let has_lasted = cluster.ask(Request::Release { bucket, hold }).await;
         self.is_settled = is_caught_up? && has_lasted?;
-        self.setbacks += u32::from(!self.is_settled);
+        self.failing_since = self.failing_since.or(Some(began)).filter(|_| !self.is_settled);
+        self.setbacks +=
+            u32::from(self.failing_since.take_if(|since| since.elapsed() > HOLD_PATIENCE).is_some());
         self.next_hold = Instant::now() + began.elapsed().min(troupe_replication::BATCH_HOLD) * REST_FACTOR;
         Ok(self.is_settled)
     }

@@ -202,6 +202,9 @@ pub enum ApiError {
     /// Part of what a DeleteBatch names was deleted.
     #[error("part of the items was deleted, and part not: send it again")]
     PartlyDeleted,
+    /// See [`troupe_replication::RunningBatch::was_cut_off`].
+    #[error("this node was cut off from the others during the batch, which may have been stored")]
+    BatchCutOff,
 }
 
 impl ApiError {
@@ -282,6 +285,7 @@ impl ApiError {
             | E::BodyThread(_)
             | E::TakeUnknown(_)
             | E::PartlyWritten
+            | E::BatchCutOff
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }

@@ -59,6 +59,22 @@ fn batches_over_several_partitions_are_in_a_backup_whole_or_not_at_all() {
 }
 
 #[test]
+fn the_deletion_of_a_long_range_is_in_a_backup_whole_or_not_at_all() {
+    const ITEMS: usize = 30_000;
+    let (cluster, repository) = (Cluster::start(1), Repository::folder());
+    let (client, deleter) = (cluster.client(0), cluster.client(0));
+    fill(&client, "p", 1, ITEMS, 1);
+    thread::scope(|scope| {
+        let deletion = scope.spawn(move || deleter.delete_batch(&json!([{ "partitionKey": "p0" }])));
+        let first = json!({ "partitionKey": "p0", "start": "0", "singleItem": true });
+        while !deletion.is_finished() && !client.list(&first).is_empty() {}
+        repository.run(&cluster.members[0].cli, "create");
+        deletion.join().unwrap().expect(200);
+    });
+    assert_eq!(repository.restored(&cluster, 0, "").len(), 0);
+}
+
+#[test]
 fn a_command_that_is_killed_at_any_moment_damages_nothing_and_can_be_run_again() {
     let (cluster, repository, mut rng) = (Cluster::start(1), Repository::folder(), StdRng::seed_from_u64(1));
     let (client, cli) = (cluster.client(0), &cluster.members[0].cli);

@@ -92,6 +92,9 @@ async fn delete_batch(
         deleted_so_far += deleted;
         push_answer(&mut out, query, deleted);
     }
+    if running.is_some_and(|batch| batch.was_cut_off()) {
+        return Err(ApiError::BatchCutOff);
+    }
     out.push(b']');
     Ok(out)
 }
@@ -131,8 +134,6 @@ async fn delete_range(
         if progress != ReadProgress::More {
             return Ok(deleted);
         }
-        // A long range may take minutes, and would keep every backup waiting.
-        *running = None;
     }
 }
 

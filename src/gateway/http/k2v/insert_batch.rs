@@ -52,7 +52,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         if parts.len() > 1 {
             replicas.check_all(&layout, &parts).await?;
         }
-        let _running = match parts.first() {
+        let running = match parts.first() {
             Some(part) if order.len() > 1 => {
                 Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
             }
@@ -67,6 +67,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
             }
             Some(_) | None => outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?,
         };
+        if running.is_some_and(|batch| batch.was_cut_off()) {
+            return Err(ApiError::BatchCutOff);
+        }
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }
