@@ -35,6 +35,8 @@ struct Needed {
     /// For each run, the lowest numbers of its contents and of its changes. A run in progress adds higher ones.
     runs: BTreeMap<RunId, (u64, u64)>,
     contents: BTreeSet<(RunId, u64)>,
+    /// The backups that remain although they are not newer than the cutoff.
+    old_manifests: BTreeSet<Manifest>,
 }
 
 /// Deletes what no restore to a time within the last `keep` needs. So the newest backup stays, however old it is. It waits
@@ -56,23 +58,23 @@ pub fn prune<'a>(
             let (now, running) = exclude_scans(leases, meter).await?;
             meter.begin("Finding what is needed", 0);
             // One clock that is ahead must not make all backups old.
-            let (mut pruned, old, needed) =
-                mark(repository, now.min(BackupTime::now()).minus(keep), &running).await?;
-            let mut unneeded: Vec<Name> = Vec::new();
+            let cutoff = now.min(BackupTime::now()).minus(keep);
+            let (mut pruned, old, needed) = mark(repository, cutoff, &running).await?;
+            let (mut receipts, mut unneeded) = (Vec::new(), Vec::new());
             let mut objects = stream::iter(runs)
                 .flat_map(|run| repository.objects(&format!("runs/{run}")))
-                .chain(repository.objects("items"));
+                .chain(repository.objects("items"))
+                .chain(repository.objects("receipts"));
             while let Some((name, bytes)) = objects.try_next().await? {
-                if !needed.includes(name, &running) {
+                if !needed.includes(name, cutoff, &running) {
                     pruned.deleted_bytes += bytes;
-                    unneeded.push(name);
+                    if let Name::Receipt(_) = name { receipts.push(name) } else { unneeded.push(name) }
                 }
             }
             check_newest(repository).await?;
-            meter.begin("Deleting objects", (old.len() + unneeded.len()) as u64);
-            for names in
-                old.chunks(DELETIONS_MAX).chain(unneeded.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run)
-            {
+            let steps = [receipts, old, unneeded];
+            meter.begin("Deleting objects", steps.iter().map(|names| names.len() as u64).sum());
+            for names in steps.iter().flat_map(|names| names.chunks(DELETIONS_MAX)).filter(|_| !is_dry_run) {
                 leases.check()?;
                 repository.delete(names).await?;
                 meter.advance(names.len() as u64);
@@ -144,6 +146,7 @@ async fn mark(
             is_kept |= has_whole || buckets.len() > known || needed.runs.contains_key(&manifest.run);
         }
         if is_kept {
+            needed.old_manifests.extend((manifest.time <= cutoff).then_some(manifest));
             if needed.add(repository, manifest).await?.is_some_and(|contents| contents.is_whole) {
                 building.remove(&manifest.run);
             }
@@ -152,7 +155,7 @@ async fn mark(
             old.push(Name::Manifest(manifest));
         }
     }
-    // An interruption must leave no hole in a span, which would look like a loss.
+    // An interruption must leave no hole in a span.
     old.reverse();
     Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
 }
@@ -179,7 +182,7 @@ impl Needed {
         Ok(Some(contents))
     }
 
-    fn includes(&self, name: Name, running: &BTreeSet<RunId>) -> bool {
+    fn includes(&self, name: Name, cutoff: BackupTime, running: &BTreeSet<RunId>) -> bool {
         match name {
             Name::Items(id) => self.items.contains(&id),
             Name::Contents(run, number) | Name::Catalog(run, number) => {
@@ -188,6 +191,7 @@ impl Needed {
             Name::Changes(run, number) => {
                 self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.1)
             }
+            Name::Receipt(manifest) => manifest.time > cutoff || self.old_manifests.contains(&manifest),
             Name::Repository | Name::Manifest(_) => true,
         }
     }

@@ -1,7 +1,7 @@
 //! Reads every object of a repository, and finds the backups that need a damaged or a missing one. It writes nothing.
 
 use crate::error::BackupError;
-use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX};
+use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
 use crate::meter::Meter;
 use crate::repository::Repository;
 use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
@@ -89,6 +89,7 @@ pub fn verify<'a>(
         while let Some(manifest) = manifests.try_next().await? {
             verifier.visit(manifest).await?;
         }
+        verifier.find_lost_manifests().await?;
         let Verifier { mut result, mut faults, .. } = verifier;
         // A prune beside the verification has deleted these.
         faults.retain(|name, fault| fault.fault != MISSING || fault.backups > 0 || *name == Name::Repository);
@@ -100,8 +101,10 @@ pub fn verify<'a>(
 impl Verifier<'_> {
     async fn read_all(&mut self, meter: &Meter) -> Result<(), BackupError> {
         let repository = self.repository;
-        let objects =
-            || stream::iter(["manifests", "runs", "items"]).flat_map(|folder| repository.objects(folder));
+        let objects = || {
+            stream::iter(["manifests", "receipts", "runs", "items"])
+                .flat_map(|folder| repository.objects(folder))
+        };
         meter
             .begin("Reading objects", objects().try_fold(0, |sum, (_, bytes)| ready(Ok(sum + bytes))).await?);
         let read = async |(name, bytes)| Ok((name, bytes, repository.content(name).await.map(drop)));
@@ -113,6 +116,35 @@ impl Verifier<'_> {
             self.result.not_decrypted += u64::from(matches!(outcome, Err(BackupError::NoIdentity)));
             self.result.for_another_key += u64::from(matches!(outcome, Err(BackupError::WrongIdentity)));
             self.note(name, outcome)?;
+        }
+        Ok(())
+    }
+
+    async fn find_lost_manifests(&mut self) -> Result<(), BackupError> {
+        let repository = self.repository;
+        let look = async |(receipt, _)| {
+            let Name::Receipt(manifest) = receipt else { return Ok(None) };
+            // A prune may have deleted both since the listing.
+            let is_lost = !repository.has(Name::Manifest(manifest)).await? && repository.has(receipt).await?;
+            Ok(is_lost.then_some(manifest))
+        };
+        let mut outcomes = repository.objects("receipts").map_ok(look).try_buffer_unordered(LOOKUPS_MAX);
+        while self.faults.len() <= FAULTS_MAX
+            && let Some(lost) = outcomes.try_next().await?
+        {
+            self.faults.extend(lost.map(|manifest| {
+                let (name, time) = (Name::Manifest(manifest), Some(manifest.time));
+                (
+                    name,
+                    ObjectFault {
+                        object: name.to_string(),
+                        fault: MISSING,
+                        backups: 1,
+                        from: time,
+                        to: time,
+                    },
+                )
+            }));
         }
         Ok(())
     }
@@ -156,18 +188,7 @@ impl Verifier<'_> {
     /// Backups are visited from the newest to the oldest.
     async fn visit(&mut self, manifest: Manifest) -> Result<(), BackupError> {
         let Manifest { run, time, .. } = manifest;
-        let later = self.runs.remove(&run);
-        if let Some(VisitedBackup { manifest: later, .. }) = later
-            && let Some(backups @ 1..) = later.position.saturating_sub(1).checked_sub(manifest.position)
-        {
-            let object = format!("manifests/*/*-{run}-{}-*", manifest.position + 1);
-            let (from, to) = (
-                Some(BackupTime(time.0.saturating_add(1))),
-                Some(BackupTime(later.time.0.saturating_sub(1))),
-            );
-            self.result.faults.push(ObjectFault { object, fault: MISSING, backups, from, to });
-        }
-        let visited = match later {
+        let visited = match self.runs.remove(&run) {
             // Its numbers mean nothing. So the next backup shares nothing with it.
             _ if self.faults.contains_key(&Name::Manifest(manifest)) => VisitedBackup {
                 manifest: Manifest { contents: u64::MAX, ..manifest },

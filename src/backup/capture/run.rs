@@ -326,6 +326,7 @@ impl RunState<'_> {
                 // A prune may have overlooked both the lease and the manifest.
                 return repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
             }
+            repository.put(Name::Receipt(manifest), &(), None).await?;
             self.written = Some((manifest, contents, catalog));
         }
         let (uploaded_bytes, encrypted, secrets) =

@@ -6,6 +6,7 @@
 //! runs/RUN/changes-N                                    [(BucketId, Record)], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
 //! manifests/HOUR/TIME-RUN-POSITION-CONTENTS-CHANGES     the time at which the backup began
+//! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
 //! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and catalogs are encrypted.
@@ -28,6 +29,8 @@ pub(crate) enum Name {
     Catalog(RunId, u64),
     Contents(RunId, u64),
     Manifest(Manifest),
+    /// Written after its manifest and deleted before it, so that a lost manifest is noticed. No restore needs it.
+    Receipt(Manifest),
 }
 
 /// The first half of a SHA-256.
@@ -107,13 +110,16 @@ impl Name {
             ["runs", id, "changes", number] => Name::Changes(run(id)?, number.parse().ok()?),
             ["runs", id, "catalog", number] => Name::Catalog(run(id)?, number.parse().ok()?),
             ["runs", id, "contents", number] => Name::Contents(run(id)?, number.parse().ok()?),
-            ["manifests", .., time, id, position, contents, changes] => Name::Manifest(Manifest {
-                time: BackupTime(time.parse().ok()?),
-                run: run(id)?,
-                position: position.parse().ok()?,
-                contents: contents.parse().ok()?,
-                changes: changes.parse().ok()?,
-            }),
+            [folder, .., time, id, position, contents, changes] => {
+                let manifest = Manifest {
+                    time: BackupTime(time.parse().ok()?),
+                    run: run(id)?,
+                    position: position.parse().ok()?,
+                    contents: contents.parse().ok()?,
+                    changes: changes.parse().ok()?,
+                };
+                if folder == "receipts" { Name::Receipt(manifest) } else { Name::Manifest(manifest) }
+            }
             _ => return None,
         };
         (name.to_string() == path).then_some(name)
@@ -128,10 +134,16 @@ impl fmt::Display for Name {
             Name::Changes(run, number) => write!(f, "runs/{run}/changes-{number}"),
             Name::Catalog(run, number) => write!(f, "runs/{run}/catalog-{number}"),
             Name::Contents(run, number) => write!(f, "runs/{run}/contents-{number}"),
-            Name::Manifest(Manifest { time, run, position, contents, changes }) => {
-                write!(f, "manifests/{}/{}-{run}-{position}-{contents}-{changes}", time.hour(), time.0)
-            }
+            Name::Manifest(manifest) => write!(f, "manifests/{manifest}"),
+            Name::Receipt(manifest) => write!(f, "receipts/{manifest}"),
         }
+    }
+}
+
+impl fmt::Display for Manifest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Manifest { time, run, position, contents, changes } = self;
+        write!(f, "{}/{}-{run}-{position}-{contents}-{changes}", time.hour(), time.0)
     }
 }
 

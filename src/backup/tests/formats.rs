@@ -104,9 +104,10 @@ proptest! {
     fn names_and_objects_are_read_as_they_were_written(numbers: [u64; 5], content: Vec<u8>) {
         let [time, run, position, contents, changes] = numbers;
         let (time, run) = (BackupTime(time >> 20), RunId(run));
-        let manifest = Name::Manifest(Manifest { time, run, position, contents, changes });
+        let manifest = Manifest { time, run, position, contents, changes };
+        let (manifest, receipt) = (Name::Manifest(manifest), Name::Receipt(manifest));
         let items = Name::Items(ObjectId::of(&content));
-        for name in [manifest, items, Name::Changes(run, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
+        for name in [manifest, receipt, items, Name::Changes(run, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));
             prop_assert_eq!(&unpack(name, &pack(name, &content, None).unwrap(), None).unwrap(), &content);
         }

@@ -30,7 +30,7 @@ async fn a_backup_reads_only_what_has_changed_and_an_interrupted_one_is_continue
     world.cluster.set(key(5, 20), None);
     world.cluster.set(key(100, 7), Some(Vec::new()));
     world.create().await.unwrap();
-    assert!(world.cluster.items_read.get() < 70 && world.paths().await.len() < objects + 10);
+    assert!(world.cluster.items_read.get() < 70 && world.paths().await.len() < objects + 11);
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
 }
 
@@ -47,8 +47,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
     let (times, paths) = (world.times().await, world.paths().await);
     assert!(times.len() > 2 && paths.iter().any(|path| path.as_ref().contains("changes")));
     for (path, is_damaged) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
-        let is_manifest_of = |at: usize| path.as_ref().contains(&times[at].0.to_string());
-        if !is_damaged && (is_manifest_of(0) || is_manifest_of(times.len() - 1)) {
+        if !is_damaged && path.as_ref().starts_with("receipts") {
             continue;
         }
         let intact = world.store.get(path).await.unwrap().bytes().await.unwrap();
@@ -58,10 +57,7 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
         }
         let found = world.verify().await;
         let [fault] = &found.faults[..] else { panic!("{path}: {found:?}") };
-        assert!(
-            fault.object == path.as_ref() || (!is_damaged && fault.object.starts_with("manifests")),
-            "{path}"
-        );
+        assert_eq!(fault.object, path.as_ref());
         for time in world.times().await {
             let target = Model::new(0);
             if world.restore(&target, Some(time), PartitionFilter::All).await.is_err() {
@@ -72,6 +68,21 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
         world.store.put(path, intact.into()).await.unwrap();
     }
     assert!(world.verify().await.faults.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_that_is_lost_as_a_whole_is_reported_until_it_is_old_enough_to_be_pruned() {
+    let world = filled(2);
+    let lost = world.create().await.unwrap().time;
+    for path in world.paths().await.iter().filter(|path| path.as_ref().starts_with("manifests")) {
+        world.store.delete(path).await.unwrap();
+    }
+    world.create().await.unwrap();
+    for (keep_s, reported) in [(1000, vec![Some(lost)]), (0, vec![])] {
+        world.prune(keep_s).await.unwrap();
+        assert_eq!(world.verify().await.faults.iter().map(|fault| fault.from).collect::<Vec<_>>(), reported);
+    }
+    assert_eq!(world.paths().await.iter().filter(|path| path.as_ref().starts_with("receipts")).count(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -201,12 +212,9 @@ async fn a_prune_keeps_the_last_intact_backup_if_the_newest_lacks_an_object() {
     let old = world.paths().await;
     world.cluster.set(key(1, 1), None);
     world.create().await.unwrap();
-    for path in world
-        .paths()
-        .await
-        .iter()
-        .filter(|path| !old.contains(path) && !path.as_ref().starts_with("manifests"))
-    {
+    for path in world.paths().await.iter().filter(|path| {
+        !old.contains(path) && ["runs", "items"].iter().any(|folder| path.as_ref().starts_with(folder))
+    }) {
         world.store.rename(path, &"aside".into()).await.unwrap();
         assert!(matches!(world.prune(0).await, Err(BackupError::Missing(_))), "{path}");
         world.store.rename(&"aside".into(), path).await.unwrap();

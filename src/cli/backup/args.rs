@@ -47,7 +47,7 @@ pub(in crate::cli) enum BackupCommand {
         #[command(flatten)]
         repository: RepositoryArg,
         /// How far back a restore must reach, such as 35d or 6mo
-        #[arg(long, value_name = "TIME", value_parser = retention)]
+        #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         keep: Duration,
         /// Only show what would be deleted
         #[arg(long)]
