@@ -4,13 +4,13 @@
 #   mkdir -p deploy/secrets
 #   id="GK$(openssl rand -hex 12)" secret="$(openssl rand -hex 32)"
 #   openssl rand -hex 32 > deploy/secrets/rpc_secret
-#   echo "$id:$secret" > deploy/secrets/default_key
+#   openssl rand -hex 32 > deploy/secrets/garage_token
 #   printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "$id" "$secret" > deploy/secrets/garage.env
 #   docker compose -f deploy/docker-compose.garage.yml up --build --wait
 #
 # K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which creates
-# its first layout, bucket and key automatically). Both know the bucket `data` and the key, in the region `garage`. They share
-# names and nothing else: a bucket or key that is later created in one must be created in the other, too.
+# its first layout, bucket and key automatically). Both know the bucket `data` and the key, in the region `garage`. Manage keys,
+# buckets and grants in Garage: Troupe follows within seconds. See docs/how-to/beside-garage.md.
 # Troupe's metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #
 # Keep the files: a restart needs the same ones. They are mounted with the mode that they have here, and the containers' users
@@ -25,10 +25,10 @@ services:
     command: ["server", "--single-node"]
     environment:
       TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
-      TROUPE_DEFAULT_BUCKET: data
-      TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
+      TROUPE_GARAGE__FOLLOW: http://s3:3903
+      TROUPE_GARAGE__ADMIN_TOKEN_FILE: /run/secrets/garage_token
       TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"
-    secrets: [default_key]
+    secrets: [garage_token]
     restart: unless-stopped
     stop_grace_period: 20s
     ports: ["127.0.0.1:3904:3904", "127.0.0.1:3903:3903"]
@@ -49,9 +49,10 @@ services:
     environment:
       GARAGE_DEFAULT_BUCKET: data
       GARAGE_RPC_SECRET_FILE: /run/secrets/rpc_secret
+      GARAGE_ADMIN_TOKEN_FILE: /run/secrets/garage_token
       GARAGE_ALLOW_WORLD_READABLE_SECRETS: "true"
     env_file: ["${TROUPE_SECRETS:-./secrets}/garage.env"]
-    secrets: [rpc_secret]
+    secrets: [rpc_secret, garage_token]
     restart: unless-stopped
     ports: ["127.0.0.1:3900:3900"]
     volumes:
@@ -68,8 +69,8 @@ services:
 secrets:
   rpc_secret:
     file: ${TROUPE_SECRETS:-./secrets}/rpc_secret
-  default_key:
-    file: ${TROUPE_SECRETS:-./secrets}/default_key
+  garage_token:
+    file: ${TROUPE_SECRETS:-./secrets}/garage_token
 
 volumes:
   k2v:

@@ -78,7 +78,7 @@ impl LimitedLogger {
 
     fn admit(&self, record: &Record<'_>) -> bool {
         let (module, level) = (record.module_path_static().unwrap_or_default(), record.level());
-        if level > Level::Info || module.starts_with(AUDIT_MODULES) {
+        if level > Level::Info || module.starts_with(AUDIT_MODULES) || module == troupe_garage::AUDIT_MODULE {
             return true;
         }
         let text = format!("{}{}", record.args(), Fields::of(record).text);

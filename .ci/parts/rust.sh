@@ -43,7 +43,7 @@ tests() {
     local command="cargo test --workspace"
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
     provide libfaketime || skip "the test of wrong clocks" "apt cannot install libfaketime"
-    provide_conda garage || skip "backups to an S3 server" "Garage cannot be installed from conda-forge"
+    provide_conda garage || skip "backups to an S3 server, and importing and following Garage" "Garage cannot be installed from conda-forge"
     PROPTEST_RNG_SEED=1 $command
 }
 

@@ -1,5 +1,6 @@
 //! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
 
+use super::change::import::ImportChange;
 use super::cors::{CorsError, CorsRule};
 use super::entities::Quotas;
 use super::merge::Stamp;
@@ -58,6 +59,13 @@ pub enum Command {
         bucket: Option<(Alias, BucketId)>,
         /// The key's id, secret and display name.
         key: Option<(KeyId, SecretKey, FreeText)>,
+    },
+    /// Makes keys and buckets as another server has them, and raises the import revision by one.
+    Import {
+        /// The revision before the other server was read. An older reading thus never overwrites a newer one.
+        revision: u64,
+        /// The changes, in order.
+        changes: Vec<ImportChange>,
     },
     /// Replaces a bucket's CORS rules.
     SetCorsRules {
@@ -347,6 +355,9 @@ pub enum ControlError {
     /// The key exists with another secret.
     #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
     OtherSecret(KeyId),
+    /// Another import came first, or the import would touch a key or a bucket that is not imported.
+    #[error("keys or buckets have changed since the import was planned: plan it again")]
+    ImportOutdated,
     /// Nothing can be stored before the first layout.
     #[error(
         "there is no layout yet, and nothing can be stored before there is one: give nodes a role with `troupe layout assign`, \

@@ -7,7 +7,7 @@ use super::merge::{Latest, Merge, Stamp};
 use super::names::{Alias, FreeText, KeyId, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::TOKEN_KEYS_MAX;
 
 /// A cluster secret, generated at a node's first start. If several nodes generated one before they met, the oldest
@@ -186,6 +186,15 @@ impl Merge for PermissionState {
         self.write.merge_with(&other.write);
         self.owner.merge_with(&other.owner);
     }
+}
+
+/// The mark of an entity that came from another server: see [`Command::Import`](crate::Command::Import).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Imported {
+    /// A bucket.
+    Bucket(BucketId),
+    /// An access key.
+    Key(KeyId),
 }
 
 /// A bearer token of the admin API. Only a hash of its secret is kept.

@@ -53,11 +53,12 @@ mod tests;
 mod trusted;
 
 pub use actor::{Control, OnCluster};
+pub use change::import::ImportChange;
 pub use command::{Command, ControlError};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{
-    AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, ItemPermission, KeyState,
+    AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, Imported, ItemPermission, KeyState,
     PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};

@@ -21,6 +21,8 @@
 //! 12                                 the number u64 of the layout version whose storage nodes vote
 //! 13 ‖ number u64 BE                 LayoutSignature
 //! 14                                 Latest<Option<u64>>: the layout version that the nodes withdrew by themselves
+//! 15 ‖ 01 ‖ postcard of Imported     empty: marks a key or a bucket as imported
+//! 16                                 the import revision u64
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
@@ -85,9 +87,11 @@ const PROVISIONED: u8 = 17;
 const ELECTORATE: u8 = 18;
 const LAYOUT_SIGNATURE: u8 = 19;
 const WITHDRAWN: u8 = 20;
+const IMPORTED: u8 = 21;
+const IMPORT_REVISION: u8 = 22;
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = WITHDRAWN;
+const KIND_MAX: u8 = IMPORT_REVISION;
 
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
@@ -157,6 +161,8 @@ impl ControlState {
         keys.extend(self.skipped.keys().map(|node| key(SKIPPED, &[&node.0])));
         keys.extend(self.withdrawn.iter().map(|_| key(WITHDRAWN, &[])));
         keys.extend(self.provisioned.iter().map(|what| key(PROVISIONED, &[what.as_bytes()])));
+        keys.extend(self.imported.iter().map(|mark| key(IMPORTED, &[&value(mark)])));
+        keys.extend((self.import_revision > 0).then(|| key(IMPORT_REVISION, &[])));
         keys.extend((self.electorate > 0).then(|| key(ELECTORATE, &[])));
         keys
     }
@@ -195,6 +201,8 @@ impl ControlState {
             SKIPPED => self.skipped.get(&NodeId(fixed(id)?)).map(value),
             WITHDRAWN => self.withdrawn.as_ref().map(value),
             PROVISIONED => self.provisioned.contains(std::str::from_utf8(id).ok()?).then(|| value(&())),
+            IMPORTED => self.imported.contains(&read(id.strip_prefix(&[FORMAT])?)?).then(|| value(&())),
+            IMPORT_REVISION => (self.import_revision > 0).then(|| value(&self.import_revision)),
             ELECTORATE => (self.electorate > 0).then(|| value(&self.electorate)),
             _ => None,
         }
@@ -273,6 +281,8 @@ impl ControlState {
                 read::<()>(body)?;
                 self.provisioned.insert(what.to_owned());
             }
+            IMPORTED if body.is_empty() => _ = self.imported.insert(read(id.strip_prefix(&[FORMAT])?)?),
+            IMPORT_REVISION if id.is_empty() => self.import_revision = read(body)?,
             ELECTORATE if id.is_empty() => self.electorate = read(body)?,
             _ => return None,
         }

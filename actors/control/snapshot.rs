@@ -3,7 +3,7 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
 use super::cors::CorsRule;
-use super::entities::{BucketNames, Quotas};
+use super::entities::{BucketNames, Imported, Quotas};
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::state::ControlState;
@@ -195,6 +195,14 @@ pub struct ControlSnapshot {
     pub trusted: Trusted,
     /// See [`DeletedBucket::can_return`].
     pub deleted_buckets: Vec<DeletedBucket>,
+    /// The ids of all buckets, including deleted ones. None is used again.
+    pub bucket_ids: BTreeSet<BucketId>,
+    /// The ids of deleted keys. None is used again.
+    pub deleted_keys: BTreeSet<KeyId>,
+    /// The keys and buckets that imports may change, including deleted ones.
+    pub imported: BTreeSet<Imported>,
+    /// See [`Command::Import`](crate::Command::Import).
+    pub import_revision: u64,
     buckets: HashMap<BucketId, Bucket>,
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
@@ -298,6 +306,14 @@ impl ControlSnapshot {
             electorate: state.electorate,
             trusted,
             deleted_buckets: state.deleted_buckets().collect(),
+            bucket_ids: state.buckets.keys().copied().collect(),
+            deleted_keys: state
+                .keys
+                .iter()
+                .filter_map(|(id, key)| key.live().is_none().then_some(*id))
+                .collect(),
+            imported: state.imported.clone(),
+            import_revision: state.import_revision,
             buckets: live_buckets(state),
             keys: live_keys(state),
             admin_tokens: live_admin_tokens(state),

@@ -1,4 +1,6 @@
-use super::entities::{AdminTokenState, BucketState, Closing, KeyState, PermissionState, Quotas, Secrets};
+use super::entities::{
+    AdminTokenState, BucketState, Closing, Imported, KeyState, PermissionState, Quotas, Secrets,
+};
 use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
@@ -51,6 +53,10 @@ pub struct ControlState {
     pub withdrawn: Option<Latest<Option<u64>>>,
     /// What has been provisioned and is never provisioned again: see [`Command::Provision`](super::Command::Provision).
     pub provisioned: BTreeSet<String>,
+    /// The keys and buckets that imports may change.
+    pub imported: BTreeSet<Imported>,
+    /// The number of imports so far.
+    pub import_revision: u64,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
     pub electorate: u64,
 }
@@ -104,6 +110,8 @@ impl Merge for ControlState {
         self.skipped.merge_with(&other.skipped);
         self.withdrawn.merge_with(&other.withdrawn);
         self.provisioned.extend(other.provisioned.iter().cloned());
+        self.imported.extend(&other.imported);
+        self.import_revision = self.import_revision.max(other.import_revision);
         self.electorate = self.electorate.max(other.electorate);
     }
 }
@@ -165,6 +173,12 @@ impl ControlState {
             skipped: gained(&self.skipped, &other.skipped),
             withdrawn: withdrawn.filter(|merged| Some(merged) != self.withdrawn.as_ref()),
             provisioned: other.provisioned.difference(&self.provisioned).cloned().collect(),
+            imported: other.imported.difference(&self.imported).copied().collect(),
+            import_revision: if other.import_revision > self.import_revision {
+                other.import_revision
+            } else {
+                0
+            },
             electorate: if other.electorate > self.electorate { other.electorate } else { 0 },
         }
     }

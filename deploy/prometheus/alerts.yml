@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: "{{ $labels.finding }}: troupe alarms says what to do"
       - alert: TroupeWarning
-        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late"}) > 0
+        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -46,6 +46,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The continuous backup is behind
+      - alert: TroupeGarageLate
+        expr: max(troupe_findings{finding="garage_late"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Keys that were revoked in Garage may still work
       - alert: TroupeCertificateExpires
         expr: troupe_findings{finding="certificate_expires"} > 0
         for: 5m

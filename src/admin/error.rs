@@ -185,6 +185,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::Assignment(_) => (StatusCode::BAD_REQUEST, "InvalidRequest"),
         ControlError::TokenRevoked | ControlError::StrongerToken => (StatusCode::FORBIDDEN, "AccessDenied"),
         ControlError::NotClosed(_) => (StatusCode::CONFLICT, "BucketNotClosed"),
+        ControlError::ImportOutdated => (StatusCode::CONFLICT, "ImportOutdated"),
         ControlError::OtherSecret(_) => (StatusCode::CONFLICT, "KeyAlreadyExists"),
         ControlError::NoMajority { .. }
         | ControlError::NoLayout

@@ -18,6 +18,8 @@ use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_config::duration::duration;
 use troupe_control::{ControlSnapshot, Readiness};
+use troupe_garage::FollowerStatus;
+use troupe_garage::limits::AGE_ALARM;
 use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Duplicate, Goodbye};
 
@@ -210,6 +212,15 @@ pub(crate) enum Finding {
          which one ships. The first backup of a large store takes a while", duration(*.0)
     )]
     BackupLate(u64),
+    /// The last round of following Garage could not read or import something. Holds the reason.
+    #[error("Garage is not followed fully: {0}")]
+    GarageFailed(String),
+    /// The follower of Garage is behind. Holds the seconds.
+    #[error(
+        "keys and buckets were last compared with Garage's {} ago, so a key that was revoked there may still work here: \
+         check Garage, and `troupe garage follow` if you run it", duration(*.0)
+    )]
+    GarageLate(u64),
     /// Clients refuse the certificate of a port.
     #[error(
         "the certificate in `{port}.tls_cert_file` expired at {}, and clients refuse it: renew it and send the node SIGHUP",
@@ -265,7 +276,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 28] = [
+const KINDS: [(&str, Severity); 30] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -294,6 +305,8 @@ const KINDS: [(&str, Severity); 28] = [
     ("layout_withdrawn", Severity::Warning),
     ("backup_failed", Severity::Warning),
     ("backup_late", Severity::Warning),
+    ("garage_failed", Severity::Warning),
+    ("garage_late", Severity::Warning),
 ];
 
 impl Finding {
@@ -328,6 +341,8 @@ impl Finding {
             Finding::LayoutWithdrawn { .. } => 25,
             Finding::BackupFailed(_) => 26,
             Finding::BackupLate(_) => 27,
+            Finding::GarageFailed(_) => 28,
+            Finding::GarageLate(_) => 29,
         }]
     }
 
@@ -344,6 +359,8 @@ impl Finding {
             Finding::SnapshotFailed(_) => Finding::SnapshotFailed(String::new()),
             Finding::BackupFailed(_) => Finding::BackupFailed(String::new()),
             Finding::BackupLate(_) => Finding::BackupLate(0),
+            Finding::GarageFailed(_) => Finding::GarageFailed(String::new()),
+            Finding::GarageLate(_) => Finding::GarageLate(0),
             other => other,
         }
     }
@@ -410,11 +427,12 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     }));
     findings.extend(admin.view.clock_start_gap_ms().map(|ms| Finding::ClockUnconfirmed(ms / 1000)));
     let snapshot = admin.control.snapshot();
-    if let Some(backup) = admin
-        .view
-        .backup()
-        .filter(|_| snapshot.layout.is_assigned() && !snapshot.lacks_role(admin.identity.node))
-    {
+    let has_role = snapshot.layout.is_assigned() && !snapshot.lacks_role(admin.identity.node);
+    if let Some(FollowerStatus { age, problem }) = admin.garage.follower().filter(|_| has_role) {
+        findings.extend((age > AGE_ALARM).then_some(Finding::GarageLate(age.as_secs())));
+        findings.extend(problem.map(Finding::GarageFailed));
+    }
+    if let Some(backup) = admin.view.backup().filter(|_| has_role) {
         findings.extend(backup.is_late().then(|| Finding::BackupLate(backup.age().as_secs())));
         findings.extend(backup.failure.map(Finding::BackupFailed));
     }

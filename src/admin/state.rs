@@ -8,12 +8,15 @@ use actix_web::http::header::HeaderMap;
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_control::Control;
+use troupe_garage::GarageService;
 
 /// The state of the admin API for one listener.
 #[derive(Clone)]
 pub struct Admin {
     /// The control plane.
     pub control: Control,
+    /// Imports from Garage.
+    pub garage: GarageService,
     /// The state of the running node.
     pub view: Arc<dyn NodeView>,
     /// The node's id, address and fixed settings.

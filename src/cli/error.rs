@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use troupe_backup::BackupError;
 use troupe_config::{ConfigError, SecretFileError};
 use troupe_control::NameError;
+use troupe_garage::GarageError;
 use troupe_node::NodeError;
 use troupe_node::identity::IdentityError;
 use troupe_transport::PeerAddr;
@@ -19,6 +20,12 @@ pub(super) enum CliError {
     Backup(#[from] BackupError),
     #[error("{0}")]
     BadBackups(&'static str),
+    #[error(transparent)]
+    Garage(#[from] GarageError),
+    #[error("--garage-token-file: {0}")]
+    GarageTokenFile(#[source] troupe_config::SecretFileError),
+    #[error("Troupe refuses a part of what Garage has: follow the advice above, and repeat the import")]
+    NotAllImported,
     #[error(
         "{count} buckets called `{name}` were deleted within the last day: `troupe bucket undelete` lists the ids, and \
          `troupe backup restore` reaches further back"
@@ -124,6 +131,8 @@ impl CliError {
             | CliError::Payload(_)
             | CliError::NoBody { .. }
             | CliError::KeyPair
+            | CliError::Garage(GarageError::Setting(_))
+            | CliError::GarageTokenFile(_)
             | CliError::LostDataOnAll
             | CliError::KeyFile { .. }
             | CliError::NoPermission(_)
@@ -137,6 +146,8 @@ impl CliError {
             | CliError::Backup(_)
             | CliError::WhichDeleted { .. }
             | CliError::BadBackups(_)
+            | CliError::Garage(_)
+            | CliError::NotAllImported
             | CliError::Identity(_)
             | CliError::Provision(_)
             | CliError::Client(_)

@@ -20,6 +20,7 @@ mod each_node;
 mod error;
 mod expiration;
 mod expired;
+mod garage;
 mod healthcheck;
 mod json_api;
 mod key;
@@ -102,6 +103,9 @@ enum Command {
     /// Back up the cluster to a folder or an S3 store, and restore from there
     #[command(subcommand)]
     Backup(backup::BackupCommand),
+    /// Move in from a Garage, or follow its keys and buckets
+    #[command(subcommand)]
+    Garage(garage::GarageCommand),
     /// Take snapshots, or create a new cluster from one
     #[command(subcommand)]
     Meta(meta::MetaCommand),
@@ -210,6 +214,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
         Command::Meta(meta::MetaCommand::NewCluster { yes }) => meta::new_cluster(&load()?, yes).await,
         Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
+        Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
         Command::Repair(args) => repair::run(&client()?, &args).await,
         Command::Layout(command) => layout::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,

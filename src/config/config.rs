@@ -33,6 +33,8 @@ pub struct Config {
     pub snapshots: SnapshotConfig,
     /// The continuous backup, if a repository is set.
     pub backup: Option<BackupConfig>,
+    /// The Garage that this node follows, if any.
+    pub garage: Option<GarageConfig>,
     /// The limits on requests.
     pub requests: RequestConfig,
     /// HTTP threads; by default one per core.
@@ -139,6 +141,15 @@ pub struct SnapshotConfig {
     pub interval: Option<Duration>,
 }
 
+/// A Garage whose keys and buckets are followed. The node parses the URL when it starts.
+#[derive(Clone, Debug)]
+pub struct GarageConfig {
+    /// Its admin API.
+    pub url: String,
+    /// A token for that API.
+    pub token: Secret,
+}
+
 /// The settings of the continuous backup. The node parses the repository and the recipient when it starts.
 #[derive(Clone, Debug)]
 pub struct BackupConfig {
@@ -220,6 +231,7 @@ impl Config {
             },
             snapshots: SnapshotConfig::default(),
             backup: None,
+            garage: None,
             requests: RequestConfig {
                 value_bytes_max: limits::VALUE_BYTES_MAX_DEFAULT,
                 body_bytes_max: limits::BODY_BYTES_MAX_DEFAULT,

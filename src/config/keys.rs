@@ -78,6 +78,9 @@ pub(super) const KEYS: &[ConfigKey] = &[
     supported("backup.recipient"),
     supported("backup.plain_secrets"),
     supported("backup.interval"),
+    supported("garage.follow"),
+    supported("garage.admin_token"),
+    supported("garage.admin_token_file"),
     supported("troupe.bootstrap_expect"),
     supported("troupe.zone"),
     supported("troupe.capacity"),
@@ -153,7 +156,8 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
         let by_name = strsim::damerau_levenshtein(&last(path), &last(candidate)) + 1;
         by_path.min(by_name)
     };
-    let sections = IGNORED_SECTIONS.into_iter().chain(["s3_api", "k2v_api", "admin", "backup", OWN_SECTION]);
+    let sections =
+        IGNORED_SECTIONS.into_iter().chain(["s3_api", "k2v_api", "admin", "backup", "garage", OWN_SECTION]);
     let known = KEYS.iter().map(|key| key.path).chain(sections);
     let (distance, candidate) = known.map(|known| (closeness(known), known)).min()?;
     (distance <= 2.max(path.len() / 4)).then_some(candidate)

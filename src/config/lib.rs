@@ -26,8 +26,8 @@ mod tests;
 
 pub use clean::{cleaned, variable};
 pub use config::{
-    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, K2vConfig,
-    MAP_SIZE_BYTES_DEFAULT, RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
+    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, GarageConfig,
+    K2vConfig, MAP_SIZE_BYTES_DEFAULT, RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 pub use error::{ConfigError, Origin};
 pub use listen::{ListenAddr, NotAListenAddr};

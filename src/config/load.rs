@@ -1,15 +1,17 @@
 //! Builds a [`Config`] from the parsed shape: applies defaults, converts old spellings and checks for conflicts.
 
 use super::config::{
-    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, K2vConfig, RequestConfig,
-    RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
+    AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, GarageConfig, K2vConfig,
+    RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 use super::error::ConfigError;
 use super::keys;
 use super::listen::ListenAddr;
 use super::secret::{Secret, open_config_notice, read_secret_file};
 use super::settings::Settings;
-use super::shape::{AdminApi, BackupSection, Count, Engine, Limit, Shape, Text, TroupeSection};
+use super::shape::{
+    AdminApi, BackupSection, Count, Engine, GarageSection, Limit, Shape, Text, TroupeSection,
+};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -133,6 +135,9 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
         metrics_token: metrics_token.map(|(_, secret)| secret),
         metrics_require_token: shape.admin.metrics_require_token.0,
     };
+    let GarageSection { follow, admin_token, admin_token_file } = shape.garage;
+    let garage_token =
+        secret("garage.admin_token", admin_token, "garage.admin_token_file", admin_token_file)?;
     let own = shape.troupe;
     Ok(Config {
         metadata_dir: default.metadata_dir,
@@ -157,6 +162,7 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
             interval: shape.metadata_auto_snapshot_interval.map(|interval| interval.0),
         },
         backup: backup(settings, shape.backup, &mut notices)?,
+        garage: garage(settings, follow, garage_token.map(|(_, token)| token), &mut notices)?,
         http_workers: own.http_workers.map(|count| count.0),
         connections_max: own.connections_max.map(|count| count.0),
         shard_workers: own.shard_workers.map(|count| count.0),
@@ -196,6 +202,25 @@ fn backup(
         has_plain_secrets: plain_secrets.0,
         interval,
     }))
+}
+
+fn garage(
+    settings: &Settings,
+    url: Option<Text>,
+    token: Option<Secret>,
+    notices: &mut Vec<String>,
+) -> Result<Option<GarageConfig>, ConfigError> {
+    match (url, token) {
+        (Some(Text(url)), Some(token)) => Ok(Some(GarageConfig { url, token })),
+        (Some(_), None) => {
+            Err(settings.refuse("garage.follow", "set together with `garage.admin_token` or its file"))
+        }
+        (None, token) => {
+            let notice = "this node does not follow Garage, because `garage.follow` is not set";
+            notices.extend(token.map(|_| notice.to_owned()));
+            Ok(None)
+        }
+    }
 }
 
 /// The reminder that a rotation of `rpc_secret` is not finished.

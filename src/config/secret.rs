@@ -79,8 +79,8 @@ pub(super) fn read_secret_file(
 }
 
 /// The keys that hold a secret inline.
-const INLINE_SECRETS: [&str; 4] =
-    ["rpc_secret", "rpc_secret_previous", "admin.admin_token", "admin.metrics_token"];
+const INLINE_SECRETS: [&str; 5] =
+    ["rpc_secret", "rpc_secret_previous", "admin.admin_token", "admin.metrics_token", "garage.admin_token"];
 
 /// A warning if a configuration file with this `mode` holds secrets that all users can read. Group access is allowed,
 /// because orchestrators and packages assign the file to the service's group.

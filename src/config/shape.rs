@@ -41,6 +41,8 @@ pub(super) struct Shape {
     #[serde(default)]
     pub(super) backup: BackupSection,
     #[serde(default)]
+    pub(super) garage: GarageSection,
+    #[serde(default)]
     pub(super) troupe: TroupeSection,
 }
 
@@ -51,6 +53,13 @@ pub(super) struct BackupSection {
     pub(super) recipient: Option<Text>,
     pub(super) plain_secrets: Flag,
     pub(super) interval: Option<Interval>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct GarageSection {
+    pub(super) follow: Option<Text>,
+    pub(super) admin_token: Option<Secret>,
+    pub(super) admin_token_file: Option<Text>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -19,6 +19,7 @@ use troupe_admin::{
 use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
+use troupe_garage::GarageService;
 use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
 use troupe_gateway::watchdog::Beats;
@@ -51,6 +52,7 @@ pub(super) struct AdminParts {
     pub(super) node: NodeId,
     pub(super) rpc_addr: SocketAddr,
     pub(super) control: Control,
+    pub(super) garage: GarageService,
     pub(super) view: Arc<dyn NodeView>,
     /// For the console.
     pub(super) replicas: Replicas,
@@ -161,7 +163,7 @@ fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
 }
 
 fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
-    let AdminParts { node, rpc_addr, control, view, .. } = parts;
+    let AdminParts { node, rpc_addr, control, garage, view, .. } = parts;
     let identity = NodeIdentity {
         node,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
@@ -173,5 +175,5 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
-    Ok(Admin { control, view, identity, tokens, access: ListenerAuth::Socket, console: None })
+    Ok(Admin { control, garage, view, identity, tokens, access: ListenerAuth::Socket, console: None })
 }

@@ -136,6 +136,13 @@ impl NodeView for StoreView {
             gauge("store_used_bytes", "Bytes of the store that are in use.", tree.used_bytes as f64);
             gauge("store_map_bytes", "The maximum size of the store: lmdb_map_size.", tree.map_bytes as f64);
         }
+        if let Some(follower) = self.upkeep.garage.follower() {
+            gauge(
+                "garage_age_seconds",
+                "The time since all keys and buckets were compared with Garage's.",
+                follower.age.as_secs_f64(),
+            );
+        }
         if let Some(backup) = self.backup() {
             gauge("backup_age_seconds", "The age of the newest backup.", backup.age().as_secs_f64());
             let is_shipping = backup.shipper == Some(self.prober.node);

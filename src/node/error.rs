@@ -41,6 +41,9 @@ pub enum NodeError {
     /// A setting of the continuous backup is invalid.
     #[error("`backup.{0}` is invalid: {1}")]
     BackupSetting(&'static str, #[source] troupe_backup::BackupError),
+    /// A setting for following Garage is invalid.
+    #[error("the section `[garage]` is invalid: {0}")]
+    GarageSetting(#[source] troupe_garage::GarageError),
     /// The node's key cannot be read or created.
     #[error(transparent)]
     Identity(#[from] IdentityError),

@@ -17,6 +17,7 @@ mod disk_reads;
 mod entropy;
 mod error;
 mod first_layout;
+mod garage;
 pub mod identity;
 mod index;
 mod integrity;
@@ -59,7 +60,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
-use stop_signals::StopSignals;
 use threads::ThreadCounts;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -89,6 +89,7 @@ use view::StoreView;
 pub use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
+pub use stop_signals::StopSignals;
 
 /// A running node.
 pub struct Node {
@@ -149,6 +150,7 @@ impl Node {
         let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let (certificates, backup) = (Certificates::read(config)?, BackupSettings::read(config)?);
+        let garage = garage::read(config)?;
         let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
         std::fs::create_dir_all(dir)
@@ -183,7 +185,7 @@ impl Node {
 
         let (stop, metrics) = (Stop::default(), Arc::new(CallMetrics::default()));
         let (store, peering) = (lane.store.clone(), rpc.peering());
-        let upkeep = Upkeep::start(config, backup, id, &engine, &lane, &stop)?;
+        let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
         let (is_open, backup_stop) = (Arc::new(AtomicBool::new(false)), upkeep.backup_stop.clone());
         let prober = Prober {
             node: id,
@@ -224,6 +226,7 @@ impl Node {
         let parts = AdminParts {
             node: id,
             rpc_addr: rpc.addr,
+            garage: view.upkeep.garage.clone(),
             control: control.clone(),
             view,
             replicas: replicas.clone(),
@@ -389,7 +392,9 @@ impl Node {
 /// Workers beyond the first of each kind.
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
-    http + shards - 2 + config.backup.as_ref().map_or(0, |_| backup::WORKERS_OF_DESCRIPTORS)
+    http + shards - 2
+        + config.backup.as_ref().map_or(0, |_| backup::WORKERS_OF_DESCRIPTORS)
+        + config.garage.as_ref().map_or(0, |_| garage::WORKERS_OF_DESCRIPTORS)
 }
 
 impl EngineThreads {

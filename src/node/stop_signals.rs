@@ -4,19 +4,21 @@ use super::NodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The handlers are installed at startup, so that no signal kills the node before it has closed its store.
-pub(super) struct StopSignals {
+pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    pub(super) fn listen() -> Result<StopSignals, NodeError> {
+    /// Installs the handlers.
+    pub fn listen() -> Result<StopSignals, NodeError> {
         let listen = |kind| signal(kind).map_err(NodeError::Signals);
         let (terminate, interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
         Ok(StopSignals { terminate, interrupt })
     }
 
-    pub(super) async fn wait(&mut self) -> &'static str {
+    /// Returns the name of the next signal.
+    pub async fn wait(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

@@ -1,4 +1,4 @@
-//! Maintenance of a running node's store: backups, snapshots and repairs.
+//! Maintenance of a running node's store: backups, snapshots, repairs, and following a Garage.
 
 use super::NodeError;
 use super::backup::BackupSettings;
@@ -12,6 +12,7 @@ use troupe_backup::{BackupService, BackupStatus};
 use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
 use troupe_config::Config;
+use troupe_garage::{GarageAdmin, GarageService};
 
 /// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {
@@ -20,6 +21,7 @@ pub(super) struct Upkeep {
     pub(super) backup: Option<Progress<BackupStatus>>,
     /// Ends it. That comes later than the rest, because other nodes take over only when this one has left.
     pub(super) backup_stop: Stop,
+    pub(super) garage: GarageService,
     pub(super) snapshots: Snapshots,
     pub(super) repairs: Repairs,
 }
@@ -29,6 +31,7 @@ impl Upkeep {
     pub(super) fn start(
         config: &Config,
         backup: Option<BackupSettings>,
+        followed: Option<GarageAdmin>,
         node: NodeId,
         engine: &Engine,
         lane: &Lane,
@@ -39,6 +42,10 @@ impl Upkeep {
         let backup_stop = Stop::default();
         let backup =
             backup.map(|backup| backup.start(backup_service.clone(), backup_stop.clone())).transpose()?;
+        let garage = GarageService::new(control.clone());
+        if let Some(followed) = followed {
+            super::garage::follow(followed, garage.clone(), stop.clone())?;
+        }
         let (dir, store) = (&config.metadata_dir, &lane.store);
         let snapshots = Snapshots::new(&config.snapshots, dir, store.clone(), stop.clone());
         if let Some(interval) = config.snapshots.interval {
@@ -55,6 +62,6 @@ impl Upkeep {
             stop: stop.clone(),
         });
         damaged_rows::keep_replacing(store.clone(), repairs.clone());
-        Ok(Upkeep { backup_service, backup, backup_stop, snapshots, repairs })
+        Ok(Upkeep { backup_service, backup, backup_stop, garage, snapshots, repairs })
     }
 }

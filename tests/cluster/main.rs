@@ -18,6 +18,7 @@ mod duplicates;
 mod expiry;
 mod faults;
 mod findings;
+mod garage;
 mod growth;
 mod guide;
 mod hand_over;

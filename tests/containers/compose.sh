@@ -52,6 +52,7 @@ has_metrics() { # PORT
 key=GK$(printf '7%.0s' {1..24}):$(printf '8%.0s' {1..64})
 
 printf '6%.0s' {1..64} >"$scratch/rpc_secret"
+printf '5%.0s' {1..64} >"$scratch/garage_token"
 echo "$key" >"$scratch/default_key"
 printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "${key%%:*}" "${key##*:}" >"$scratch/garage.env"
 chmod 644 "$scratch"/*
@@ -63,8 +64,8 @@ beside_garage() {
     file=deploy/docker-compose.garage.yml
     compose config >"$scratch/parsed" || fail "$file is not a compose file"
     local wanted
-    for wanted in "TROUPE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_ACCESS_KEY: ${key%%:*}" \
-        "GARAGE_DEFAULT_SECRET_KEY: '\?${key##*:}'\?" "TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key"; do
+    for wanted in "TROUPE_GARAGE__FOLLOW: http://s3:3903" "GARAGE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_ACCESS_KEY: ${key%%:*}" \
+        "GARAGE_DEFAULT_SECRET_KEY: '\?${key##*:}'\?" {TROUPE_GARAGE_,GARAGE}"_ADMIN_TOKEN_FILE: /run/secrets/garage_token"; do
         grep -q "$wanted" "$scratch/parsed" || fail "$file does not say '$wanted': $(cat "$scratch/parsed")"
     done
     file=

@@ -39,6 +39,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: The continuous backup is behind}
+  - name: Garage is not followed
+    interval: 1m
+    input_series:
+      - {series: 'troupe_findings{instance="a",finding="garage_late",severity="warning"}', values: 1x22}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
+      - eval_time: 2m
+        alertname: TroupeGarageLate
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: Keys that were revoked in Garage may still work}
   - name: a disk hangs
     interval: 1m
     input_series:

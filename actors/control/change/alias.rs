@@ -116,7 +116,7 @@ impl ControlState {
     }
 
     /// The existing bucket that has this local alias of `key`.
-    fn local_target(&self, key: KeyId, alias: &Alias) -> Option<BucketId> {
+    pub(super) fn local_target(&self, key: KeyId, alias: &Alias) -> Option<BucketId> {
         let target = self.local_aliases.get(&(key, alias.clone())).and_then(|target| *target.get());
         target.filter(|id| self.live_bucket(*id).is_ok())
     }

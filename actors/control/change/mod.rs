@@ -4,6 +4,7 @@ mod access_key;
 mod admin_token;
 mod alias;
 mod bucket;
+pub(super) mod import;
 pub(super) mod layout;
 mod provision;
 
@@ -34,6 +35,7 @@ pub(super) fn delta_of(
         Command::CloseBucket { id } => bucket::close(state, stamp, id),
         Command::ReopenBucket { id, closed } => bucket::reopen(state, stamp, id, closed),
         Command::Provision { bucket, key } => provision::provision(state, stamp, bucket, key),
+        Command::Import { revision, changes } => import::import(state, stamp, revision, changes),
         Command::SetCorsRules { id, rules } => bucket::set_cors_rules(state, stamp, id, rules),
         Command::SetQuotas { id, quotas } => bucket::set_quotas(state, stamp, id, quotas),
         Command::AddGlobalAlias { id, alias } => alias::add_global(state, stamp, id, alias),

@@ -188,6 +188,12 @@ fn what_was_provisioned_and_who_votes() {
 }
 
 #[test]
+fn what_was_imported() {
+    check(with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))), "15 01 00 B", "01");
+    check(with(|d| d.import_revision = 300), "16", "01 ac02");
+}
+
+#[test]
 fn what_a_node_keeps_for_itself() {
     let position = DecreePosition { cluster: Some(troupe_base::ids::ClusterId([0xcc; 32])), decided: 258 };
     let row = position_row(position);

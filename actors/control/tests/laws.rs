@@ -192,7 +192,10 @@ fn state() -> impl Strategy<Value = ControlState> {
         proptest::collection::btree_set("key [a-c]", 0..3),
         0..4_u64,
     );
-    (names, layout, progress()).prop_map(|(names, layout, progress)| {
+    let mark =
+        prop_oneof![key_id().prop_map(crate::Imported::Key), bucket_id().prop_map(crate::Imported::Bucket)];
+    let imports = (proptest::collection::btree_set(mark, 0..3), 0..3_u64);
+    (names, layout, progress(), imports).prop_map(|(names, layout, progress, imports)| {
         let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) = names;
         let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
         ControlState {
@@ -214,6 +217,8 @@ fn state() -> impl Strategy<Value = ControlState> {
             skipped: progress.skipped,
             withdrawn: progress.withdrawn,
             provisioned,
+            imported: imports.0,
+            import_revision: imports.1,
             electorate,
         }
     })

@@ -6,6 +6,7 @@ mod bucket;
 mod cluster;
 mod console;
 mod down_nodes;
+mod garage;
 mod k2v;
 mod key;
 mod layout;
@@ -61,6 +62,7 @@ fn endpoints() -> Vec<Endpoint> {
         bucket::endpoints,
         cluster::endpoints,
         console::endpoints,
+        garage::endpoints,
         k2v::endpoints,
         key::endpoints,
         layout::endpoints,

@@ -316,7 +316,11 @@ impl Api {
             region: "garage".to_owned(),
             configured: LayoutParameters::replicated(1),
         };
-        Api { admin: Admin { control, view: view.clone(), identity, tokens, access, console: None }, view }
+        let garage = troupe_garage::GarageService::new(control.clone());
+        Api {
+            admin: Admin { control, garage, view: view.clone(), identity, tokens, access, console: None },
+            view,
+        }
     }
 
     pub(super) async fn on_socket() -> Api {

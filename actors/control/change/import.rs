@@ -1,0 +1,116 @@
+//! Keys and buckets that another server manages. An import changes only those that are marked as imported.
+
+use super::{access_key, bucket};
+use crate::command::ControlError;
+use crate::cors::CorsRule;
+use crate::entities::Imported;
+use crate::merge::{Latest, Merge, Stamp};
+use crate::names::{Alias, FreeText, KeyId, SecretKey};
+use crate::snapshot::Permissions;
+use crate::state::ControlState;
+use troupe_base::ids::BucketId;
+
+/// A part of a [`Command::Import`](crate::Command::Import). None deletes a key or a bucket, so a later one can undo it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ImportChange {
+    /// Creates or updates a key, and marks it. A key that exists must have this secret.
+    Key {
+        /// The key's public id.
+        id: KeyId,
+        /// The key's secret.
+        secret: SecretKey,
+        /// The display name.
+        name: FreeText,
+        /// The expiration time, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+        /// Whether it may create buckets.
+        may_create_buckets: bool,
+    },
+    /// Sets the expiration time of a key, in milliseconds since 1970.
+    Expire(KeyId, u64),
+    /// Creates a bucket unless it exists, and marks it.
+    Bucket(BucketId),
+    /// Replaces the CORS rules of a bucket.
+    Cors(BucketId, Vec<CorsRule>),
+    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its last name.
+    Alias(Option<KeyId>, Alias, Option<BucketId>),
+    /// Like [`Command::Allow`](crate::Command::Allow).
+    Allow(KeyId, BucketId, Permissions),
+    /// Like [`Command::Deny`](crate::Command::Deny).
+    Deny(KeyId, BucketId, Permissions),
+}
+
+pub(super) fn import(
+    state: &ControlState,
+    stamp: Stamp,
+    revision: u64,
+    changes: Vec<ImportChange>,
+) -> Result<ControlState, ControlError> {
+    if revision != state.import_revision {
+        return Err(ControlError::ImportOutdated);
+    }
+    let mut delta = ControlState { import_revision: revision.saturating_add(1), ..ControlState::default() };
+    let mut state = state.clone();
+    for change in changes {
+        if !touched(&state, &change).iter().all(|entity| state.imported.contains(entity)) {
+            return Err(ControlError::ImportOutdated);
+        }
+        let step = delta_of(&state, stamp, change)?;
+        state.merge_with(&step);
+        delta.merge_with(&step);
+    }
+    Ok(delta)
+}
+
+/// The entities that must be marked before the change.
+fn touched(state: &ControlState, change: &ImportChange) -> Vec<Imported> {
+    match change {
+        ImportChange::Key { .. } | ImportChange::Bucket(_) => Vec::new(),
+        ImportChange::Expire(key, _) => vec![Imported::Key(*key)],
+        ImportChange::Cors(id, _) => vec![Imported::Bucket(*id)],
+        ImportChange::Allow(key, id, _) | ImportChange::Deny(key, id, _) => {
+            vec![Imported::Key(*key), Imported::Bucket(*id)]
+        }
+        ImportChange::Alias(key, alias, target) => {
+            let holder = key.map_or_else(|| state.global_target(alias), |key| state.local_target(key, alias));
+            holder.into_iter().chain(*target).map(Imported::Bucket).chain(key.map(Imported::Key)).collect()
+        }
+    }
+}
+
+fn delta_of(state: &ControlState, stamp: Stamp, change: ImportChange) -> Result<ControlState, ControlError> {
+    match change {
+        ImportChange::Key { id, secret, name, expires_ms, may_create_buckets: may } => {
+            let delta = match state.live_key(id) {
+                Ok(key) if *key.secret.get() != secret => Err(ControlError::OtherSecret(id)),
+                Ok(_) => access_key::update(state, stamp, id, Some(name), Some(expires_ms), Some(may)),
+                Err(_) => access_key::create(state, stamp, id, secret, name, expires_ms, may),
+            };
+            Ok(ControlState { imported: [Imported::Key(id)].into(), ..delta? })
+        }
+        ImportChange::Expire(id, ms) => access_key::update(state, stamp, id, None, Some(Some(ms)), None),
+        ImportChange::Bucket(id) => {
+            let delta = match state.live_bucket(id) {
+                Ok(_) => ControlState::default(),
+                Err(_) => bucket::create(state, stamp, id, None, None)?,
+            };
+            Ok(ControlState { imported: [Imported::Bucket(id)].into(), ..delta })
+        }
+        ImportChange::Cors(id, rules) => bucket::set_cors_rules(state, stamp, id, rules),
+        ImportChange::Alias(None, alias, target) => {
+            let target = Latest::after(state.global_aliases.get(&alias), stamp, target);
+            Ok(ControlState { global_aliases: [(alias, target)].into(), ..ControlState::default() })
+        }
+        ImportChange::Alias(Some(key), alias, target) => {
+            let name = (key, alias);
+            let target = Latest::after(state.local_aliases.get(&name), stamp, target);
+            Ok(ControlState { local_aliases: [(name, target)].into(), ..ControlState::default() })
+        }
+        ImportChange::Allow(key, id, which) => {
+            access_key::change_permissions(state, stamp, (key, id), which, true)
+        }
+        ImportChange::Deny(key, id, which) => {
+            access_key::change_permissions(state, stamp, (key, id), which, false)
+        }
+    }
+}

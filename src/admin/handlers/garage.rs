@@ -1,0 +1,34 @@
+//! The call behind `troupe garage`. Its bodies are a protocol between programs of one version.
+
+use crate::Admin;
+use crate::access::Caller;
+use crate::call::AdminCall;
+use crate::endpoint::{Endpoint, SuccessResponse};
+use crate::error::{AdminError, AdminResult};
+use actix_web::HttpResponse;
+use troupe_garage::limits::BODY_BYTES_MAX;
+use troupe_garage::{GarageError, SYNC_CALL};
+
+const MEDIA_TYPE: &str = "application/octet-stream";
+
+pub(super) fn endpoints() -> Vec<Endpoint> {
+    let summary = "For `troupe garage`: creates keys and buckets, and can grant any permission";
+    let endpoint = Endpoint::post::<()>(SYNC_CALL, serve, summary).extension();
+    vec![Endpoint {
+        body_bytes_max: BODY_BYTES_MAX,
+        ..endpoint.responds(SuccessResponse::Binary(MEDIA_TYPE))
+    }]
+}
+
+async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let token = match call.caller {
+        Caller::Operator => None,
+        Caller::Token { id, .. } => Some(id),
+        Caller::Reader => return Err(AdminError::TokenRefused),
+    };
+    match admin.garage.serve(&call.body, token).await {
+        Ok(answer) => Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(answer)),
+        Err(GarageError::Control(error)) => Err(error.into()),
+        Err(error) => Err(AdminError::Body(error.to_string())),
+    }
+}

@@ -1,0 +1,140 @@
+//! A client of Garage's admin API, version 2.
+
+use crate::cors::WireRule;
+use crate::endpoint::Endpoint;
+use crate::error::GarageError;
+use crate::limits::QUOTED_CHARS_MAX;
+use crate::state::{GarageBucket, GarageKey};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_control::{CorsRule, Permissions};
+
+/// The admin port of a Garage, with a token for it.
+pub struct GarageAdmin {
+    endpoint: Endpoint,
+    headers: HeaderMap,
+}
+
+impl GarageAdmin {
+    /// Checks the form of both arguments, and makes no call.
+    pub fn new(url: &str, token: &str) -> Result<GarageAdmin, GarageError> {
+        let bearer = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty());
+        let mut bearer = bearer
+            .ok_or(GarageError::Setting("Garage's admin token is one line, and not empty: copy it again"))?;
+        bearer.set_sensitive(true);
+        Ok(GarageAdmin {
+            endpoint: Endpoint::new(url)?,
+            headers: HeaderMap::from_iter([(AUTHORIZATION, bearer)]),
+        })
+    }
+
+    pub(crate) async fn key_ids(&self) -> Result<BTreeSet<String>, GarageError> {
+        let keys: Vec<ListedKey> = self.get("ListKeys", &[]).await?;
+        Ok(keys.into_iter().map(|key| key.id).collect())
+    }
+
+    /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a grant.
+    pub(crate) async fn buckets(&self) -> Result<BTreeMap<String, GarageBucket>, GarageError> {
+        let buckets: Vec<ListedBucket> = self.get("ListBuckets", &[]).await?;
+        let buckets = buckets.into_iter().map(|bucket| {
+            let local_aliases =
+                bucket.local_aliases.into_iter().map(|local| (local.access_key_id, local.alias)).collect();
+            (bucket.id, GarageBucket { aliases: bucket.global_aliases, local_aliases, cors_rules: None })
+        });
+        Ok(buckets.collect())
+    }
+
+    /// `None` only if Garage itself answers that there is no such key. A proxy's 404 is an error.
+    pub(crate) async fn key(&self, id: &str) -> Result<Option<GarageKey>, GarageError> {
+        const CALL: &str = "GetKeyInfo";
+        let key: KeyInfo = match self.get(CALL, &[("id", id), ("showSecretKey", "true")]).await {
+            Err(GarageError::Refused { code, .. }) if code == "NoSuchAccessKey" => return Ok(None),
+            answer => answer?,
+        };
+        let expires = key.expiration.map(|text| text.parse::<jiff::Timestamp>()).transpose();
+        let expires = expires.ok().filter(|_| key.access_key_id == id).ok_or(GarageError::Malformed(CALL))?;
+        Ok(Some(GarageKey {
+            secret: key.secret_access_key,
+            name: key.name,
+            expires_ms: expires.map(|time| u64::try_from(time.as_millisecond()).unwrap_or(0)),
+            may_create_buckets: key.permissions.create_bucket,
+            grants: key.buckets.into_iter().map(|bucket| (bucket.id, bucket.permissions)).collect(),
+        }))
+    }
+
+    /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted meanwhile.
+    pub(crate) async fn cors_rules(&self, bucket: &str) -> Result<Option<Vec<CorsRule>>, GarageError> {
+        const CALL: &str = "GetBucketInfo";
+        let info: Value = match self.get(CALL, &[("id", bucket)]).await {
+            Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket" => return Ok(None),
+            answer => answer?,
+        };
+        let Some(rules) = info.get("corsRules") else { return Ok(None) };
+        let rules = Option::<Vec<WireRule>>::deserialize(rules).map_err(|_| GarageError::Malformed(CALL))?;
+        Ok(Some(rules.into_iter().flatten().map(Into::into).collect()))
+    }
+
+    async fn get<T: DeserializeOwned>(
+        &self,
+        call: &'static str,
+        query: &[(&str, &str)],
+    ) -> Result<T, GarageError> {
+        let url = self.endpoint.url(&format!("v2/{call}"), query);
+        match self.endpoint.get(call, url, self.headers.clone()).await? {
+            // The parser's message may quote a secret.
+            (200, body) => serde_json::from_slice(&body).map_err(|_| GarageError::Malformed(call)),
+            (status, body) => {
+                let error: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let code =
+                    error["code"].as_str().unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect();
+                Err(GarageError::Refused { call, status, code })
+            }
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct ListedKey {
+    id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedBucket {
+    id: String,
+    global_aliases: Vec<String>,
+    local_aliases: Vec<LocalAlias>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct LocalAlias {
+    access_key_id: String,
+    alias: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct KeyInfo {
+    access_key_id: String,
+    secret_access_key: String,
+    name: String,
+    expiration: Option<String>,
+    permissions: KeyPermissions,
+    buckets: Vec<KeyBucket>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct KeyPermissions {
+    create_bucket: bool,
+}
+
+#[derive(Deserialize)]
+struct KeyBucket {
+    id: String,
+    permissions: Permissions,
+}

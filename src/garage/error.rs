@@ -1,0 +1,34 @@
+/// Why an import or a round of following failed. Repeating either is safe. No message holds a secret.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum GarageError {
+    #[error("{0}")]
+    Setting(&'static str),
+    #[error("Garage cannot be reached at {url}: {reason}")]
+    Unreachable { url: String, reason: String },
+    #[error("Garage answered {call} with status {status} {code:?}: {}", advice(call, *.status))]
+    Refused { call: &'static str, status: u16, code: String },
+    #[error(
+        "Garage's answer to {0} is incomplete, too long or of another API: check the port, and that Garage is 2.0 or newer"
+    )]
+    Malformed(&'static str),
+    #[error("{0}")]
+    Troupe(String),
+    #[error(transparent)]
+    Control(#[from] troupe_control::ControlError),
+    #[error("the command and the node do not understand each other: use the same version of both")]
+    Protocol,
+    #[error("keys or buckets kept changing while they were read: try again")]
+    Overtaken,
+}
+
+fn advice(call: &str, status: u16) -> &'static str {
+    match (call, status) {
+        (_, 500..) => "see its log",
+        ("GetBucketCors", _) => "check --garage-s3 and --garage-region",
+        (_, 401 | 403) => {
+            "check that this is its admin port, and that the token is valid and has this call in its scope"
+        }
+        _ => "check that this is its admin port, and that Garage is 2.0 or newer",
+    }
+}

@@ -1,0 +1,37 @@
+//! Imports the keys, buckets, aliases and grants of a Garage, once or continuously. It only reads from Garage.
+//!
+//! ```text
+//! SettingsImport, GarageFollower                        GarageService, in a node
+//!   1. asks for the baseline           ──────────▶      the revision, and the imported keys
+//!   2. reads Garage's admin API
+//!   3. sends the GarageState           ──────────▶      plan(state, snapshot) ─▶ Command::Import
+//! ```
+//!
+//! * Only Garage's explicit answer revokes. A failed call or a gap in a list changes nothing.
+//! * Nothing is deleted. A revoked key expires, and a bucket keeps its items.
+//! * A bucket has the id that it has in Garage, so a new bucket under an old name is another bucket.
+//! * Each import raises the revision, and a state that was read at an older revision is refused. A slow follower
+//!   thus cannot undo the work of a faster one, and followers need no leader.
+
+mod admin_api;
+mod cors;
+mod endpoint;
+mod error;
+mod follower;
+pub mod limits;
+mod plan;
+mod report;
+mod service;
+mod settings;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use admin_api::GarageAdmin;
+pub use cors::GarageS3;
+pub use error::GarageError;
+pub use follower::GarageFollower;
+pub use report::SyncReport;
+pub use service::{AUDIT_MODULE, FollowerStatus, GarageService, SYNC_CALL, TroupeAccess};
+pub use settings::SettingsImport;
+pub use state::{GarageBucket, GarageKey, GarageState};

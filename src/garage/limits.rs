@@ -1,0 +1,36 @@
+//! The bounds of importing and following.
+
+use std::time::Duration;
+
+/// From the start of one round of a follower to the start of the next.
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a round asks for keys. The next round asks for the rest. A revocation that one round just misses takes two.
+pub(crate) const ROUND_KEYS_TIME: Duration = Duration::from_secs(3);
+
+/// The wait for one answer of Garage. Beyond it, Garage counts as unreachable.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The age at which a follower drops what it has read, as after a suspension. The calls of a round end sooner.
+pub(crate) const STATE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// A follower's wait for a round, or for its node. It is longer than the node's wait for a majority.
+pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The age that raises an alarm. It allows for a restart of Garage.
+pub const AGE_ALARM: Duration = Duration::from_secs(30);
+
+/// Calls to Garage at a time.
+pub(crate) const CALLS_MAX: usize = 16;
+
+/// Bytes of an answer of Garage, and of a request to a node: about 100,000 keys. A longer one is an error.
+pub const BODY_BYTES_MAX: usize = 32 << 20;
+
+/// Changes in one decree, which keeps it under a megabyte.
+pub(crate) const DECREE_CHANGES_MAX: usize = 1000;
+
+/// How often an import reads Garage before it gives up on finding no difference.
+pub(crate) const IMPORT_PASSES_MAX: usize = 10;
+
+/// Characters of a text from Garage that a message repeats.
+pub(crate) const QUOTED_CHARS_MAX: usize = 200;

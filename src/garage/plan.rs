@@ -1,0 +1,226 @@
+//! The core: a pure function from Garage's state and Troupe's to the changes that make them agree.
+
+use crate::limits::DECREE_CHANGES_MAX;
+use crate::state::{GarageBucket, GarageKey, GarageState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use troupe_base::ids::BucketId;
+use troupe_base::limits::CONTROL_TEXT_BYTES_MAX;
+use troupe_control::{Alias, ControlSnapshot, ImportChange, Imported, KeyId, Permissions, check_cors_rules};
+use troupe_store::BUCKET_TAG_BYTES;
+
+/// The expiration time of a key that Garage no longer has. Deleting it could not be undone.
+pub(crate) const REVOKED_MS: u64 = 0;
+
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// The changes that take access away.
+    pub(crate) revocations: Vec<ImportChange>,
+    /// The other changes, each after those that it needs.
+    pub(crate) others: Vec<ImportChange>,
+    /// What cannot be imported, with the reason. It holds up nothing else.
+    pub(crate) refusals: Vec<String>,
+    /// The buckets that Garage lists and that are imported afterwards.
+    pub(crate) buckets: BTreeSet<BucketId>,
+}
+
+impl Plan {
+    pub(crate) fn of(garage: &GarageState, troupe: &ControlSnapshot) -> Plan {
+        let tags = troupe.bucket_ids.iter().map(|id| id.0[..BUCKET_TAG_BYTES].to_vec()).collect();
+        let mut planner = Planner { troupe, tags, grants: BTreeMap::new(), plan: Plan::default() };
+        for (id, bucket) in &garage.buckets {
+            if let Err(reason) = planner.bucket(id, bucket) {
+                planner
+                    .plan
+                    .refusals
+                    .push(format!("bucket {:?}: {reason}", bucket.aliases.first().unwrap_or(id)));
+            }
+        }
+        for (id, key) in &garage.keys {
+            match key.as_ref().map(|key| planner.key(id, key)) {
+                Some(Ok(())) => continue,
+                Some(Err(reason)) => planner.plan.refusals.push(format!("key {id:?}: {reason}")),
+                None => {}
+            }
+            planner.revoke(id);
+        }
+        planner.aliases(garage);
+        planner.plan
+    }
+
+    /// Revocations come first and by themselves, so no other change can make them fail. CORS rules may be large, and
+    /// end their decree.
+    pub(crate) fn decrees(&self) -> impl Iterator<Item = &[ImportChange]> {
+        let others = self.others.split_inclusive(|change| matches!(change, ImportChange::Cors(..)));
+        [self.revocations.as_slice()]
+            .into_iter()
+            .chain(others)
+            .flat_map(|changes| changes.chunks(DECREE_CHANGES_MAX))
+    }
+}
+
+type Refusal = Box<dyn Error>;
+
+/// An alias, with its key if it is local.
+type Name = (Option<KeyId>, Alias);
+
+struct Planner<'a> {
+    troupe: &'a ControlSnapshot,
+    /// The beginnings of bucket ids that are taken.
+    tags: BTreeSet<Vec<u8>>,
+    /// The imported keys that Garage answered for, with their grants afterwards.
+    grants: BTreeMap<KeyId, BTreeMap<BucketId, Permissions>>,
+    plan: Plan,
+}
+
+impl Planner<'_> {
+    fn is_imported(&self, id: BucketId) -> bool {
+        self.plan.buckets.contains(&id)
+            || self.troupe.bucket(id).is_some() && self.troupe.imported.contains(&Imported::Bucket(id))
+    }
+
+    fn bucket(&mut self, id: &str, wanted: &GarageBucket) -> Result<(), Refusal> {
+        let id: BucketId = id.parse().map_err(|_| "its id is not 64 hex digits")?;
+        let present = self.troupe.bucket(id);
+        if present.is_none() && !self.tags.insert(id.0[..BUCKET_TAG_BYTES].to_vec()) {
+            return Err(if self.troupe.bucket_ids.contains(&id) {
+                "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
+            } else {
+                "its id begins like that of another bucket: create it anew in Garage".into()
+            });
+        }
+        if !self.is_imported(id) {
+            self.plan.others.push(ImportChange::Bucket(id));
+        }
+        self.plan.buckets.insert(id);
+        let held = present.map_or(&[][..], |bucket| &bucket.cors_rules);
+        if let Some(rules) = wanted.cors_rules.as_deref().filter(|rules| *rules != held) {
+            check_cors_rules(rules).map_err(|error| format!("{error}: change the rules in Garage"))?;
+            self.plan.others.push(ImportChange::Cors(id, rules.to_vec()));
+        }
+        Ok(())
+    }
+
+    /// A key with the same id and secret is the same key, also if it came by hand or from a backup.
+    fn key(&mut self, id: &str, wanted: &GarageKey) -> Result<(), Refusal> {
+        let (id, secret, name) = (id.parse()?, wanted.secret.parse()?, printable(&wanted.name).parse()?);
+        let GarageKey { expires_ms, may_create_buckets, .. } = *wanted;
+        if self.troupe.deleted_keys.contains(&id) {
+            return Err("it was deleted in Troupe, which never uses an id again: replace it in Garage".into());
+        }
+        let present = self.troupe.key_by_id(id);
+        if present.is_some_and(|key| key.secret != secret) {
+            return Err("Troupe has a key of this id with another secret: replace it in Garage".into());
+        }
+        let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
+        let sooner = imported.and_then(|key| expires_ms.filter(|ms| !key.is_expired(*ms)));
+        self.plan.revocations.extend(sooner.map(|ms| ImportChange::Expire(id, ms)));
+        let held = imported.map(|key| (&key.name, sooner.or(key.expires_ms), key.may_create_buckets));
+        if held != Some((&name, expires_ms, may_create_buckets)) {
+            self.plan.others.push(ImportChange::Key { id, secret, name, expires_ms, may_create_buckets });
+        }
+        self.grant(
+            id,
+            wanted.grants.iter().filter_map(|(id, grant)| Some((id.parse().ok()?, *grant))).collect(),
+        );
+        Ok(())
+    }
+
+    fn revoke(&mut self, id: &str) {
+        if let Some(key) =
+            self.troupe.key(id).filter(|key| self.troupe.imported.contains(&Imported::Key(key.id)))
+        {
+            if !key.is_expired(REVOKED_MS) {
+                self.plan.revocations.push(ImportChange::Expire(key.id, REVOKED_MS));
+            }
+            self.grant(key.id, BTreeMap::new());
+        }
+    }
+
+    fn grant(&mut self, key: KeyId, grants: BTreeMap<BucketId, Permissions>) {
+        let present = self.troupe.key_by_id(key);
+        let buckets = present.iter().flat_map(|key| key.buckets()).chain(grants.keys().copied());
+        for id in buckets.filter(|id| self.is_imported(*id)).collect::<BTreeSet<_>>() {
+            let held = present.map(|key| key.permissions(id)).unwrap_or_default();
+            let wanted = grants.get(&id).copied().unwrap_or_default();
+            // A denial cannot precede the changes that mark its key and its bucket.
+            let is_marked = [Imported::Key(key), Imported::Bucket(id)]
+                .iter()
+                .all(|mark| self.troupe.imported.contains(mark));
+            let denials = if is_marked { &mut self.plan.revocations } else { &mut self.plan.others };
+            denials.extend(without(held, wanted).map(|lost| ImportChange::Deny(key, id, lost)));
+            self.plan.others.extend(without(wanted, held).map(|gained| ImportChange::Allow(key, id, gained)));
+        }
+        self.grants.insert(key, grants);
+    }
+
+    fn aliases(&mut self, garage: &GarageState) {
+        let mut wanted = self.wanted_aliases(garage);
+        for bucket in self.troupe.buckets() {
+            let global = bucket.global_aliases.iter().map(|alias| (None, alias.clone()));
+            for name in
+                global.chain(bucket.local_aliases.iter().map(|(key, alias)| (Some(*key), alias.clone())))
+            {
+                let (target, (key, alias)) = (wanted.remove(&name), name);
+                match target {
+                    Some(id) if id == bucket.id => {}
+                    Some(_) if !self.is_imported(bucket.id) => self.plan.refusals.push(format!(
+                        "the name `{alias}` belongs to a bucket that was created in Troupe: give that one another name with \
+                         `troupe bucket alias`, and free this one with `troupe bucket unalias`"
+                    )),
+                    None if !self.loses_alias(key, bucket.id) => {}
+                    _ => self.plan.others.push(ImportChange::Alias(key, alias, target)),
+                }
+            }
+        }
+        self.plan
+            .others
+            .extend(wanted.into_iter().map(|((key, alias), id)| ImportChange::Alias(key, alias, Some(id))));
+    }
+
+    /// Whether an alias that Garage does not list is removed. An unlisted bucket keeps its global aliases, so that its
+    /// items can be found. A local alias would hide a new global one, so it goes with the grant.
+    fn loses_alias(&self, key: Option<KeyId>, id: BucketId) -> bool {
+        let is_listed = self.plan.buckets.contains(&id);
+        let Some(key) = key else { return is_listed };
+        self.is_imported(id)
+            && self.grants.get(&key).is_some_and(|grants| is_listed || !grants.contains_key(&id))
+    }
+
+    fn wanted_aliases(&mut self, garage: &GarageState) -> BTreeMap<Name, BucketId> {
+        let mut wanted = BTreeMap::new();
+        for (id, bucket) in &garage.buckets {
+            let Some(id) = id.parse().ok().filter(|id| self.plan.buckets.contains(id)) else { continue };
+            let local = bucket.local_aliases.iter().filter_map(|(key, alias)| {
+                key.parse().ok().filter(|key| self.grants.contains_key(key)).map(|key| (Some(key), alias))
+            });
+            for (key, text) in bucket.aliases.iter().map(|alias| (None, alias)).chain(local) {
+                match text.parse::<Alias>() {
+                    Ok(alias) => _ = wanted.insert((key, alias), id),
+                    Err(error) => {
+                        self.plan.refusals.push(format!("the name {text:?}: {error}. Replace it in Garage"));
+                    }
+                }
+            }
+        }
+        wanted
+    }
+}
+
+/// `None` if nothing is left.
+fn without(all: Permissions, part: Permissions) -> Option<Permissions> {
+    let rest = Permissions {
+        read: all.read && !part.read,
+        write: all.write && !part.write,
+        owner: all.owner && !part.owner,
+    };
+    rest.any().then_some(rest)
+}
+
+/// Garage takes any name for a key. A name is no reason to refuse one.
+fn printable(name: &str) -> String {
+    match &name[..name.floor_char_boundary(CONTROL_TEXT_BYTES_MAX)] {
+        "" => "Unnamed key".to_owned(),
+        name => name.replace(char::is_control, " "),
+    }
+}

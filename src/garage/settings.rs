@@ -1,0 +1,104 @@
+//! The import of everything but items.
+
+use crate::admin_api::GarageAdmin;
+use crate::cors::GarageS3;
+use crate::error::GarageError;
+use crate::limits::{CALLS_MAX, IMPORT_PASSES_MAX};
+use crate::report::SyncReport;
+use crate::service::{Baseline, Request, TroupeAccess};
+use crate::state::GarageState;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use troupe_base::clock::wall_now;
+use troupe_control::{CorsRule, KeyId};
+
+/// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call fails.
+pub struct SettingsImport<'a> {
+    /// The source.
+    pub garage: &'a GarageAdmin,
+    /// For CORS rules that the admin API does not show.
+    pub s3: Option<&'a GarageS3>,
+    /// The target.
+    pub troupe: &'a dyn TroupeAccess,
+}
+
+impl SettingsImport<'_> {
+    /// Reads Garage, and changes nothing.
+    pub async fn plan(&self) -> Result<(GarageState, SyncReport), GarageError> {
+        let state = self.read().await?;
+        let mut report: SyncReport = Request::Plan(state.clone()).send(self.troupe).await?;
+        report.notes.extend(self.unread_rules(&state));
+        Ok((state, report))
+    }
+
+    /// Reads Garage and applies the difference, until a new reading shows none.
+    pub async fn apply(&self) -> Result<(GarageState, SyncReport), GarageError> {
+        let mut changes = Vec::new();
+        for _ in 0..IMPORT_PASSES_MAX {
+            let state = self.read().await?;
+            let applied: Option<SyncReport> = Request::Apply(state.clone()).send(self.troupe).await?;
+            let Some(mut report) = applied else { continue };
+            if report.changes.is_empty() {
+                report.notes.extend(self.unread_rules(&state));
+                return Ok((state, SyncReport { changes, ..report }));
+            }
+            changes.append(&mut report.changes);
+        }
+        Err(GarageError::Overtaken)
+    }
+
+    async fn read(&self) -> Result<GarageState, GarageError> {
+        let Baseline { revision, mut keys, .. } = Request::Baseline.send(self.troupe).await?;
+        keys.append(&mut self.garage.key_ids().await?);
+        let keys =
+            stream::iter(keys).map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
+        let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
+        let mut buckets = self.garage.buckets().await?;
+        let state = GarageState { revision, keys, buckets: BTreeMap::new() };
+        let owners = &owners(&state);
+        let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
+            self.cors_rules(id, owners.get(id.as_str())).await.map(|rules| bucket.cors_rules = rules)
+        });
+        reads.buffer_unordered(CALLS_MAX).try_collect::<()>().await?;
+        Ok(GarageState { buckets, ..state })
+    }
+
+    async fn cors_rules(
+        &self,
+        bucket: &str,
+        owner: Option<&(&str, &str)>,
+    ) -> Result<Option<Vec<CorsRule>>, GarageError> {
+        match (self.garage.cors_rules(bucket).await?, self.s3, owner) {
+            (None, Some(s3), Some((id, secret))) => s3.cors_rules(bucket, id, secret).await.map(Some),
+            (rules, ..) => Ok(rules),
+        }
+    }
+
+    fn unread_rules(&self, state: &GarageState) -> Option<String> {
+        let unread = state.buckets.iter().filter(|(_, bucket)| bucket.cors_rules.is_none());
+        let names: Vec<_> =
+            unread.map(|(id, bucket)| format!("{:?}", bucket.aliases.first().unwrap_or(id))).collect();
+        let advice = if self.s3.is_some() {
+            "make a key their owner with `garage bucket allow --owner`"
+        } else {
+            "give --garage-s3"
+        };
+        (!names.is_empty()).then(|| {
+            format!("no CORS rules were read for {}. Before 2.3, Garage shows them only through S3: if there are any, {advice}", names.join(", "))
+        })
+    }
+}
+
+/// The id and the secret of a valid owner, by bucket.
+fn owners(state: &GarageState) -> BTreeMap<&str, (&str, &str)> {
+    let keys = state.keys.iter().filter_map(|(id, key)| Some((id.as_str(), key.as_ref()?)));
+    let valid = keys
+        .filter(|(id, key)| id.parse::<KeyId>().is_ok() && key.expires_ms.is_none_or(|ms| ms > wall_now().0));
+    let owned = valid.flat_map(|(id, key)| {
+        key.grants
+            .iter()
+            .filter(|(_, grant)| grant.owner)
+            .map(move |(bucket, _)| (bucket.as_str(), (id, key.secret.as_str())))
+    });
+    owned.collect()
+}

@@ -1,0 +1,102 @@
+//! Following the real Garage.
+
+use serde_json::json;
+use std::net::SocketAddr;
+use troupe_harness::{Client, Cluster, Credentials, Garage, Home, run, wait_for_status, wait_for_text};
+
+pub(super) fn following(nodes: usize, garage: SocketAddr, token: &str) -> Cluster {
+    let url = format!("http://{garage}");
+    Cluster::start_under(nodes, "", &[("TROUPE_GARAGE__FOLLOW", &url), ("TROUPE_GARAGE__ADMIN_TOKEN", token)])
+}
+
+#[track_caller]
+pub(super) fn wait_for_read(client: &Client, status: u16) {
+    wait_for_status("the change is followed", status, || client.get("p", "s"));
+}
+
+#[track_caller]
+pub(super) fn wait_for_write(client: &Client, status: u16) {
+    wait_for_status("the change is followed", status, || client.put("p", "s", None, "mail"));
+}
+
+#[track_caller]
+pub(super) fn wait_for_alarm(cluster: &Cluster, text: &str) {
+    wait_for_text(text, || cluster.try_command(0, &["alarms"]).printed());
+}
+
+fn bucket_and_key(garage: &Garage) -> (String, Credentials) {
+    let (bucket, key) = (garage.create_bucket("mail"), garage.create_key("app"));
+    garage.allow(&bucket, &key, &["read", "write"]);
+    (bucket, key)
+}
+
+#[test]
+fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_is_dead() {
+    let Some(garage) = Garage::start() else { return };
+    let token = garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets troupe");
+    let mut cluster = following(3, garage.admin_addr, token.trim());
+    let (bucket, key) = bucket_and_key(&garage);
+    let (client, id) = (cluster.client(1).with_key(&key).in_bucket("mail"), [("id", key.key_id.as_str())]);
+    wait_for_write(&client, 204);
+    garage.deny(&bucket, &key, &["write"]);
+    wait_for_write(&client, 403);
+    wait_for_read(&client, 200);
+
+    cluster.kill(0);
+    garage.admin("UpdateKey", &id, Some(&json!({ "expiration": "2020-01-01T00:00:00Z" })));
+    wait_for_read(&client, 403);
+    garage.admin("UpdateKey", &id, Some(&json!({ "neverExpires": true })));
+    wait_for_read(&client, 200);
+    garage.admin("DeleteKey", &id, Some(&json!({})));
+    wait_for_read(&client, 403);
+    wait_for_write(&cluster.client(1), 204);
+    let log = wait_for_text("revoke key", || cluster.node(1).log() + &cluster.node(2).log());
+    assert!(!log.contains(&key.secret) && !log.contains(token.trim()));
+}
+
+#[test]
+fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_does_not_show_them() {
+    let Some(garage) = Garage::start() else { return };
+    let mut cluster = following(1, garage.admin_addr, Garage::TOKEN);
+    let (old, key) = bucket_and_key(&garage);
+    wait_for_write(&cluster.client(0).with_key(&key).in_bucket("mail"), 204);
+    cluster.kill(0);
+    garage.run("bucket delete --yes mail");
+    garage.allow(&garage.create_bucket("mail"), &key, &["read"]);
+    cluster.start_node(0);
+    let client = cluster.client(0).with_key(&key);
+    wait_for_read(&client.in_bucket("mail"), 404);
+    client.in_bucket(&old).get("p", "s").expect(403);
+    cluster.admin(0).allow(&old, &cluster.credentials, &["read"]);
+    wait_for_read(&cluster.client(0).in_bucket(&old), 200);
+}
+
+#[test]
+fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_it_dies() {
+    let Some(garage) = Garage::start() else { return };
+    let (cluster, home, (bucket, key)) = (Cluster::start(1), Home::new(), bucket_and_key(&garage));
+    let (cli, client) = (&cluster.members[0].cli, cluster.client(0).with_key(&key).in_bucket("mail"));
+    let wrong = home.write("token", "a-wrong-secret\n");
+    let refused = run(garage.command(cli, &format!("follow --garage-token-file {}", wrong.display())));
+    assert!(
+        refused.code == 1 && refused.err.contains("token is valid") && !refused.err.contains("a-wrong"),
+        "{refused:?}"
+    );
+
+    let mut follower = home.start(garage.command(cli, "follow"));
+    wait_for_write(&client, 204);
+    garage.process.signal("STOP");
+    wait_for_alarm(&cluster, "cannot be reached");
+    client.get("p", "s").expect(200);
+    garage.process.signal("CONT");
+    garage.deny(&bucket, &key, &["read"]);
+    wait_for_read(&client, 403);
+    follower.stop();
+    assert!(!follower.log().contains(&key.secret));
+    assert!(!cluster.admin(0).metrics().contains("troupe_garage_age_seconds"));
+
+    let mut follower = home.start(garage.command(cli, "follow"));
+    wait_for_text("troupe_garage_age_seconds", || cluster.admin(0).metrics());
+    follower.kill();
+    wait_for_alarm(&cluster, "may still work here");
+}

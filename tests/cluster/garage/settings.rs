@@ -1,0 +1,104 @@
+//! The import of keys, buckets, aliases, grants and CORS rules.
+
+use super::lies::FakeGarage;
+use futures_util::future::LocalBoxFuture;
+use serde_json::{Value, json};
+use troupe_garage::{GarageAdmin, GarageError, SYNC_CALL, SettingsImport, TroupeAccess};
+use troupe_harness::{BUCKET, Cluster, Connection, Garage, Ran, Request, Signing, run};
+
+fn import(garage: &Garage, cluster: &Cluster, flags: &str) -> Ran {
+    run(garage.command(&cluster.members[0].cli, &format!("import {flags}")))
+}
+
+fn bucket_info(cluster: &Cluster, id: &str) -> Value {
+    cluster.admin(0).get("/v2/GetBucketInfo", &[("id", id)]).expect(200).json()
+}
+
+#[test]
+fn an_import_plans_first_and_brings_all_settings_but_quotas() {
+    let Some(garage) = Garage::start() else { return };
+    let (cluster, bucket, key) = (Cluster::start(1), garage.create_bucket("mail"), garage.create_key(""));
+    for bucket in [&bucket, &garage.create_bucket("without-rules")] {
+        garage.allow(bucket, &key, &["read", "write", "owner"]);
+    }
+    garage.run(&format!("bucket alias --local {} mail mine", key.key_id));
+    garage.run("bucket set-quotas mail --max-objects 1");
+    let id = [("id", key.key_id.as_str())];
+    garage.admin(
+        "UpdateKey",
+        &id,
+        Some(&json!({ "expiration": "2100-01-01T00:00:00Z", "allow": { "createBucket": true } })),
+    );
+    let rules = "<CORSConfiguration><CORSRule><AllowedOrigin>https://app.example</AllowedOrigin>\
+                 <AllowedMethod>GET</AllowedMethod><AllowedMethod>PUT</AllowedMethod>\
+                 <MaxAgeSeconds>77</MaxAgeSeconds></CORSRule></CORSConfiguration>";
+    let put = Request::new("PUT", "/mail", "cors=").with("host", "garage").with_body(rules);
+    let put = key.sign_as(put, &Signing { service: "s3", ..Signing::default() });
+    Connection::open_at(garage.s3_addr).unwrap().call(&put).unwrap().expect(200);
+
+    let plan = import(&garage, &cluster, "--dry-run").printed();
+    assert!(
+        plan.contains(&key.key_id) && !plan.contains(&key.secret) && plan.contains("CORS rules"),
+        "{plan}"
+    );
+    assert!(!import(&garage, &cluster, "").is_success());
+    cluster.admin(0).get("/v2/GetKeyInfo", &id).expect(404);
+
+    let flags = format!("--yes --garage-s3 http://{}", garage.s3_addr);
+    let done = import(&garage, &cluster, &flags);
+    assert!(done.is_success(), "{done:?}");
+    assert!(import(&garage, &cluster, &flags).printed().contains("keys and buckets: 0"));
+    let client = cluster.client(0).with_key(&key);
+    client.in_bucket("mine").put("p", "s", None, "v").expect(204);
+    client.in_bucket("mail").get("p", "s").expect(200);
+    let (bucket, key) = (bucket_info(&cluster, &bucket), cluster.admin(0).get("/v2/GetKeyInfo", &id).json());
+    assert!(
+        ["app.example", "PUT", "77"].iter().all(|part| bucket["corsRules"].to_string().contains(part)),
+        "{bucket}"
+    );
+    assert_eq!(bucket["quotas"]["maxObjects"], Value::Null);
+    assert!(
+        key["permissions"]["createBucket"] == true && key["expiration"].to_string().contains("2100"),
+        "{key}"
+    );
+}
+
+#[test]
+fn a_name_that_troupe_has_given_fails_the_import_and_opens_nothing() {
+    let Some(garage) = Garage::start() else { return };
+    let (cluster, key) = (Cluster::start(1), garage.create_key("app"));
+    garage.allow(&garage.create_bucket(BUCKET), &key, &["read"]);
+    cluster.client(0).put("p", "s", None, "v").expect(204);
+    let ran = import(&garage, &cluster, "--yes");
+    assert!(!ran.is_success() && ran.printed().contains("troupe bucket unalias"), "{ran:?}");
+    cluster.client(0).with_key(&key).get("p", "s").expect(403);
+    cluster.client(0).get("p", "s").expect(200);
+}
+
+struct FirstNode<'a>(&'a Cluster);
+
+impl TroupeAccess for FirstNode<'_> {
+    fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
+        let request = Request::new("POST", &format!("/troupe/v1/{SYNC_CALL}"), "").with_body(request);
+        Box::pin(async { Ok(self.0.admin(0).try_call(request).unwrap().expect(200).body) })
+    }
+}
+
+#[tokio::test]
+async fn cors_rules_arrive_from_the_admin_api_of_a_newer_garage() {
+    let (cluster, bucket) = (Cluster::start(1), "a".repeat(64));
+    let fake = FakeGarage::start(&bucket, 0..1);
+    let garage = GarageAdmin::new(&format!("http://{}", fake.addr), "token").unwrap();
+    let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(&cluster) };
+    for rules in [
+        json!([{ "ID": null, "AllowedOrigin": ["https://app.example"], "AllowedMethod": ["GET"] }]),
+        Value::Null,
+    ] {
+        fake.answer(&bucket, 200, json!({ "corsRules": rules }));
+        assert_eq!(import.apply().await.unwrap().1.notes, [""; 0]);
+        assert_eq!(
+            bucket_info(&cluster, &bucket)["corsRules"].to_string().contains("app.example"),
+            rules.is_array()
+        );
+    }
+}
