@@ -172,7 +172,7 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
 
 /// The key may create buckets, so that a mistyped bucket name is reported as a missing bucket.
 async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, ProvisionError> {
-    let (id, secret) = (KeyId(rand::random()), SecretKey::from_random(rand::random()));
+    let (id, secret) = (KeyId::from_random(rand::random()), SecretKey::from_random(rand::random()));
     let fresh = Credentials { id, secret: secret.clone() };
     let name = name.clone();
     control
@@ -217,7 +217,7 @@ mod tests {
     }
 
     fn credentials(secret: u8) -> Credentials {
-        Credentials { id: KeyId([2; 12]), secret: SecretKey::from_random([secret; 32]) }
+        Credentials { id: KeyId::from_random([2; 12]), secret: SecretKey::from_random([secret; 32]) }
     }
 
     fn defaults(secret: u8) -> Defaults {
@@ -232,7 +232,7 @@ mod tests {
             provision_defaults(&control, &defaults(3)).await.unwrap();
         }
         let id = control.snapshot().resolve_global("photos").unwrap().id;
-        let key = KeyId([2; 12]);
+        let key = KeyId::from_random([2; 12]);
         assert_eq!(control.snapshot().key_by_id(key).unwrap().permissions(id), Permissions::ALL);
         let write = Permissions { write: true, ..Permissions::default() };
         control.change(Command::Deny { key, id, permissions: write }).await.unwrap();

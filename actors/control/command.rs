@@ -3,8 +3,9 @@
 use super::change::import::ImportChange;
 use super::cors::{CorsError, CorsRule};
 use super::entities::Quotas;
+use super::key_id::KeyId;
 use super::merge::Stamp;
-use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
@@ -276,7 +277,7 @@ pub enum ControlError {
     NoSuchBucket(BucketId),
     /// No access key has this id.
     #[error("there is no access key {0}")]
-    NoSuchKey(KeyId),
+    NoSuchKey(Box<KeyId>),
     /// No admin token has this id.
     #[error("there is no admin token {0}")]
     NoSuchAdminToken(AdminTokenId),
@@ -302,7 +303,7 @@ pub enum ControlError {
     #[error(
         "an access key with id {0} exists, or existed and was deleted: ids are never used again, so make a new key with `troupe key create`"
     )]
-    KeyIdTaken(KeyId),
+    KeyIdTaken(Box<KeyId>),
     /// The token id is or was in use.
     #[error("an admin token with id {0} exists, or existed and was deleted: ids are never used again")]
     AdminTokenIdTaken(AdminTokenId),
@@ -354,7 +355,7 @@ pub enum ControlError {
     NotClosed(BucketId),
     /// The key exists with another secret.
     #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
-    OtherSecret(KeyId),
+    OtherSecret(Box<KeyId>),
     /// Another import came first, or the import would touch a key or a bucket that is not imported.
     #[error("keys or buckets have changed since the import was planned: plan it again")]
     ImportOutdated,

@@ -3,8 +3,9 @@
 //! They are encoded with postcard, fields in declaration order.
 
 use super::cors::CorsRule;
+use super::key_id::KeyId;
 use super::merge::{Latest, Merge, Stamp};
-use super::names::{Alias, FreeText, KeyId, SecretKey};
+use super::names::{Alias, FreeText, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, PartitionKey};

@@ -31,8 +31,10 @@ mod entities;
 mod event;
 mod exchange;
 pub mod incarnation;
+mod key_id;
 pub mod layout;
 mod layout_signature;
+mod limits;
 pub mod membership;
 mod merge;
 mod message;
@@ -62,10 +64,11 @@ pub use entities::{
     PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
+pub use key_id::KeyId;
 pub use layout_signature::LayoutSignature;
 pub use merge::{Latest, Lifetime, Merge, Stamp};
 pub use message::{ControlMessage, Envelope};
-pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
+pub use names::{AdminTokenId, Alias, FreeText, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
 pub use options::{ControlOptions, StartError};
 pub use published_layouts::PublishedLayouts;

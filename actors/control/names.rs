@@ -1,5 +1,6 @@
 //! Names of the control plane, parsed once at the edge.
 
+use super::limits::{KEY_ID_CHARS_MAX, KEY_ID_CHARS_MIN, SECRET_CHARS_MAX, SECRET_CHARS_MIN};
 use core::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -16,10 +17,14 @@ pub enum NameError {
     )]
     Alias,
     /// Not an access key id.
-    #[error("an access key id is `GK` followed by 24 lower-case hex digits")]
+    #[error(
+        "an access key id has {KEY_ID_CHARS_MIN} to {KEY_ID_CHARS_MAX} characters: ASCII letters, digits, `-`, `_` and `.`"
+    )]
     KeyId,
     /// Not a secret key.
-    #[error("a secret key is 64 hex digits")]
+    #[error(
+        "a secret key has {SECRET_CHARS_MIN} to {SECRET_CHARS_MAX} visible ASCII characters, without spaces"
+    )]
     SecretKey,
     /// Not the id of an admin token.
     #[error("the id of an admin token is 24 lower-case hex digits")]
@@ -62,25 +67,6 @@ impl fmt::Display for Alias {
     }
 }
 
-/// The public id of an access key: `GK` and 24 hex digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct KeyId(pub [u8; 12]);
-
-impl FromStr for KeyId {
-    type Err = NameError;
-
-    /// Accepts only lower-case digits, so that a key has one spelling for requests to sign.
-    fn from_str(text: &str) -> Result<KeyId, NameError> {
-        text.strip_prefix("GK").and_then(lower_hex).map(KeyId).ok_or(NameError::KeyId)
-    }
-}
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "GK{}", hex::encode(self.0))
-    }
-}
-
 /// The id of an admin token: the part of it before the dot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct AdminTokenId(pub [u8; 12]);
@@ -99,7 +85,7 @@ impl fmt::Display for AdminTokenId {
     }
 }
 
-fn lower_hex(text: &str) -> Option<[u8; 12]> {
+pub(super) fn lower_hex(text: &str) -> Option<[u8; 12]> {
     let mut bytes = [0; 12];
     let is_lower = !text.bytes().any(|b| b.is_ascii_uppercase());
     (is_lower && hex::decode_to_slice(text, &mut bytes).is_ok()).then_some(bytes)
@@ -125,7 +111,8 @@ impl FromStr for SecretKey {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<SecretKey, NameError> {
-        let fits = text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
+        let fits = (SECRET_CHARS_MIN..=SECRET_CHARS_MAX).contains(&text.len())
+            && text.bytes().all(|b| b.is_ascii_graphic());
         if fits { Ok(SecretKey(text.to_owned())) } else { Err(NameError::SecretKey) }
     }
 }
@@ -174,17 +161,6 @@ mod tests {
         for text in ["", "ab", "My-bucket", "a_b", "-ab", "ab-", "a..b", "10.0.0.1", "é23", &"a".repeat(64)]
         {
             assert_eq!(text.parse::<Alias>(), Err(NameError::Alias), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_key_id_has_one_spelling() {
-        let id: KeyId = "GK31c2f218a2e44f485b94239e".parse().unwrap();
-        assert_eq!(id.to_string(), "GK31c2f218a2e44f485b94239e");
-        for text in
-            ["", "GK", "GK31C2f218a2e44f485b94239e", "31c2f218a2e44f485b94239e", "GK31c2f218a2e44f485b94239"]
-        {
-            assert_eq!(text.parse::<KeyId>(), Err(NameError::KeyId), "{text}");
         }
     }
 

@@ -4,9 +4,9 @@
 //! key                                value: format (1) ‖ postcard of
 //! 02 ‖ bucket id[32]                 Lifetime<BucketState>
 //! 03 ‖ alias                         Latest<Option<BucketId>>
-//! 04 ‖ key id[12]                    Lifetime<KeyState>
-//! 05 ‖ key id[12] ‖ alias            Latest<Option<BucketId>>
-//! 06 ‖ key id[12] ‖ bucket id[32]    PermissionState
+//! 04 ‖ key id                        Lifetime<KeyState>
+//! 05 ‖ key id ‖ alias                Latest<Option<BucketId>>
+//! 06 ‖ key id ‖ bucket id[32]        PermissionState
 //! 07 ‖ admin token id[12]            Lifetime<AdminTokenState>
 //! 08 ‖ number u64 BE                 LayoutVersion
 //! 09 ‖ node id[32]                   Latest<StagedRole>
@@ -27,12 +27,13 @@
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
 //!
-//! A row whose value is empty was dropped: it counts as missing.
+//! `key_id.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
 use super::decree::Acceptor;
 use super::entities::{ClusterSecret, Secrets};
+use super::key_id::KeyId;
 use super::merge::Merge;
-use super::names::{AdminTokenId, Alias, KeyId};
+use super::names::{AdminTokenId, Alias};
 use super::position::DecreePosition;
 use super::state::ControlState;
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
@@ -144,10 +145,10 @@ impl ControlState {
         keys.extend(self.quotas.keys().map(|bucket| key(QUOTAS, &[&bucket.0])));
         keys.extend(self.buckets.keys().map(|bucket| key(BUCKET, &[&bucket.0])));
         keys.extend(self.global_aliases.keys().map(|alias| key(GLOBAL_ALIAS, &[alias.as_str().as_bytes()])));
-        keys.extend(self.keys.keys().map(|id| key(KEY, &[&id.0])));
+        keys.extend(self.keys.keys().map(|id| key(KEY, &[&key_id(id)])));
         let local = self.local_aliases.keys();
-        keys.extend(local.map(|(id, alias)| key(LOCAL_ALIAS, &[&id.0, alias.as_str().as_bytes()])));
-        keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&id.0, &bucket.0])));
+        keys.extend(local.map(|(id, alias)| key(LOCAL_ALIAS, &[&key_id(id), alias.as_str().as_bytes()])));
+        keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&key_id(id), &bucket.0])));
         keys.extend(self.admin_tokens.keys().map(|id| key(ADMIN_TOKEN, &[&id.0])));
         keys.extend(self.layouts.keys().map(|number| key(LAYOUT, &[&number.to_be_bytes()])));
         keys.extend(
@@ -176,14 +177,14 @@ impl ControlState {
             QUOTAS => self.quotas.get(&BucketId(fixed(id)?)).map(value),
             BUCKET => self.buckets.get(&BucketId(fixed(id)?)).map(value),
             GLOBAL_ALIAS => self.global_aliases.get(&alias(id)?).map(value),
-            KEY => self.keys.get(&KeyId(fixed(id)?)).map(value),
+            KEY => self.keys.get(&read::<KeyId>(id)?).map(value),
             LOCAL_ALIAS => {
-                let (key, rest) = id.split_first_chunk()?;
-                self.local_aliases.get(&(KeyId(*key), alias(rest)?)).map(value)
+                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
+                self.local_aliases.get(&(key, alias(rest)?)).map(value)
             }
             PERMISSION => {
-                let (key, rest) = id.split_first_chunk()?;
-                self.permissions.get(&(KeyId(*key), BucketId(fixed(rest)?))).map(value)
+                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
+                self.permissions.get(&(key, BucketId(fixed(rest)?))).map(value)
             }
             ADMIN_TOKEN => self.admin_tokens.get(&AdminTokenId(fixed(id)?)).map(value),
             LAYOUT => {
@@ -250,14 +251,14 @@ impl ControlState {
             QUOTAS => _ = self.quotas.insert(BucketId(fixed(id)?), read(body)?),
             BUCKET => _ = self.buckets.insert(BucketId(fixed(id)?), read(body)?),
             GLOBAL_ALIAS => _ = self.global_aliases.insert(alias(id)?, read(body)?),
-            KEY => _ = self.keys.insert(KeyId(fixed(id)?), read(body)?),
+            KEY => _ = self.keys.insert(read::<KeyId>(id)?, read(body)?),
             LOCAL_ALIAS => {
-                let (key, rest) = id.split_first_chunk()?;
-                self.local_aliases.insert((KeyId(*key), alias(rest)?), read(body)?);
+                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
+                self.local_aliases.insert((key, alias(rest)?), read(body)?);
             }
             PERMISSION => {
-                let (key, rest) = id.split_first_chunk()?;
-                self.permissions.insert((KeyId(*key), BucketId(fixed(rest)?)), read(body)?);
+                let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
+                self.permissions.insert((key, BucketId(fixed(rest)?)), read(body)?);
             }
             ADMIN_TOKEN => _ = self.admin_tokens.insert(AdminTokenId(fixed(id)?), read(body)?),
             LAYOUT => return self.read_layout(id, body),
@@ -345,6 +346,10 @@ fn local_row<T>(rows: &[Row], kind: u8, read: impl Fn(&[u8]) -> Option<T>) -> Re
 
 fn key(kind: u8, id: &[&[u8]]) -> Vec<u8> {
     std::iter::once(kind).chain(id.iter().flat_map(|part| part.iter().copied())).collect()
+}
+
+fn key_id(id: &KeyId) -> Vec<u8> {
+    postcard::to_stdvec(id).expect("a vector takes every byte")
 }
 
 fn value(entity: &impl Serialize) -> Vec<u8> {

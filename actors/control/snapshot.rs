@@ -4,8 +4,9 @@
 
 use super::cors::CorsRule;
 use super::entities::{BucketNames, Imported, Quotas};
+use super::key_id::KeyId;
 use super::merge::{Lifetime, Stamp};
-use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::state::ControlState;
 use super::trusted::Trusted;
 use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};

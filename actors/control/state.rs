@@ -1,9 +1,10 @@
 use super::entities::{
     AdminTokenState, BucketState, Closing, Imported, KeyState, PermissionState, Quotas, Secrets,
 };
+use super::key_id::KeyId;
 use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
-use super::names::{AdminTokenId, Alias, KeyId};
+use super::names::{AdminTokenId, Alias};
 use crate::layout::{
     Incarnation, Layout, LayoutVersion, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
 };

@@ -28,7 +28,8 @@ pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<
     }
 }
 
-/// Finds an access key by id, name or id prefix.
+/// Finds an access key by id, name or id prefix. A chosen id must be whole: deleting `app-key-1` a second time must not
+/// find `app-key-10`.
 pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s AccessKey, AdminError> {
     if let Some(key) = snapshot.key(search) {
         return Ok(key);
@@ -37,7 +38,10 @@ pub(super) fn key<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s
     let named: Vec<_> = keys.iter().copied().filter(|key| key.name.as_str() == search).collect();
     let found = match named.is_empty() {
         false => named,
-        true => keys.into_iter().filter(|key| has_id_prefix(&key.id.to_string(), search)).collect(),
+        true => keys
+            .into_iter()
+            .filter(|key| key.id.looks_random() && has_id_prefix(key.id.as_str(), search))
+            .collect(),
     };
     match found[..] {
         [] => Err(AdminError::NoKeyFound(search.to_owned())),

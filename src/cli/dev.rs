@@ -102,13 +102,16 @@ fn exports(config: &Config, node: &Node, credentials: &Credentials, file: &Path,
          AWS_SECRET_ACCESS_KEY={}\nexport TROUPE_CONFIG_FILE={}\nexport K2V_BUCKET={BUCKET}",
         config.k2v.region,
         credentials.id,
-        credentials.secret.reveal(),
-        quoted(file)
+        quoted(credentials.secret.reveal()),
+        quoted(&file.display().to_string())
     );
     text
 }
 
-/// Quotes a path for a shell.
-fn quoted(path: &Path) -> String {
-    format!("'{}'", path.display().to_string().replace('\'', r"'\''"))
+/// Quotes a word for a shell, unless it has only letters and digits.
+fn quoted(word: &str) -> String {
+    if word.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
 }

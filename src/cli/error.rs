@@ -61,7 +61,7 @@ pub(super) enum CliError {
     NoBody { name: String, given: String },
     #[error("`lost-data` acts on one node, and takes no --all-nodes: run it on each node that waits")]
     LostDataOnAll,
-    #[error("a key is given as ID:SECRET")]
+    #[error("a key is given as ID:SECRET; {}; {}", NameError::KeyId, NameError::SecretKey)]
     KeyPair,
     #[error("the file of the default key, {}: {source}", .path.display())]
     KeyFile { path: PathBuf, source: SecretFileError },

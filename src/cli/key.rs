@@ -92,9 +92,10 @@ pub(super) struct AllowArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
-    /// `GK` and 24 hex digits
+    /// 8 to 128 ASCII letters, digits, `-`, `_` and `.`
     key_id: String,
-    /// 64 hex digits, or `-` to read them from standard input, which keeps them out of the process list
+    /// 16 to 256 visible ASCII characters, or `-` to read them from standard input, which keeps them out of the process list
+    #[arg(allow_hyphen_values = true)]
     secret_key: String,
     /// The name of the key
     #[arg(short, default_value = "Imported key")]

@@ -1,7 +1,8 @@
 use crate::command::ControlError;
 use crate::entities::{ItemPermission, KeyState, PermissionState};
+use crate::key_id::KeyId;
 use crate::merge::{Latest, Lifetime, Stamp};
-use crate::names::{FreeText, KeyId, SecretKey};
+use crate::names::{FreeText, SecretKey};
 use crate::snapshot::{Permissions, Prefixes};
 use crate::state::ControlState;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -16,7 +17,7 @@ pub(super) fn create(
     may_create_buckets: bool,
 ) -> Result<ControlState, ControlError> {
     if state.keys.contains_key(&id) {
-        return Err(ControlError::KeyIdTaken(id));
+        return Err(ControlError::KeyIdTaken(id.into()));
     }
     let key = KeyState {
         secret: Latest::new(stamp, secret),
@@ -159,6 +160,6 @@ impl PermissionState {
 
 impl ControlState {
     pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {
-        self.keys.get(&id).and_then(Lifetime::live).ok_or(ControlError::NoSuchKey(id))
+        self.keys.get(&id).and_then(Lifetime::live).ok_or_else(|| ControlError::NoSuchKey(id.into()))
     }
 }

@@ -1,6 +1,7 @@
 use crate::command::ControlError;
+use crate::key_id::KeyId;
 use crate::merge::{Latest, Lifetime, Stamp};
-use crate::names::{Alias, KeyId};
+use crate::names::Alias;
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
 

@@ -4,8 +4,9 @@ use super::{access_key, bucket};
 use crate::command::ControlError;
 use crate::cors::CorsRule;
 use crate::entities::Imported;
+use crate::key_id::KeyId;
 use crate::merge::{Latest, Merge, Stamp};
-use crate::names::{Alias, FreeText, KeyId, SecretKey};
+use crate::names::{Alias, FreeText, SecretKey};
 use crate::snapshot::Permissions;
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
@@ -82,7 +83,7 @@ fn delta_of(state: &ControlState, stamp: Stamp, change: ImportChange) -> Result<
     match change {
         ImportChange::Key { id, secret, name, expires_ms, may_create_buckets: may } => {
             let delta = match state.live_key(id) {
-                Ok(key) if *key.secret.get() != secret => Err(ControlError::OtherSecret(id)),
+                Ok(key) if *key.secret.get() != secret => Err(ControlError::OtherSecret(id.into())),
                 Ok(_) => access_key::update(state, stamp, id, Some(name), Some(expires_ms), Some(may)),
                 Err(_) => access_key::create(state, stamp, id, secret, name, expires_ms, may),
             };

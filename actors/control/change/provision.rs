@@ -2,8 +2,9 @@
 
 use super::{access_key, bucket};
 use crate::command::ControlError;
+use crate::key_id::KeyId;
 use crate::merge::{Lifetime, Merge, Stamp};
-use crate::names::{Alias, FreeText, KeyId, SecretKey};
+use crate::names::{Alias, FreeText, SecretKey};
 use crate::snapshot::Permissions;
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
@@ -49,7 +50,7 @@ fn provision_key(
     text: FreeText,
 ) -> Result<ControlState, ControlError> {
     match state.keys.get(&id).map(Lifetime::live) {
-        Some(Some(key)) if *key.secret.get() != secret => return Err(ControlError::OtherSecret(id)),
+        Some(Some(key)) if *key.secret.get() != secret => return Err(ControlError::OtherSecret(id.into())),
         Some(_) | None => {}
     }
     let Some(mut delta) = mark(state, format!("key {id}")) else { return Ok(ControlState::default()) };

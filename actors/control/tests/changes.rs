@@ -88,7 +88,7 @@ fn a_deleted_key_is_gone_for_ever_with_its_names_and_secret() {
     plane.run(Command::DeleteKey { id: KEY }).unwrap();
     assert!(plane.snapshot.key(&KEY.to_string()).is_none());
     assert!(plane.snapshot.bucket(BUCKET).unwrap().local_aliases.is_empty());
-    assert_eq!(plane.run(create_key(KEY, "again")), Err(ControlError::KeyIdTaken(KEY)));
+    assert_eq!(plane.run(create_key(KEY, "again")), Err(ControlError::KeyIdTaken(KEY.into())));
     let secret = SecretKey::from_random([0x33; 32]);
     let rows = listed(&plane.rows);
     let holds_secret = |row: &Row| row.1.windows(64).any(|window| window == secret.reveal().as_bytes());

@@ -68,7 +68,7 @@ pub(super) struct Cluster {
 
 /// The default bucket that every node is configured with.
 const DEFAULT_BUCKET: &str = "default";
-const DEFAULT_KEY: KeyId = KeyId([9; 12]);
+const DEFAULT_KEY: KeyId = KeyId::from_random([9; 12]);
 
 /// The admin token that nodes without a role try to make.
 const FORGED_TOKEN: AdminTokenId = AdminTokenId([66; 12]);
@@ -406,7 +406,7 @@ impl Cluster {
     pub(super) fn operate(&mut self, node: NodeId) {
         self.next += 1;
         let request = RequestId(self.next);
-        let key = KeyId([self.random.random_range(0..4); 12]);
+        let key = KeyId::from_random([self.random.random_range(0..4); 12]);
         let next = self.state(node).layouts.keys().next_back().copied().unwrap_or(0) + 1;
         let zone = self.next.to_string();
         let id = self.fresh_bucket();

@@ -14,7 +14,7 @@ fn bucket() -> impl Strategy<Value = BucketId> {
 }
 
 fn key() -> impl Strategy<Value = KeyId> {
-    (0..2_u8).prop_map(|byte| KeyId([byte; 12]))
+    (0..2_u8).prop_map(|byte| KeyId::from_random([byte; 12]))
 }
 
 fn name() -> impl Strategy<Value = Alias> {

@@ -36,7 +36,8 @@ fn bucket_id() -> impl Strategy<Value = BucketId> {
 }
 
 fn key_id() -> impl Strategy<Value = KeyId> {
-    (0..3_u8).prop_map(|byte| KeyId([byte; 12]))
+    let ids = ["GK000000000000000000000000", "imported", "imported.too"];
+    (0..ids.len()).prop_map(move |at| ids[at].parse().unwrap())
 }
 
 fn name() -> impl Strategy<Value = Alias> {

@@ -20,7 +20,7 @@ use troupe_base::limits::CONTROL_CONFIRM_S;
 
 const NOW: WallMs = WallMs(1_000);
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);
-pub(super) const KEY: KeyId = KeyId([0x11; 12]);
+pub(super) const KEY: KeyId = KeyId::from_random([0x11; 12]);
 pub(super) const BUCKET: BucketId = BucketId([0x22; 32]);
 
 /// The first start of a node without peers.

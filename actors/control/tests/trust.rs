@@ -26,7 +26,7 @@ fn a_node_gets_keys_and_makes_changes_only_while_it_has_a_role() {
     let mut numbers = 20..;
     let mut rights = |cluster: &mut Cluster| {
         let [gets, makes] = [(first, new), (new, first)].map(|(at, other)| {
-            let key = KeyId([numbers.next().unwrap(); 12]);
+            let key = KeyId::from_random([numbers.next().unwrap(); 12]);
             cluster.command(at, create_key(key, "key"));
             cluster.state(other).keys.contains_key(&key)
         });

@@ -67,7 +67,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateKeyRequestBody = call.body_or_default()?;
-    let id = KeyId(rand::random());
+    let id = KeyId::from_random(rand::random());
     let may = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
     let command = Command::CreateKey {
         id,

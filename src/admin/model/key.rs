@@ -99,9 +99,9 @@ pub struct UpdateKeyRequestBody {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportKeyRequest {
-    /// `GK` and 24 hex digits.
+    /// 8 to 128 ASCII letters, digits, `-`, `_` and `.`.
     pub access_key_id: String,
-    /// The secret key: 64 hex digits.
+    /// The secret key: 16 to 256 visible ASCII characters.
     pub secret_access_key: String,
     /// The name of the access key.
     #[serde(default)]

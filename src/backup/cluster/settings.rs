@@ -23,7 +23,7 @@ pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool
         may_create_buckets: key.may_create_buckets,
     };
     match control.change(command).await {
-        Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(id).is_some()),
+        Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
         created => Ok(created.map(|()| true)?),
     }
 }

@@ -116,7 +116,7 @@ mod tests {
     use crate::edge::limits::CONNECTIONS_MAX_DEFAULT;
 
     fn key(number: u8) -> Principal {
-        Principal::Key(KeyId([number; 12]))
+        Principal::Key(KeyId::from_random([number; 12]))
     }
 
     fn take_all(shares: &mut Shares, number: u8, purpose: Purpose) -> usize {
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn users_of_temporary_credentials_leave_slots_for_each_other_and_together_get_one_share() {
         let mut shares = Shares::new(CONNECTIONS_MAX_DEFAULT);
-        let user = |number| Principal::Delegate(KeyId([0; 12]), number);
+        let user = |number| Principal::Delegate(KeyId::from_random([0; 12]), number);
         let taken: Vec<_> = (0..100)
             .map(|number| std::iter::from_fn(|| shares.take(user(number), Purpose::Poll).ok()).count())
             .collect();

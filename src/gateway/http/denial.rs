@@ -24,20 +24,30 @@ pub(super) fn record(
     if error.status() != StatusCode::FORBIDDEN {
         return;
     }
-    // Text that is not a key id is never logged: it may be a misplaced secret.
-    let id = signer.or_else(|| claimed_key_id(head)?.parse().ok());
+    let id = signer.or_else(|| loggable_key_id(control, head));
     let known = id.and_then(|id| control.key_by_id(id));
-    let mut key = id.map_or_else(|| "-".to_owned(), |id| id.to_string());
-    key.truncate(DENIAL_KEY_CHARS);
+    let key = id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
     let target = Target::parse(head.raw_path).ok().filter(|target| match known {
         Some(known) => control.resolve_bucket(&target.bucket, known).is_some(),
         None => control.resolve_global(&target.bucket).is_some(),
     });
     let bucket = target.as_ref().map_or("-", |target| &target.bucket);
     let reason = reason(error, known);
-    log::warn!(target: "troupe::http", reason, key = key.as_str(), bucket; "a request was denied");
+    log::warn!(target: "troupe::http", reason, key, bucket; "a request was denied");
     // Invented ids would exhaust the limit of metric series.
-    denials.count(reason, if known.is_some() { &key } else { "-" }, bucket);
+    denials.count(reason, known.map_or("-", |key| abbreviated(&key.id)), bucket);
+}
+
+/// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid ids.
+pub(super) fn loggable_key_id(control: &ControlSnapshot, head: &RequestHead<'_, HeaderMap>) -> Option<KeyId> {
+    let id: KeyId = claimed_key_id(head)?.parse().ok()?;
+    (id.looks_random() || control.key_by_id(id).is_some()).then_some(id)
+}
+
+/// At most half of an id, because metrics are often open to the whole network.
+fn abbreviated(id: &KeyId) -> &str {
+    let id = id.as_str();
+    &id[..DENIAL_KEY_CHARS.min(id.len() / 2)]
 }
 
 pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str {

@@ -247,7 +247,7 @@ impl Gateway {
         let requester = Requester::new(signed)?;
         routed.grant(&self.service.control.snapshot(), &requester)?;
         routed.claim_place(request, requester.principal())?;
-        set_current_key(signed.key.0);
+        set_current_key(signed.key.fingerprint());
         Ok(requester)
     }
 

@@ -145,7 +145,7 @@ impl Grant {
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
-        let requester = Requester { key: KeyId([0; 12]), policy: None, url_expires_s: None };
+        let requester = Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None };
         Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
     }
 

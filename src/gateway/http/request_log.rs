@@ -5,7 +5,7 @@ use super::error::ApiError;
 use super::limits::REFUSAL_DETAIL_CHARS;
 use super::query::Query;
 use super::route::{Target, route};
-use super::sigv4::{RequestHead, claimed_key_id};
+use super::sigv4::RequestHead;
 use crate::metrics::top::partition_digest;
 use crate::metrics::{Activity, CallKind, NotedRequest};
 use actix_web::http::StatusCode;
@@ -121,7 +121,7 @@ pub(super) fn note_refusal(
         return;
     }
     let control = control.snapshot();
-    let id = signer.or_else(|| claimed_key_id(head)?.parse().ok());
+    let id = signer.or_else(|| denial::loggable_key_id(&control, head));
     let key = id.and_then(|id| control.key_by_id(id));
     let target = Target::parse(head.raw_path).ok();
     let bucket = target.as_ref().and_then(|target| match key {
@@ -149,6 +149,7 @@ pub(super) fn note_refusal(
 /// where that quotes keys or values.
 fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) -> String {
     let text = match (reason, error) {
+        ("unknown_key", _) if key.is_none() => "no access key has the id in the request",
         ("unknown_key", _) => return format!("no access key has the id {}", OrDash(key)),
         ("expired_key", _) => "the access key has expired",
         ("wrong_signature", _) => {

@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn each_sample_counts_its_own_time_and_frees_its_slot() {
         let top = Top::default();
-        let read = || top.count(KeyId([1; 12]), BucketId([2; 32]), None, Access::Read);
+        let read = || top.count(KeyId::from_random([1; 12]), BucketId([2; 32]), None, Access::Read);
         read();
         let first = top.begin().unwrap();
         read();

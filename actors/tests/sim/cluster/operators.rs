@@ -173,7 +173,7 @@ impl Cluster {
         }
         let Some(number) = self.operators.keys.checked_add(1) else { return Ok(()) };
         self.operators.keys = number;
-        let key = KeyId([number; 12]);
+        let key = KeyId::from_random([number; 12]);
         let command = create_key(key);
         self.command(node, command, Some(Promise { key, is_there: true, since_us: 0 }))
     }
@@ -203,7 +203,7 @@ impl Cluster {
 
 /// Draws one of a few changes to a few buckets and keys. Most of them are valid.
 fn any_command(random: &mut Random) -> Command {
-    let key = KeyId([random.below(3) as u8; 12]);
+    let key = KeyId::from_random([random.below(3) as u8; 12]);
     let id = BucketId([random.below(3) as u8; 32]);
     let permissions = Permissions { read: random.percent(70), write: random.percent(70), owner: false };
     match random.below(10) {
@@ -219,7 +219,7 @@ fn any_command(random: &mut Random) -> Command {
 fn create_key(id: KeyId) -> Command {
     Command::CreateKey {
         id,
-        secret: SecretKey::from_random([id.0[0]; 32]),
+        secret: SecretKey::from_random([id.fingerprint()[0]; 32]),
         name: "key".parse().expect("a short name"),
         expires_ms: None,
         may_create_buckets: false,

@@ -9,7 +9,7 @@ fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody
     UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced, budget: budget() }
 }
 
-const OWNER: Owner = Owner::Key(KeyId([1; 12]));
+const OWNER: Owner = Owner::Key(KeyId::from_random([1; 12]));
 
 fn budget() -> Arc<Budget> {
     Budget::new(1 << 20, 0)

@@ -36,10 +36,10 @@ use troupe_transport::NoPeers;
 const NODE: NodeId = NodeId([1; 32]);
 
 /// The key of the call under test, which the test may revoke.
-const CALLER: KeyId = KeyId([1; 12]);
+const CALLER: KeyId = KeyId::from_random([1; 12]);
 
 /// The key that prepares and inspects the bucket.
-const OWNER: KeyId = KeyId([2; 12]);
+const OWNER: KeyId = KeyId::from_random([2; 12]);
 
 const MINUTE: Duration = Duration::from_secs(60);
 

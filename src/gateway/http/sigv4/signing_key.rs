@@ -105,7 +105,7 @@ impl Cache {
     }
 }
 
-/// FNV-1a over the end of the key id, which is random, and the day.
+/// FNV-1a over the key id and the day.
 fn slot_index(signer: &Signer<'_>) -> usize {
     let hash = signer.key_id.bytes().chain(signer.day).fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

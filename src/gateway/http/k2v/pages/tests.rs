@@ -30,7 +30,7 @@ async fn wire(script: &'static [Option<&'static str>]) -> String {
     let server = HttpServer::new(move || {
         App::new().default_service(fn_service(move |request: ServiceRequest| async move {
             let pages = Script(script.iter());
-            let memory = ResponseBudget::new(&Budget::new(16 << 20, 0), KeyId([1; 12]));
+            let memory = ResponseBudget::new(&Budget::new(16 << 20, 0), KeyId::from_random([1; 12]));
             let response = json_response(pages, memory).await;
             let response = response.unwrap_or_else(|error| error.response("region", "/path"));
             Ok::<_, actix_web::Error>(request.into_response(response))

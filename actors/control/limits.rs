@@ -1,0 +1,13 @@
+//! Bounds on access keys.
+
+/// The shortest id of an access key, as in Garage. Below it: 400.
+pub(crate) const KEY_ID_CHARS_MIN: usize = 8;
+
+/// The longest id of an access key, as in AWS IAM. Requests carry ids by value. Beyond it: 400.
+pub(crate) const KEY_ID_CHARS_MAX: usize = 128;
+
+/// The shortest secret key, as in Garage. Below it: 400.
+pub(crate) const SECRET_CHARS_MIN: usize = 16;
+
+/// The longest secret key. Every node holds all secrets in memory. Beyond it: 400.
+pub(crate) const SECRET_CHARS_MAX: usize = 256;
