@@ -14,7 +14,7 @@ use std::str::FromStr;
 use troupe_admin::model::{
     ApiBucketKeyPerm, ApiBucketQuotas, ApiCorsRule, BucketAliasRequest, BucketKeyPermChangeRequest,
     CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse, GetKeyInfoResponse,
-    ListBucketsResponseItem, ListLargestPartitionsResponse, SetBucketCorsRequest, UpdateBucketRequestBody,
+    ListBucketsResponseItem, ListLargestPartitionsResponse, UpdateBucketRequestBody,
 };
 use troupe_config::Bytes;
 
@@ -381,8 +381,8 @@ async fn cors(client: &Client, args: CorsArgs) -> Result<Report, CliError> {
         None => Vec::new(),
     };
     let count = rules.len();
-    let request = SetBucketCorsRequest { cors_rules: rules };
-    let bucket: GetBucketInfoResponse = client.post("SetBucketCors", &[("id", &bucket.id)], &request).await?;
+    let request = UpdateBucketRequestBody { cors_rules: Some(rules), ..UpdateBucketRequestBody::default() };
+    let bucket: GetBucketInfoResponse = client.post("UpdateBucket", &[("id", &bucket.id)], &request).await?;
     Ok(Report::new(&bucket, format!("Bucket {} has {count} CORS rule(s).", args.bucket)))
 }
 

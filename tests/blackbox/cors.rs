@@ -29,11 +29,11 @@ fn a_preflight_is_answered_unsigned_from_the_rules_of_the_bucket() {
     admin.set_cors(
         &id,
         &json!([{
-            "allowedOrigins": ["https://app.example"],
-            "allowedMethods": ["GET", "PUT"],
-            "allowedHeaders": ["authorization", "x-amz-*", "x-garage-causality-token"],
-            "exposeHeaders": ["x-garage-causality-token"],
-            "maxAgeSeconds": 600,
+            "AllowedOrigin": ["https://app.example"],
+            "AllowedMethod": ["GET", "PUT"],
+            "AllowedHeader": ["authorization", "x-amz-*", "x-garage-causality-token"],
+            "ExposeHeader": ["x-garage-causality-token"],
+            "MaxAgeSeconds": 600,
         }]),
     );
     let bucket = format!("/{}", client.bucket);
@@ -83,7 +83,7 @@ fn a_wildcard_origin_is_for_everybody() {
     let node = shared_node();
     let client = in_own_bucket(&node, "any-origin");
     let admin = node.admin();
-    let rules = json!([{ "allowedOrigins": ["*"], "allowedMethods": ["GET"], "allowedHeaders": ["*"] }]);
+    let rules = json!([{ "AllowedOrigin": ["*"], "AllowedMethod": ["GET"], "AllowedHeader": ["*"] }]);
     admin.set_cors(&admin.bucket_id(&client.bucket), &rules);
     let path = format!("/{}/pk", client.bucket);
     let answer = preflight(&client, &path, "https://any.example", "GET", "x-anything");

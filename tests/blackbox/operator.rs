@@ -82,7 +82,7 @@ fn cors_rules_are_set_shown_and_cleared_and_browsers_see_them() {
     assert_eq!(preflight(), 200);
     let shown: Value =
         serde_json::from_str(&node.cli.run(&["bucket", "cors", &node.bucket, "--get"])).unwrap();
-    assert_eq!(shown[0]["allowedOrigins"], json!(["https://*.example"]));
+    assert_eq!(shown[0]["AllowedOrigin"], json!(["https://*.example"]));
     let again = node.home.write("again.json", &shown.to_string());
     node.cli.run(&["bucket", "cors", &node.bucket, "--set", again.to_str().unwrap()]);
     node.cli.run(&["bucket", "cors", &node.bucket, "--clear"]);

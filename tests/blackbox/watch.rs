@@ -162,7 +162,7 @@ fn nothing_is_queued_for_a_client_that_does_not_read() {
 fn a_browser_reads_a_presigned_stream_and_may_resume_it_from_another_origin() {
     let node = shared_node();
     let (client, admin) = (in_own_bucket(&node, "watched"), node.admin());
-    let rule = json!([{ "allowedOrigins": ["https://app.example"], "allowedMethods": ["GET"] }]);
+    let rule = json!([{ "AllowedOrigin": ["https://app.example"], "AllowedMethod": ["GET"] }]);
     admin.set_cors(&admin.bucket_id(&client.bucket), &rule);
     let url = client.credentials.presign(client.watch_request(LISTED)).with("origin", "https://app.example");
     let mut follower = Follower::open(Connection::open(node.addr).unwrap(), &url);

@@ -167,8 +167,7 @@ impl Admin {
     }
 
     pub fn set_cors(&self, bucket_id: &str, rules: &Value) {
-        self.post("/troupe/v1/SetBucketCors", &[("id", bucket_id)], &json!({ "corsRules": rules }))
-            .expect(200);
+        self.post("/v2/UpdateBucket", &[("id", bucket_id)], &json!({ "corsRules": rules })).expect(200);
     }
 }
 

@@ -42,7 +42,7 @@ BUCKET = "clients"
 START_SECONDS_MAX = 180
 SUITE_SECONDS_MAX = 600
 LINE_BYTES_MAX = 2048
-CORS = [{"allowedOrigins": ["*"], "allowedMethods": ["GET", "PUT", "DELETE", "POST"], "allowedHeaders": ["*"]}]
+CORS = [{"AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT", "DELETE", "POST"], "AllowedHeader": ["*"]}]
 
 
 class Cluster:

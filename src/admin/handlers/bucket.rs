@@ -5,7 +5,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
     BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
-    ListBucketsResponseItem, SetBucketCorsRequest, UpdateBucketRequestBody,
+    ListBucketsResponseItem, UpdateBucketRequestBody,
 };
 use crate::{Admin, BucketUsage, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,14 +29,6 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<GetBucketInfoResponse>("UpdateBucket", update, "Change a bucket")
             .by_id()
             .takes::<UpdateBucketRequestBody>(),
-        Endpoint::post::<GetBucketInfoResponse>(
-            "SetBucketCors",
-            set_cors,
-            "Replace the CORS rules of a bucket",
-        )
-        .extension()
-        .by_id()
-        .takes::<SetBucketCorsRequest>(),
         Endpoint::post::<()>("DeleteBucket", delete, "Delete an empty bucket").by_id(),
         Endpoint::get::<Vec<DeletedBucketResp>>(
             "ListDeletedBuckets",
@@ -113,27 +105,26 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     info_with(admin, id, BucketUsage::default())
 }
 
-/// Website settings are accepted only if they leave websites disabled.
+/// Quotas come last, because any quotas are valid: an invalid request changes nothing.
 async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let asked: UpdateBucketRequestBody = call.body()?;
     let refuse = |reason| Err(AdminError::NotOffered { endpoint: "this change of a bucket", reason });
-    if asked.website_access.is_some_and(|website| website.enabled) {
+    if asked.website_access.is_some_and(|website| !website.is_empty()) {
         return refuse("Troupe serves no websites");
+    }
+    if asked.lifecycle_rules.is_some_and(|rules| !rules.is_empty()) {
+        return refuse("Troupe has no `lifecycleRules`: write values with a `ttl` instead");
+    }
+    if let Some(rules) = asked.cors_rules {
+        let rules = rules.into_iter().map(Into::into).collect();
+        call.change(admin, Command::SetCorsRules { id, rules }).await?;
+        log::info!("bucket {id}: CORS rules changed");
     }
     if let Some(quotas) = asked.quotas {
         call.change(admin, Command::SetQuotas { id, quotas: quotas.into() }).await?;
         log::info!("bucket {id}: quotas changed");
     }
-    info(admin, id).await
-}
-
-async fn set_cors(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
-    let SetBucketCorsRequest { cors_rules } = call.body()?;
-    let rules = cors_rules.into_iter().map(Into::into).collect();
-    call.change(admin, Command::SetCorsRules { id, rules }).await?;
-    log::info!("bucket {id}: CORS rules changed");
     info(admin, id).await
 }
 

@@ -1,6 +1,7 @@
 use super::key::ApiBucketKeyPerm;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use troupe_control::{CorsRule, Quotas};
 use troupe_store::totals::BucketTotal;
 
@@ -119,7 +120,7 @@ pub struct GetBucketInfoResponse {
     /// The bytes that count towards `maxSize`.
     #[serde(default)]
     pub stored_bytes: u64,
-    /// Troupe extension: the CORS rules.
+    /// The CORS rules.
     #[serde(default)]
     pub cors_rules: Vec<ApiCorsRule>,
 }
@@ -214,14 +215,12 @@ pub struct UpdateBucketRequestBody {
     /// Replaces both quotas: an omitted quota is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<ApiBucketQuotas>,
-}
-
-/// Replaces the CORS rules of a bucket.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct SetBucketCorsRequest {
-    /// The complete list of rules. An empty list removes all rules.
-    pub cors_rules: Vec<ApiCorsRule>,
+    /// Replaces all CORS rules. An empty list removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cors_rules: Option<Vec<ApiCorsRule>>,
+    /// Accepted only if it is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifecycle_rules: Option<Vec<Value>>,
 }
 
 /// The website settings of a bucket.
@@ -236,6 +235,18 @@ pub struct UpdateBucketWebsiteAccess {
     /// The document served for an error.
     #[serde(default)]
     pub error_document: Option<String>,
+    /// Rules that redirect requests.
+    #[serde(default)]
+    pub routing_rules: Option<Vec<Value>>,
+}
+
+impl UpdateBucketWebsiteAccess {
+    /// Whether it leaves the bucket without a website and without settings for one.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.enabled
+            && self.index_document.iter().chain(&self.error_document).all(String::is_empty)
+            && self.routing_rules.as_ref().is_none_or(Vec::is_empty)
+    }
 }
 
 /// Adds or removes an alias: `globalAlias`, or `localAlias` with `accessKeyId`.
@@ -275,27 +286,32 @@ pub struct BucketKeyPermChangeRequest {
     pub whole_bucket: bool,
 }
 
-/// A CORS rule. The field names of S3 tools are accepted as well.
+/// A CORS rule. The plural names of S3 tools are accepted as well, also in camel case.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(deny_unknown_fields)]
 pub struct ApiCorsRule {
     /// An optional name for the rule.
-    #[serde(default, alias = "ID", skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "ID", alias = "id", skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Origins, each with at most one `*`.
-    #[serde(alias = "AllowedOrigins")]
+    #[serde(rename = "AllowedOrigin", alias = "AllowedOrigins", alias = "allowedOrigins")]
     pub allowed_origins: Vec<String>,
     /// HTTP methods, in capitals.
-    #[serde(alias = "AllowedMethods")]
+    #[serde(rename = "AllowedMethod", alias = "AllowedMethods", alias = "allowedMethods")]
     pub allowed_methods: Vec<String>,
     /// Request headers, each with at most one `*`.
-    #[serde(default, alias = "AllowedHeaders")]
+    #[serde(default, rename = "AllowedHeader", alias = "AllowedHeaders", alias = "allowedHeaders")]
     pub allowed_headers: Vec<String>,
     /// Response headers that scripts may see.
-    #[serde(default, alias = "ExposeHeaders")]
+    #[serde(default, rename = "ExposeHeader", alias = "ExposeHeaders", alias = "exposeHeaders")]
     pub expose_headers: Vec<String>,
     /// How long a browser may cache the preflight response.
-    #[serde(default, alias = "MaxAgeSeconds", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        rename = "MaxAgeSeconds",
+        alias = "maxAgeSeconds",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub max_age_seconds: Option<u32>,
 }
 

@@ -136,12 +136,12 @@ async fn a_bucket_can_be_created_with_only_a_local_alias() {
 #[actix_web::test]
 async fn cors_rules_are_set_in_either_spelling_and_checked() {
     let api = Api::on_socket().await;
-    let path = format!("/troupe/v1/SetBucketCors?id={}", bucket(&api, "photos").await);
+    let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
     let s3 = json!([{ "AllowedOrigins": ["*"], "AllowedMethods": ["GET", "PUT"], "MaxAgeSeconds": 60 }]);
     let info = api.post(&path, json!({ "corsRules": s3 })).await;
     let ours = json!([{
-        "allowedOrigins": ["*"], "allowedMethods": ["GET", "PUT"], "allowedHeaders": [], "exposeHeaders": [],
-        "maxAgeSeconds": 60
+        "AllowedOrigin": ["*"], "AllowedMethod": ["GET", "PUT"], "AllowedHeader": [], "ExposeHeader": [],
+        "MaxAgeSeconds": 60
     }]);
     assert_eq!(info["corsRules"], ours);
     assert_eq!(api.post(&path, json!({ "corsRules": ours })).await["corsRules"], ours);
@@ -149,7 +149,7 @@ async fn cors_rules_are_set_in_either_spelling_and_checked() {
         .refused(
             "POST",
             &path,
-            json!({ "corsRules": [{ "allowedOrigins": ["*"], "allowedMethods": ["get"] }] }),
+            json!({ "corsRules": [{ "AllowedOrigin": ["*"], "AllowedMethod": ["get"] }] }),
         )
         .await;
     assert_eq!(status, 400);
