@@ -15,20 +15,11 @@ fn impostors(token: &str) -> Vec<(&'static str, String)> {
         forged[at] ^= 1;
         encode(&forged)
     };
-    let xor_check = {
-        // The checksum of other implementations: the XOR of all that follows.
-        let mut forged = bytes.clone();
-        forged[16..24].copy_from_slice(&u64::MAX.to_be_bytes());
-        let words = forged[8..].chunks(8).map(|word| u64::from_be_bytes(word.try_into().unwrap()));
-        let check = words.fold(0, |xor, word| xor ^ word);
-        forged[..8].copy_from_slice(&check.to_be_bytes());
-        encode(&forged)
-    };
     vec![
         ("another MAC", flipped(0)),
         ("another writer", flipped(8)),
         ("another time", flipped(bytes.len() - 1)),
-        ("an XOR for a MAC", xor_check),
+        ("zeros", encode(&[0; 24])),
         ("truncated by a byte", encode(&bytes[..bytes.len() - 1])),
         ("truncated by a pair", encode(&bytes[..bytes.len() - 16])),
         ("the MAC alone", encode(&bytes[..8])),

@@ -108,6 +108,11 @@ pub enum ApiError {
     /// The causality token was not issued by this cluster.
     #[error(transparent)]
     Token(#[from] TokenError),
+    /// Garage's token covers no value here, so the deletion would delete nothing.
+    #[error(
+        "the causality token is Garage's, so nothing was deleted: read the item, and delete it with the token of that read"
+    )]
+    DeletionWithGarageToken,
     /// The seen marker was not issued by this cluster.
     #[error(transparent)]
     Marker(#[from] MarkerError),
@@ -242,7 +247,7 @@ impl ApiError {
                 KeyError::Empty(_) => INVALID,
                 KeyError::TooLong { .. } => (StatusCode::BAD_REQUEST, "KeyTooLong"),
             },
-            E::Token(_) => (StatusCode::BAD_REQUEST, "CausalityToken"),
+            E::Token(_) | E::DeletionWithGarageToken => (StatusCode::BAD_REQUEST, "CausalityToken"),
             E::BodyNotText => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
             E::NotAcceptable(_) => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
             E::Element { cause, .. } => cause.status_and_code(),

@@ -2,6 +2,7 @@
 //! with a condition has only one part, so it happens as a whole or not at all.
 
 use super::expiry::requested_expiry;
+use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
 use super::request::{Nullable, Text, parse_list};
 use super::rules::checked_value;
@@ -142,21 +143,16 @@ pub(super) fn parse_insert_batch(
         let sort_key = SortKey::new(&item.sk.0).map_err(|error| in_element(error.into()))?;
         let condition =
             item.condition.as_ref().map(|text| parse_condition(&text.0)).transpose().map_err(in_element)?;
+        let expiry = requested_expiry(item.ttl, item.expires, || ttl_start).map_err(in_element)?;
+        let value = value(&item.v, expiry, value_bytes_max).map_err(in_element)?;
         let context = match &item.ct {
             Some(_) if condition.is_some() => return Err(in_element(ApiError::TokenAndCondition)),
-            Some(token) => tokens
-                .open_token(partition.hash, sort_key.as_str(), &token.0)
-                .map_err(|error| in_element(error.into()))?,
+            Some(token) => {
+                write_context(tokens, partition.hash, &sort_key, &token.0, &value).map_err(in_element)?
+            }
             None => Context::empty(),
         };
-        let expiry = requested_expiry(item.ttl, item.expires, || ttl_start).map_err(in_element)?;
-        let write = ItemWrite {
-            sort_key,
-            context,
-            value: value(&item.v, expiry, value_bytes_max).map_err(in_element)?,
-            partition: partition.clone(),
-            condition,
-        };
+        let write = ItemWrite { sort_key, context, value, partition: partition.clone(), condition };
         batch.order.push(partition.shard());
         batch.writes.entry(partition.shard()).or_default().push(write);
         last = Some(partition);

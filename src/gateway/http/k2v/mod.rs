@@ -8,6 +8,7 @@ mod delete_item;
 pub(super) mod expiry;
 #[cfg(feature = "fuzzing")]
 pub mod fuzz;
+mod garage_tokens;
 mod insert_batch;
 mod insert_item;
 mod item_json;

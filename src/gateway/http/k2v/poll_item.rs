@@ -1,21 +1,24 @@
 //! PollItem: the item, as soon as it differs from what the client has seen.
 
+use super::garage_tokens::seen_item;
 use super::poll::{PollTerms, poll_timeout, wait_for_changes};
 use super::read_item::RequestedItem;
 use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::query::Query;
+use troupe_causality::Item;
 use troupe_shard::Watched;
 
 /// The item need not exist: the token may be newer than a restored backup.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let item = RequestedItem::new(service, request)?;
     let token = request.query.causality_token.as_deref().unwrap_or_default();
-    let seen = request.control.token_key.open_seen(item.key.partition, item.key.sort_key.as_str(), token)?;
+    let seen = seen_item(&request.control.token_key, item.key.partition, &item.key.sort_key, token)?;
     let timeout = poll_timeout(timeout_s(&request.query)?);
     let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
     Outcome::later(async move {
-        wait_for_changes(terms, async || item.read_if(|item| seen.has_missed(item)).await).await
+        let is_unseen = |item: &Item<'_>| seen.as_ref().is_none_or(|seen| seen.has_missed(item));
+        wait_for_changes(terms, async || item.read_if(is_unseen).await).await
     })
 }
 

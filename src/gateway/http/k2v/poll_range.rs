@@ -7,6 +7,7 @@
 //! A marker expires when tombstones anywhere in its shard are collected, and a 304 cannot replace it. So a poll whose
 //! marker is aging is answered with a new one, even without items.
 
+use super::garage_tokens::seen_range;
 use super::item_json::push_item;
 use super::listing::Listing;
 use super::pages::{PageEnd, Pages, json_response_from, next_page};
@@ -88,7 +89,7 @@ pub(super) fn parse_poll_range(
 ) -> Result<PollRange, ApiError> {
     let mut poll: RawPoll = parse(body)?;
     let listing = poll.take_bounds();
-    let seen = poll.seen_marker.map(|marker| tokens.open_marker(partition.hash, &marker)).transpose()?;
+    let seen = poll.seen_marker.map_or(Ok(None), |marker| seen_range(tokens, partition.hash, &marker))?;
     Ok(PollRange {
         range: listing.range()?,
         timeout: poll_timeout(poll.timeout),

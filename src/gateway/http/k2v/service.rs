@@ -1,5 +1,6 @@
 //! What every K2V call receives: the node's services and the admitted request.
 
+use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use crate::budget::Budget;
 use crate::call::Call;
@@ -171,7 +172,7 @@ impl Service {
         }
         let context = match request.token()? {
             Some(_) if condition.is_some() => return Err(ApiError::TokenAndCondition),
-            Some(token) => tokens.open_token(partition.hash, sort_key.as_str(), token)?,
+            Some(token) => write_context(&tokens, partition.hash, &sort_key, token, &value)?,
             None => Context::empty(),
         };
         let shard = partition.shard();
