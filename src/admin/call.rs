@@ -4,6 +4,7 @@ use super::Admin;
 use super::access::Caller;
 use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
+use super::unused;
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
@@ -73,12 +74,15 @@ impl AdminCall {
         }
     }
 
-    pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, AdminError> {
-        serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))
+    /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is not `None`.
+    pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
+        let parsed: T = serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
+        unused::check_body(&self.body, &serde_json::json!(parsed))?;
+        Ok(parsed)
     }
 
     /// Parses an optional body.
-    pub(super) fn body_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, AdminError> {
+    pub(super) fn body_or_default<T: DeserializeOwned + Serialize + Default>(&self) -> Result<T, AdminError> {
         if matches!(self.body.trim_ascii(), b"" | b"null") { Ok(T::default()) } else { self.body() }
     }
 }

@@ -7,12 +7,12 @@ use super::error::{AdminError, AdminResult};
 use super::handlers;
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
+use super::unused;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
 use actix_web::http::header::HeaderMap;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
-use std::collections::BTreeMap;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
 
@@ -47,9 +47,11 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
-    let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string())
+    let query = web::Query::<Vec<(String, String)>>::from_query(request.query_string())
         .map_err(|e| AdminError::Query(e.to_string()))?;
-    let call = AdminCall::new(request, endpoint.name, query.into_inner(), body, caller, wall_now());
+    unused::check_request(endpoint, &query, &body)?;
+    let call =
+        AdminCall::new(request, endpoint.name, query.0.into_iter().collect(), body, caller, wall_now());
     execute(admin, endpoint, &call, || check().map(drop)).await
 }
 

@@ -29,6 +29,10 @@ pub(super) enum AdminError {
     ShareUsedUp,
     #[error("the query string is not valid for this call: {0}")]
     Query(String),
+    #[error(
+        "this call does not take the {kind} `{name}`, so nothing was done: /openapi.json lists what it takes"
+    )]
+    Unused { kind: &'static str, name: String },
     #[error("`{0}` is missing")]
     Missing(&'static str),
     #[error("give exactly one of {0}")]
@@ -112,6 +116,7 @@ impl AdminError {
             | AdminError::NoConsole
             | AdminError::Body(_)
             | AdminError::Query(_)
+            | AdminError::Unused { .. }
             | AdminError::Missing(_)
             | AdminError::OneOf(_)
             | AdminError::Field { .. }

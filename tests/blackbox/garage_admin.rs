@@ -33,6 +33,7 @@ impl Described {
         }
         self.check(name, &call["request"], body);
         let path = format!("/v2/{name}");
+        self.check_unused_words_are_refused(&call, &path, query, body);
         let answer = match call["method"].as_str() {
             Some("GET") => self.admin.get(&path, query),
             _ => self.admin.post(&path, query, body),
@@ -42,6 +43,21 @@ impl Described {
         self.check_own(name, body, &answer);
         self.sent.insert(name.to_owned());
         answer
+    }
+
+    fn check_unused_words_are_refused(&self, call: &Value, path: &str, query: &[(&str, &str)], body: &Value) {
+        let longer = [query, &[("misspelt", "true")]].concat();
+        let mut answers = Vec::new();
+        if call["method"] == "GET" {
+            answers.push(self.admin.get(path, &longer));
+        } else {
+            answers.push(self.admin.post(path, &longer, body));
+            let body = if body.is_null() { &json!({}) } else { body };
+            answers.extend(with_misspelt_field(body).iter().map(|body| self.admin.post(path, query, body)));
+        }
+        for answer in answers {
+            assert!(answer.status == 400 && answer.text().contains("misspelt`"), "{path}: {}", answer.text());
+        }
     }
 
     fn get(&mut self, name: &str, query: &[(&str, &str)]) -> Value {
@@ -77,6 +93,26 @@ fn check_shape(call: &str, schema: &Value, body: &Value) {
     assert!(errors.is_empty(), "{call}: {body}: {errors:?}");
 }
 
+/// A copy of `body` for each object in it, which has one more field there.
+fn with_misspelt_field(body: &Value) -> Vec<Value> {
+    let (mut copies, mut pointers) = (Vec::new(), vec![String::new()]);
+    while let Some(pointer) = pointers.pop() {
+        let mut copy = body.clone();
+        match copy.pointer_mut(&pointer).unwrap() {
+            Value::Array(elements) => {
+                pointers.extend((0..elements.len()).map(|at| format!("{pointer}/{at}")))
+            }
+            Value::Object(fields) => {
+                pointers.extend(fields.keys().map(|name| format!("{pointer}/{name}")));
+                fields.insert("misspelt".to_owned(), json!(false));
+                copies.push(copy);
+            }
+            _ => {}
+        }
+    }
+    copies
+}
+
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is no text")).to_owned()
 }
@@ -95,6 +131,7 @@ fn every_call_of_garages_admin_api_is_served_as_described_or_says_why_not() {
         let path = format!("/v2/{name}");
         let answer = match call["method"].as_str() {
             Some("GET") => api.admin.get(&path, &[]),
+            _ if call["request"].is_null() => api.admin.post(&path, &[("node", "self")], &Value::Null),
             _ => api.admin.post(&path, &[("node", "self")], &json!({ "repairType": "tables" })),
         };
         if answer.status == 200 && call["concerns"] != "S3" {
@@ -105,6 +142,42 @@ fn every_call_of_garages_admin_api_is_served_as_described_or_says_why_not() {
         let message = text(&refusal["message"]);
         assert!(message.contains(name.as_str()) && message.contains("Troupe"), "{message}");
     }
+}
+
+#[test]
+fn a_change_of_a_bucket_that_is_not_honoured_in_full_changes_nothing() {
+    let node = Node::dev();
+    let admin = node.admin();
+    let id = admin.bucket_id(&node.bucket);
+    for (field, value, status) in [
+        ("lifecycleRules", json!([{ "Status": "Enabled" }]), 501),
+        ("websiteAccess", json!({ "enabled": false, "routingRules": [{ "Redirect": {} }] }), 501),
+        ("corsRules", json!([{ "AllowedOrigin": [], "AllowedMethod": [] }]), 400),
+        ("corsRule", json!([]), 400),
+    ] {
+        let body = json!({ field: value, "quotas": { "maxSize": 1 } });
+        admin.post("/v2/UpdateBucket", &[("id", &id)], &body).expect(status);
+    }
+    admin.post("/v2/DeleteBucket", &[("id", "other"), ("id", &id)], &Value::Null).expect(400);
+    assert!(admin.get("/v2/GetBucketInfo", &[("id", &id)]).expect(200).json()["quotas"]["maxSize"].is_null());
+}
+
+#[test]
+fn words_that_ask_for_nothing_are_accepted() {
+    let node = Node::dev();
+    let admin = node.admin();
+    let post = |call: &str, body: Value| admin.post(&format!("/v2/{call}"), &[], &body);
+    post("CreateKey", json!({ "name": null, "neverExpires": false, "ofANewerGarage": null })).expect(200);
+    admin.get("/v2/ListKeys", &[("list", "")]).expect(200);
+    admin.get("/livez", &[("monitor", "1")]).expect(200);
+    let role = admin.get("/v2/GetClusterLayout", &[]).json()["roles"][0].clone();
+    post("UpdateClusterLayout", json!({ "roles": [role], "parameters": null })).expect(200);
+    for (zone, status) in [("", 200), ("elsewhere", 400)] {
+        let removal = json!({ "id": role["id"], "remove": true, "zone": zone, "capacity": 0, "tags": [] });
+        post("UpdateClusterLayout", json!({ "roles": [removal] })).expect(status);
+    }
+    post("RevertClusterLayout", json!({ "version": 1 })).expect(400);
+    post("RevertClusterLayout", json!({ "version": 2 })).expect(200);
 }
 
 fn cluster_and_layout(api: &mut Described) {
@@ -160,7 +233,15 @@ fn buckets_and_keys(api: &mut Described) {
     let allowed = api.call("AllowBucketKey", &[], &change);
     assert_eq!(allowed["keys"][0]["permissions"], json!({ "read": true, "write": true, "owner": false }));
     api.call("DenyBucketKey", &[], &change);
-    api.call("UpdateBucket", &[("id", &id)], &json!({ "websiteAccess": { "enabled": false } }));
+    let rules = json!([{
+        "ID": "app", "AllowedOrigin": ["*"], "AllowedMethod": ["GET"], "AllowedHeader": [], "ExposeHeader": ["a"],
+        "MaxAgeSeconds": 60,
+    }]);
+    api.call("UpdateBucket", &[("id", &id)], &json!({ "corsRules": rules }));
+    let website = json!({ "enabled": false, "indexDocument": "", "errorDocument": null, "routingRules": [] });
+    let nothing =
+        json!({ "websiteAccess": website, "corsRules": null, "lifecycleRules": [], "quotas": null });
+    assert_eq!(api.call("UpdateBucket", &[("id", &id)], &nothing)["corsRules"], rules);
     api.call("DeleteBucket", &[("id", &id)], &Value::Null);
     api.call("DeleteKey", &[("id", &key_id)], &Value::Null);
 }

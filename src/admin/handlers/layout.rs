@@ -7,7 +7,7 @@ use crate::model::{
     ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
     NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
-    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
+    RevertClusterLayoutRequest, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
 use crate::{Admin, guarantees, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,8 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             "RevertClusterLayout",
             revert,
             "Discard the staged changes",
-        ),
+        )
+        .may_take::<RevertClusterLayoutRequest>(),
         Endpoint::post::<ClusterLayoutSkipDeadNodesResponse>(
             "ClusterLayoutSkipDeadNodes",
             skip_dead_nodes,
@@ -246,6 +247,13 @@ fn awaited(node: &DownNode) -> String {
 }
 
 async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let RevertClusterLayoutRequest { version } = call.body_or_default()?;
+    if version.is_some_and(|version| version != admin.control.snapshot().layout.version().number + 1) {
+        return Err(AdminError::Field {
+            field: "version",
+            expected: "the current version plus one, or left out",
+        });
+    }
     call.change(admin, Command::RevertLayout).await?;
     log::info!("staged layout changes reverted");
     get(admin, call).await

@@ -269,7 +269,7 @@ pub struct BucketAliasRequest {
 /// Changes a key's permissions on a bucket. Permissions that are false or omitted stay unchanged. Unknown fields are
 /// refused: a misspelt `prefix` would open the whole bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct BucketKeyPermChangeRequest {
     /// The bucket id.
     pub bucket_id: String,
@@ -282,7 +282,7 @@ pub struct BucketKeyPermChangeRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Troupe extension of `AllowBucketKey`: lifts the restriction of the named permissions to a prefix.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub whole_bucket: bool,
 }
 

@@ -76,7 +76,7 @@ pub struct KeyInfoBucketResponse {
 /// Changes an access key. Omitted fields stay unchanged. Also the body of `CreateKey`.
 /// Unknown fields are refused: with a misspelt `expiration`, the key would never expire.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct UpdateKeyRequestBody {
     /// The name of the access key.
     #[serde(default)]

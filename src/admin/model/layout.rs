@@ -206,6 +206,13 @@ pub struct ApplyClusterLayoutRequest {
     pub version: u64,
 }
 
+/// Discards the staged changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct RevertClusterLayoutRequest {
+    /// The number that the staged version would get. Tools that were written for Garage 1 send it.
+    pub version: Option<u64>,
+}
+
 /// The new layout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -36,7 +36,7 @@ pub struct CreateAdminTokenResponse {
 /// Changes an admin token. Omitted fields stay unchanged. Also the body of `CreateAdminToken`.
 /// Unknown fields are refused: a misspelt `scope` would allow every call.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub struct UpdateAdminTokenRequestBody {
     /// The name of the token.
     #[serde(default)]
