@@ -64,6 +64,7 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
         | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
             node_id: node.to_string(),
+            hostname: Some(hostname()),
             garage_version: version(),
             garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
             rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
@@ -100,6 +101,11 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
         LocalCall::GetServing => Ok(json!(view.serving())),
         LocalCall::CreateMetadataSnapshot => view.take_snapshot().map(|path| json!(path)),
     }
+}
+
+/// The host name of this machine.
+pub fn hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// The free space on the disk that holds a folder.

@@ -7,8 +7,9 @@ use clap::Args;
 use serde_json::json;
 use std::collections::BTreeMap;
 use troupe_admin::model::{
-    FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
-    LocalGetNodeStatisticsResponse, LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
+    FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterLayoutResponse,
+    GetClusterStatisticsResponse, GetClusterStatusResponse, LocalGetNodeStatisticsResponse,
+    LocalListWorkersRequest, MultiResponse, NodeResp, WorkerInfoResp,
 };
 use troupe_config::Bytes;
 use troupe_config::duration::duration;
@@ -97,7 +98,7 @@ pub(super) struct StatsArgs {
 }
 
 pub(super) async fn stats(client: &Client, args: &StatsArgs) -> Result<Report, CliError> {
-    let cluster: LocalGetNodeStatisticsResponse = client.get("GetClusterStatistics", &[]).await?;
+    let cluster: GetClusterStatisticsResponse = client.get("GetClusterStatistics", &[]).await?;
     let mut text = format!("==== CLUSTER ====\n{}", cluster.freeform);
     let nodes = [("node", if args.all_nodes { "*" } else { "self" })];
     let nodes: MultiResponse<LocalGetNodeStatisticsResponse> =

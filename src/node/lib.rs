@@ -424,7 +424,7 @@ fn engine_settings(
     threads: &EngineThreads,
     had_store: bool,
 ) -> Result<EngineSettings, NodeError> {
-    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let hostname = troupe_admin::local::hostname();
     Ok(EngineSettings {
         node_key: identity.key,
         seed: rand::random(),

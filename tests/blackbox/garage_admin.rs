@@ -180,6 +180,42 @@ fn words_that_ask_for_nothing_are_accepted() {
     post("RevertClusterLayout", json!({ "version": 2 })).expect(200);
 }
 
+#[test]
+fn statistics_come_as_numbers() {
+    let node = Node::dev();
+    let mut api = Described::new(&node);
+    api.admin.create_bucket("empty");
+    node.client().put("pk", "sk", None, "value").expect(204);
+    let cluster = api.get("GetClusterStatistics", &[]);
+    assert_eq!(
+        ["bucketCount", "totalObjectCount", "totalObjectBytes"].map(|name| cluster[name].clone()),
+        [2, 1, 5]
+    );
+    assert!(cluster["dataAvail"].as_u64() > Some(0) && cluster["incompleteAvailInfo"] == false);
+
+    let status = api.get("GetClusterStatus", &[])["nodes"][0].clone();
+    let id = text(&status["id"]);
+    assert_eq!(
+        api.get("GetNodeInfo", &[("node", "self")])["success"][&id]["hostname"],
+        text(&status["hostname"])
+    );
+
+    let role = |id: &str, zone, capacity| json!({ "id": id, "zone": zone, "capacity": capacity, "tags": [] });
+    let roles = [role(&id, "a", 1 << 20), role(&"7".repeat(64), "b", 3 << 20)];
+    let change = json!({ "roles": roles, "parameters": { "replicationFactor": 2 } });
+    let layout = api.call("PreviewClusterLayoutChanges", &[], &change)["statistics"].clone();
+    let names = [
+        "effectiveZoneRedundancy",
+        "totalMovedPartitions",
+        "effectiveCapacity",
+        "usableCapacity",
+        "totalCapacity",
+    ];
+    assert_eq!(names.map(|name| layout[name].clone()), [2, 1024, 1 << 20, 2 << 20, 4 << 20]);
+    assert_eq!([0, 1].map(|zone| layout["zones"][zone]["nodes"][0]["newPartitions"].clone()), [0, 1024]);
+    assert_eq!(layout["lowUsableCapacity"], true);
+}
+
 fn cluster_and_layout(api: &mut Described) {
     let status = api.get("GetClusterStatus", &[]);
     assert_eq!(status["nodes"][0]["isUp"], true);
@@ -197,6 +233,7 @@ fn cluster_and_layout(api: &mut Described) {
     api.call("UpdateClusterLayout", &[], &staged);
     let applied = api.call("ApplyClusterLayout", &[], &json!({ "version": next }));
     assert_eq!(applied["layout"]["roles"][0]["zone"], "elsewhere");
+    assert_eq!(applied["statistics"]["zones"][0]["uniquePartitions"], 1024);
     api.get("GetClusterLayoutHistory", &[]);
     let skipped =
         api.call("ClusterLayoutSkipDeadNodes", &[], &json!({ "version": next, "allowMissingData": false }));

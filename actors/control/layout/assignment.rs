@@ -138,7 +138,7 @@ impl Assignment {
     }
 
     /// Whether `node` holds a replica of `shard`.
-    fn holds(&self, node: NodeId, shard: ShardIndex) -> bool {
+    pub fn holds(&self, node: NodeId, shard: ShardIndex) -> bool {
         let per_shard = self.table.len() / SHARD_COUNT;
         let replicas = &self.table[shard.index() * per_shard..][..per_shard];
         replicas.iter().any(|index| self.nodes[usize::from(*index)] == node)

@@ -4,15 +4,15 @@ use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::findings;
 use crate::model::{
-    ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatusResponse,
-    LocalGetNodeStatisticsResponse, NodeAssignedRole, NodeResp,
+    ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatisticsResponse,
+    GetClusterStatusResponse, NodeAssignedRole, NodeResp,
 };
-use crate::{Admin, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, local};
+use crate::{Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, local};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_control::layout::NodeRole;
@@ -21,7 +21,7 @@ use troupe_transport::PeerAddr;
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to report their free space and their memory. The rest of the status does not depend on them.
+/// How long other nodes have to report their free space, memory and totals. The rest of the status does not depend on them.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
@@ -36,7 +36,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             health,
             "How many nodes are up and how many shards are served",
         ),
-        Endpoint::get::<LocalGetNodeStatisticsResponse>(
+        Endpoint::get::<GetClusterStatisticsResponse>(
             "GetClusterStatistics",
             statistics,
             "Statistics of the whole cluster",
@@ -89,7 +89,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         },
         hostname: match peer {
             Some(peer) => peer.hostname.clone(),
-            None => is_self.then(|| rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            None => is_self.then(local::hostname),
         },
         is_up: is_self || peer.is_some_and(|peer| peer.state.is_up()),
         last_seen_secs_ago: peer.filter(|peer| !peer.state.is_up()).and_then(|peer| peer.since_s),
@@ -141,9 +141,9 @@ async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeM
     of_peers.into_iter().flatten().chain([(admin.identity.node, own)]).filter_map(parsed).collect()
 }
 
-/// Statistics of the whole cluster, a line each.
+/// Statistics of the whole cluster, as lines and as numbers.
 async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let (health, space) = (health::of(admin).await, free_space(admin).await);
+    let (health, space, usage) = tokio::join!(health::of(admin), free_space(admin), usage_of_all(admin));
     let snapshot = admin.control.snapshot();
     let version = snapshot.layout.version();
     // Items spread evenly over shards, so the disk with the least free space per shard fills first.
@@ -151,19 +151,39 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
         let shards = version.assignment.shards_on(*node) as u64;
         space.get(node)?.available.checked_div(shards)
     });
-    let whole = |shard_bytes: u64| Bytes(shard_bytes.saturating_mul(SHARD_COUNT as u64)).to_string();
+    let whole = |shard_bytes: u64| shard_bytes.saturating_mul(SHARD_COUNT as u64);
+    let room = room.min().map(whole);
     let lines = [
         ("layout_version", version.number.to_string()),
         ("storage_nodes", format!("{} ({} up)", health.storage_nodes, health.storage_nodes_ok)),
         ("shards", format!("{} ({} served)", health.partitions, health.partitions_quorum)),
         ("replicas_of_each", version.parameters.replication_factor.to_string()),
-        ("usable_capacity", whole(shard_bytes(version))),
-        ("room_until_a_disk_is_full", room.min().map_or_else(|| "unknown".to_owned(), whole)),
+        ("usable_capacity", Bytes(whole(shard_bytes(version))).to_string()),
+        (
+            "room_until_a_disk_is_full",
+            room.map_or_else(|| "unknown".to_owned(), |room| Bytes(room).to_string()),
+        ),
         ("buckets", snapshot.buckets().len().to_string()),
         ("access_keys", snapshot.keys().len().to_string()),
     ];
     let freeform = lines.iter().map(|(name, value)| format!("{name:<32} {value}\n")).collect();
-    json(&LocalGetNodeStatisticsResponse { freeform })
+    json(&GetClusterStatisticsResponse {
+        freeform,
+        bucket_count: Some(snapshot.buckets().len() as u64),
+        total_object_count: usage.as_ref().map(|usage| usage.values().map(|bucket| bucket.entries).sum()),
+        total_object_bytes: usage.as_ref().map(|usage| usage.values().map(|bucket| bucket.bytes).sum()),
+        data_avail: room,
+        metadata_avail: room,
+        incomplete_avail_info: Some(version.storage_nodes().iter().any(|node| !space.contains_key(node))),
+    })
+}
+
+/// The usage of every bucket; `None` if a part is missing.
+async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> {
+    let buckets: Vec<_> = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
+    let count = buckets.len();
+    let usage = tokio::time::timeout(PEER_TIMEOUT, admin.view.usage_by_bucket(buckets)).await.ok()?;
+    (usage.len() == count).then_some(usage)
 }
 
 async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {

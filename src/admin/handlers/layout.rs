@@ -1,4 +1,4 @@
-use super::down_nodes;
+use super::{down_nodes, layout_statistics};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -186,6 +186,7 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
             let (down_nodes, unserved_partitions) = down_nodes::of_version(admin, &next);
             PreviewClusterLayoutChangesResponse::Success {
                 message: explain(current, &next),
+                statistics: Some(Box::new(layout_statistics::of(current, &next))),
                 new_layout: response(&next, &BTreeMap::new(), None),
                 down_nodes,
                 unserved_partitions,
@@ -214,7 +215,8 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
              {version}`"
         )
     }));
-    json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot) })
+    let statistics = Some(layout_statistics::of(&before, applied));
+    json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot), statistics })
 }
 
 /// Returns to the version that reads use. Does not wait for dead nodes that lose their role as a result.
@@ -239,7 +241,11 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
         call.change(admin, Command::WithdrawLayout { version, back_to, dead }).await?;
         log::info!("layout version {version} withdrawn");
     }
-    json(&ApplyClusterLayoutResponse { message, layout: current(admin, &admin.control.snapshot()) })
+    json(&ApplyClusterLayoutResponse {
+        message,
+        layout: current(admin, &admin.control.snapshot()),
+        statistics: None,
+    })
 }
 
 fn awaited(node: &DownNode) -> String {

@@ -10,6 +10,7 @@ mod garage;
 mod k2v;
 mod key;
 mod layout;
+mod layout_statistics;
 mod local;
 mod node;
 mod permission;

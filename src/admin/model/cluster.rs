@@ -148,6 +148,8 @@ pub struct MultiResponse<T> {
 pub struct LocalGetNodeInfoResponse {
     /// The node id: 64 hex digits.
     pub node_id: String,
+    /// The host name of its machine.
+    pub hostname: Option<String>,
     /// This program's version.
     pub garage_version: String,
     /// The supported features.

@@ -1,3 +1,4 @@
+use super::statistics::ComputationStat;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -221,6 +222,8 @@ pub struct ApplyClusterLayoutResponse {
     pub message: Vec<String>,
     /// The layout.
     pub layout: GetClusterLayoutResponse,
+    /// The change in numbers; null for a withdrawal.
+    pub statistics: Option<ComputationStat>,
 }
 
 /// The result that applying the changes would have.
@@ -238,6 +241,8 @@ pub enum PreviewClusterLayoutChangesResponse {
         message: Vec<String>,
         /// The layout.
         new_layout: GetClusterLayoutResponse,
+        /// The change in numbers.
+        statistics: Option<Box<ComputationStat>>,
         /// Troupe extension: storage nodes of this layout that are not connected.
         #[serde(default)]
         down_nodes: Vec<DownNode>,

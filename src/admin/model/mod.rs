@@ -10,6 +10,7 @@ mod k2v;
 mod key;
 mod layout;
 mod local;
+mod statistics;
 mod token;
 mod worker;
 
@@ -20,6 +21,7 @@ pub use k2v::*;
 pub use key::*;
 pub use layout::*;
 pub use local::*;
+pub use statistics::*;
 pub use token::*;
 pub use worker::*;
 
