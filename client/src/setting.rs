@@ -1,7 +1,7 @@
 //! Cleans settings that come from variables, files and shells.
 
-/// Removes surrounding white space and byte order marks, and the quotes that `docker run --env-file` keeps. None of
-/// these can be part of an endpoint, a region, an access key or a bucket name.
+/// Removes surrounding white space and byte order marks, and the quotes that `docker run --env-file` keeps. Only one pair
+/// is removed, so a secret that is itself in quotes can be given in a second pair.
 pub(crate) fn cleaned(text: &str) -> &str {
     let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
     let unquoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));

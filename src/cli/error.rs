@@ -63,6 +63,10 @@ pub(super) enum CliError {
     LostDataOnAll,
     #[error("a key is given as ID:SECRET; {}; {}", NameError::KeyId, NameError::SecretKey)]
     KeyPair,
+    #[error(
+        "the default key is missing: set both {prefix}_DEFAULT_ACCESS_KEY and {prefix}_DEFAULT_SECRET_KEY"
+    )]
+    DefaultKeyMissing { prefix: &'static str },
     #[error("the file of the default key, {}: {source}", .path.display())]
     KeyFile { path: PathBuf, source: SecretFileError },
     #[error("requests to this node may fail: {reason}; `troupe status` says what to do")]
@@ -133,6 +137,7 @@ impl CliError {
             | CliError::KeyPair
             | CliError::Garage(GarageError::Setting(_))
             | CliError::GarageTokenFile(_)
+            | CliError::DefaultKeyMissing { .. }
             | CliError::LostDataOnAll
             | CliError::KeyFile { .. }
             | CliError::NoPermission(_)

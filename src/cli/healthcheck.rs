@@ -1,8 +1,10 @@
-//! `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts.
+//! `troupe healthcheck`: a yes or no for container engines, service managers and rolling restarts. `troupe health`
+//! shows the numbers behind it.
 
 use super::client::Client;
 use super::error::CliError;
 use super::report::Report;
+use super::table::fields;
 use clap::Args;
 use jiff::SignedDuration;
 use std::time::Duration;
@@ -36,6 +38,21 @@ pub(super) async fn run(client: &Client, args: &HealthcheckArgs) -> Result<Repor
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Shows the health of the cluster. A degraded cluster serves every shard, so it is no failure.
+pub(super) async fn show(client: &Client) -> Result<Report, CliError> {
+    let health: GetClusterHealthResponse = client.get("GetClusterHealth", &[]).await?;
+    let (served, all) = (health.partitions_quorum, health.partitions);
+    let text = fields(&[
+        ("Cluster health", health.status.clone()),
+        ("Connected nodes", format!("{} of {}", health.connected_nodes, health.known_nodes)),
+        ("Storage nodes up", format!("{} of {}", health.storage_nodes_up, health.storage_nodes)),
+        ("Shards with a quorum", format!("{served} of {all}")),
+        ("Shards with all replicas", format!("{} of {all}", health.partitions_all_ok)),
+    ]);
+    let reason = format!("{served} of {all} shards can be read and written");
+    Ok(Report::new(&health, text).failing((served < all).then_some(CliError::NotServed { reason })))
 }
 
 /// Succeeds if a read and a write through this node would succeed now, so that a load balancer may send it requests.

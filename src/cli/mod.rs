@@ -92,6 +92,8 @@ enum Command {
     Activity,
     /// Show the statistics of the cluster and its nodes
     Stats(status::StatsArgs),
+    /// Show how many nodes are up and how many shards are served; fails if the cluster is unavailable
+    Health,
     /// Succeed if the node runs and its cluster serves requests; for container engines
     Healthcheck(healthcheck::HealthcheckArgs),
     /// Show this node's id, or connect it to other nodes
@@ -208,6 +210,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Activity => activity::run(&client()?).await,
         Command::Top(args) => top::run(&client()?, &args).await,
         Command::Status => status::status(&client()?).await,
+        Command::Health => healthcheck::show(&client()?).await,
         Command::Healthcheck(args) => healthcheck::run(&client()?, &args).await,
         Command::Stats(args) => status::stats(&client()?, &args).await,
         Command::Worker(command) => worker::run(&client()?, command).await,

@@ -27,6 +27,9 @@ pub(super) struct ServerArgs {
     /// Read that ID:SECRET from this file, which only its owner may read [env: TROUPE_DEFAULT_KEY_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "default_key")]
     default_key_file: Option<PathBuf>,
+    /// Create the key in GARAGE_DEFAULT_ACCESS_KEY and GARAGE_DEFAULT_SECRET_KEY, and refuse to start without a default key
+    #[arg(long)]
+    default_access_key: bool,
 }
 
 /// `ID:SECRET`. It is never printed, not even in clap's error for an invalid value.
@@ -70,7 +73,11 @@ pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError
     let bucket = default_bucket(args.default_bucket)?;
     let may_be_open = config.allow_world_readable_secrets;
     let key = default_key(args.default_key, args.default_key_file, may_be_open)?;
+    if args.default_access_key && key.is_none() {
+        return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
+    }
     let mut node = Node::prepare(&config).await?;
+    warn_if_empty_beside_garage(&config, &node);
     let defaults = Defaults { bucket, key };
     let is_ready = match prepare(&config, &node, args.single_node, &defaults).await {
         Ok(is_ready) => is_ready,
@@ -91,6 +98,20 @@ pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError
         task.abort();
     }
     Ok(ended?)
+}
+
+/// An operator who only swaps the program expects to find the data.
+fn warn_if_empty_beside_garage(config: &Config, node: &Node) {
+    let mut databases = ["db.lmdb", "db.sqlite"].into_iter().map(|name| config.metadata_dir.join(name));
+    if node.control.snapshot().buckets().is_empty()
+        && let Some(database) = databases.find(|path| path.exists())
+    {
+        log::warn!(
+            "this node starts empty: {} is Garage's database, which Troupe neither reads nor changes. Run Garage beside \
+             Troupe, and bring over its keys, buckets and items with `troupe garage import`",
+            database.display()
+        );
+    }
 }
 
 /// The default bucket, from the argument or from Troupe's or Garage's variable. An argument without a value takes the
@@ -127,8 +148,12 @@ fn default_key(
     }
     for prefix in ["TROUPE", "GARAGE"] {
         let (id, secret) = (format!("{prefix}_DEFAULT_ACCESS_KEY"), format!("{prefix}_DEFAULT_SECRET_KEY"));
-        if let (Some(id), Some(secret)) = (variable(&id), variable(&secret)) {
-            return Ok(Some(Credentials { id: id.parse()?, secret: secret.parse()? }));
+        match (variable(&id), variable(&secret)) {
+            (Some(id), Some(secret)) => {
+                return Ok(Some(Credentials { id: id.parse()?, secret: secret.parse()? }));
+            }
+            (None, None) => {}
+            _ => return Err(CliError::DefaultKeyMissing { prefix }),
         }
     }
     Ok(None)

@@ -20,6 +20,7 @@ mod expiry;
 mod follow;
 mod full_disk;
 mod garage_admin;
+mod garage_setup;
 mod garage_tokens;
 mod guide;
 mod held;

@@ -66,7 +66,11 @@ fn misplaced_connection_option(matches: &ArgMatches, words: &[OsString]) -> Opti
         let is_long = |word: &OsString| word.to_string_lossy().split('=').next() == Some(&format!("--{id}"));
         matches.get_one::<String>(id).filter(|_| !words.iter().any(is_long))
     };
-    let is_secret = |key: &String| key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_secret = |key: &String| {
+        // An imported secret may look like any sort key.
+        let is_own = std::env::var("AWS_SECRET_ACCESS_KEY").is_ok_and(|secret| secret == *key);
+        is_own || (key.len() == 64 && key.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    };
     if short("end").is_some_and(|key| key.starts_with("http://") || key.starts_with("https://")) {
         Some(
             "after the command, -e is the end of the range, so nothing was deleted: write --endpoint or --end",

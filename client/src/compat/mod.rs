@@ -25,6 +25,8 @@
 //! ```
 //!
 //! Retries, timeouts and encoding are those of [`crate::K2vClient`], which new programs should prefer.
+//!
+//! With the feature `compat-hyper`, this module re-exports `hyper_rustls` and `hyper_util`.
 
 mod batch;
 mod client;
@@ -39,3 +41,5 @@ pub use listing::{Filter, PaginatedRange, PartitionInfo, PollRangeFilter, PollRa
 pub use value::{CausalValue, K2vValue};
 
 pub use crate::token::CausalityToken;
+#[cfg(feature = "compat-hyper")]
+pub use {hyper_rustls, hyper_util};

@@ -146,3 +146,11 @@ fn tokens_and_values_convert_and_serialise() {
     assert_eq!(json, r#"{"causality":"tok","value":["aGVsbG8=",null]}"#);
     assert_eq!(serde_json::from_str::<CausalValue>(&json).unwrap(), item);
 }
+
+#[cfg(feature = "compat-hyper")]
+#[tokio::test]
+async fn a_program_can_take_its_connector_from_the_re_exports() {
+    use k2v_client::hyper_util::client::legacy::connect::HttpConnector;
+    let _ = k2v_client::hyper_rustls::HttpsConnectorBuilder::new();
+    check_connector(HttpConnector::new()).await;
+}

@@ -1,0 +1,110 @@
+//! The keys, commands and files that a user of Garage 2.3 brings along.
+
+use serde_json::json;
+use std::process::Command;
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Config, Credentials, Home, Node, PROVISIONED};
+
+/// It begins like an option, and has what shells and signatures treat specially.
+const SECRET: &str = r#"-n'a"$b`c\:/+=,;#&"#;
+
+fn import(node: &Node, id: &str) -> Credentials {
+    node.cli.run(&["key", "import", id, SECRET, "-n", "imported", "--yes"]);
+    Credentials { key_id: id.to_owned(), secret: SECRET.to_owned(), ..node.credentials.clone() }
+}
+
+#[test]
+fn imported_keys_of_any_form_sign_and_delegate_after_a_restart() {
+    let node = Node::dev();
+    let admin = node.admin();
+    let bucket = admin.bucket_id(&node.bucket);
+    let keys = ["My_app.1", "my_app.1", &"x".repeat(128)].map(|id| import(&node, id));
+    for key in &keys {
+        admin.allow(&bucket, key, &[READ, WRITE]);
+        admin.add_local_alias(&bucket, key, "mine");
+    }
+    let node = Node::dev_in(node.stop(), &[]);
+    let policy = json!({ "expires": 4_000_000_000_u64, "bucket": bucket, "prefix": "p", "read": true, "write": false });
+    for key in &keys {
+        let client = node.client().with_key(key).in_bucket("mine");
+        client.put("p", "s", None, "x").expect(204);
+        client.exchange(&key.presign(client.put_request("p", "s", None, "x"))).expect(204);
+        client.delegated(&policy).get("p", "s").expect(200);
+    }
+    for (id, secret) in
+        [("7-chars", SECRET), ("long-enough", "only-15-letters"), ("long-enough", "a secret with spaces")]
+    {
+        let key = json!({ "accessKeyId": id, "secretAccessKey": secret });
+        node.admin().post("/v2/ImportKey", &[], &key).expect(400);
+    }
+}
+
+#[test]
+fn deleting_a_key_twice_spares_the_key_whose_id_begins_with_its_id() {
+    let node = Node::dev();
+    import(&node, "app-key-1");
+    import(&node, "app-key-10");
+    node.cli.run(&["key", "delete", "app-key-1", "--yes"]);
+    node.cli.fail(&["key", "delete", "app-key-1", "--yes"]);
+    node.cli.run(&["key", "info", "app-key-10"]);
+}
+
+#[test]
+fn a_denial_names_an_imported_key_but_not_a_secret_in_the_place_of_an_id() {
+    let node = Node::dev();
+    let secret = &node.credentials.secret;
+    let swapped = Credentials { key_id: secret.clone(), ..node.credentials.clone() };
+    for key in [swapped, import(&node, "mail-server-reader")] {
+        node.client().with_key(&key).get("p", "s").expect(403);
+    }
+    troupe_harness::wait_until("the denial is logged", || node.log().contains("key=mail-server-reader "));
+    let recent = node.admin().get("/troupe/v1/ListRecentRequests", &[]).expect(200);
+    assert!(!node.log().contains(&secret[..10]) && !recent.text().contains(&secret[..10]));
+    assert!(node.admin().metrics().contains(r#"key="mail-serv""#));
+}
+
+#[test]
+fn the_default_access_key_of_the_quick_start_is_created_and_required() {
+    let (home, config, id) = (Home::new(), Config::new(1), format!("GK{}", "5".repeat(32)));
+    let refused = home.configure(&config).fail(&["server", "--default-access-key"]);
+    assert!(refused.code == 2 && refused.err.contains("GARAGE_DEFAULT_SECRET_KEY"), "{}", refused.err);
+    let variables = [("ACCESS_KEY", id.as_str()), ("SECRET_KEY", SECRET)]
+        .map(|(name, value)| (format!("GARAGE_DEFAULT_{name}"), value.to_owned()));
+    let mut node =
+        Node::server_unawaited(home, &config, &["--single-node", "--default-access-key"], &variables);
+    let cli = node.cli.clone();
+    node.process().wait_for(|| cli.try_run(&["healthcheck"]).is_success());
+    assert!(cli.run(&["key", "info", &id[..10], "--show-secret"]).contains(SECRET));
+}
+
+#[test]
+fn health_fails_while_the_cluster_is_unavailable() {
+    let config = Config::new(1);
+    let mut node = Node::server_unawaited(Home::new(), &config, &[], &[]);
+    let cli = node.cli.clone();
+    node.process().wait_for(|| cli.try_run(&["status"]).is_success());
+    let failed = cli.fail(&["health"]);
+    assert!(failed.code == 1 && String::from_utf8_lossy(&failed.out).contains("unavailable"));
+    let node = Node::server(node.stop(), &config, PROVISIONED);
+    assert!(node.cli.run(&["health"]).contains("healthy"));
+    assert_eq!(node.cli.run(&["health", "-q"]), "");
+}
+
+#[test]
+fn a_node_that_starts_empty_beside_garages_database_names_the_import() {
+    let (home, config) = (Home::new(), Config::new(1));
+    std::fs::create_dir_all(home.path().join("meta/db.lmdb")).unwrap();
+    let node = Node::server(home, &config, PROVISIONED);
+    let warns = |node: &Node| node.log().contains("`troupe garage import`");
+    troupe_harness::wait_until("the warning is logged", || warns(&node));
+    assert!(!warns(&Node::server(node.stop(), &config, PROVISIONED)));
+}
+
+#[test]
+fn cargo_takes_the_features_that_garages_guide_builds_with() {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--frozen", "--depth=0", "--features=k2v,cli"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = tree.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
