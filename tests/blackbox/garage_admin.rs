@@ -100,7 +100,7 @@ fn with_misspelt_field(body: &Value) -> Vec<Value> {
         let mut copy = body.clone();
         match copy.pointer_mut(&pointer).unwrap() {
             Value::Array(elements) => {
-                pointers.extend((0..elements.len()).map(|at| format!("{pointer}/{at}")))
+                pointers.extend((0..elements.len()).map(|at| format!("{pointer}/{at}")));
             }
             Value::Object(fields) => {
                 pointers.extend(fields.keys().map(|name| format!("{pointer}/{name}")));

@@ -3,7 +3,7 @@
 use serde_json::json;
 use std::process::Command;
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Config, Credentials, Home, Node, PROVISIONED};
+use troupe_harness::{Config, Credentials, Home, Node, PROVISIONED, wait_for_text};
 
 /// It begins like an option, and has what shells and signatures treat specially.
 const SECRET: &str = r#"-n'a"$b`c\:/+=,;#&"#;
@@ -57,7 +57,7 @@ fn a_denial_names_an_imported_key_but_not_a_secret_in_the_place_of_an_id() {
     for key in [swapped, import(&node, "mail-server-reader")] {
         node.client().with_key(&key).get("p", "s").expect(403);
     }
-    troupe_harness::wait_until("the denial is logged", || node.log().contains("key=mail-server-reader "));
+    wait_for_text("key=mail-server-reader ", || node.log());
     let recent = node.admin().get("/troupe/v1/ListRecentRequests", &[]).expect(200);
     assert!(!node.log().contains(&secret[..10]) && !recent.text().contains(&secret[..10]));
     assert!(node.admin().metrics().contains(r#"key="mail-serv""#));
@@ -95,9 +95,10 @@ fn a_node_that_starts_empty_beside_garages_database_names_the_import() {
     let (home, config) = (Home::new(), Config::new(1));
     std::fs::create_dir_all(home.path().join("meta/db.lmdb")).unwrap();
     let node = Node::server(home, &config, PROVISIONED);
-    let warns = |node: &Node| node.log().contains("`troupe garage import`");
-    troupe_harness::wait_until("the warning is logged", || warns(&node));
-    assert!(!warns(&Node::server(node.stop(), &config, PROVISIONED)));
+    wait_for_text("`troupe garage import`", || node.log());
+    let home = node.stop();
+    home.write("stderr.log", "");
+    assert!(!Node::server(home, &config, PROVISIONED).log().contains("db.lmdb"));
 }
 
 #[test]

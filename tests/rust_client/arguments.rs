@@ -145,6 +145,8 @@ fn an_endpoint_or_a_secret_after_the_command_is_no_bound_of_a_deletion() {
             check_refused(&program, &ran, words);
         }
     }
+    let imported = program.with("AWS_SECRET_ACCESS_KEY", "an-imported-secret");
+    check_refused(&program, &imported.run("delete-range carts -s an-imported-secret"), "--secret or --start");
     let deleted = program.ok(&format!("delete-range carts --start={secret} --end http://localhost:3904"));
     assert_eq!(deleted.text(), "deleted 1 keys\n");
 }

@@ -19,11 +19,11 @@ async fn a_layout_is_staged_previewed_and_applied() {
     assert_eq!(staged["parameters"], configured, "there is no version yet");
 
     let preview = api.post("/v2/PreviewClusterLayoutChanges", json!({})).await;
-    check_fields(&preview, &["message", "newLayout"], &["downNodes", "unservedPartitions"]);
+    check_fields(&preview, &["message", "newLayout"], &["downNodes", "statistics", "unservedPartitions"]);
     assert_eq!(preview["newLayout"]["version"], 1);
 
     let applied = api.post("/v2/ApplyClusterLayout", json!({ "version": 1 })).await;
-    check_fields(&applied, &["layout", "message"], &[]);
+    check_fields(&applied, &["layout", "message"], &["statistics"]);
     let layout = api.get("/v2/GetClusterLayout").await;
     assert_eq!(applied["layout"], layout);
     let role = &layout["roles"][0];

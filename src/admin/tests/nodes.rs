@@ -201,7 +201,7 @@ async fn a_node_reports_its_version_and_statistics() {
         check_fields(
             &info["success"][NODE.to_string()],
             &["dbEngine", "garageVersion", "nodeId", "rustVersion"],
-            &["garageFeatures"],
+            &["garageFeatures", "hostname"],
         );
     }
     assert_eq!(api.refused("GET", "/v2/GetNodeInfo?node=abc", json!({})).await.0, 404);

@@ -27,10 +27,7 @@ pub(super) fn seen_item(
     sort_key: &SortKey,
     token: &str,
 ) -> Result<Option<SeenItem>, ApiError> {
-    match tokens.open_seen(partition, sort_key.as_str(), token) {
-        Err(TokenError::Forged) if has_xor_check(token) => Ok(None),
-        opened => Ok(Some(opened?)),
-    }
+    unless_garages(tokens.open_seen(partition, sort_key.as_str(), token), token)
 }
 
 /// What a write of `value` replaces. With Garage's token that is nothing, so a deletion is refused.
@@ -41,8 +38,8 @@ pub(super) fn write_context(
     token: &str,
     value: &Value<'_>,
 ) -> Result<Context, ApiError> {
-    match seen_item(tokens, partition, sort_key, token)? {
-        Some(seen) => Ok(seen.context),
+    match unless_garages(tokens.open_token(partition, sort_key.as_str(), token), token)? {
+        Some(context) => Ok(context),
         None if value.bytes().is_some() => Ok(Context::empty()),
         None => Err(ApiError::DeletionWithGarageToken),
     }
@@ -60,6 +57,13 @@ pub(super) fn seen_range(
         return Ok(None);
     }
     Ok(Some(tokens.open_marker(partition, marker)?))
+}
+
+fn unless_garages<T>(opened: Result<T, TokenError>, token: &str) -> Result<Option<T>, ApiError> {
+    match opened {
+        Err(TokenError::Forged) if has_xor_check(token) => Ok(None),
+        opened => Ok(Some(opened?)),
+    }
 }
 
 /// A run of zeros has a right check too, but names no write.
