@@ -27,7 +27,9 @@ pub(super) fn check_request(
             return Err(AdminError::Query(format!("`{name}` has several values")));
         }
     }
-    if endpoint.request_body.is_none() { check_body(body, &Value::Null) } else { Ok(()) }
+    // Backups and imports have protocols of their own, which the API describes as bytes.
+    let is_opaque = matches!(endpoint.response, SuccessResponse::Binary("application/octet-stream"));
+    if is_opaque || endpoint.request_body.is_some() { Ok(()) } else { check_body(body, &Value::Null) }
 }
 
 /// Checks a JSON body against what was `parsed` from it. A field that is `null` counts as absent.
@@ -36,7 +38,7 @@ pub(super) fn check_request(
 pub(super) fn check_body(body: &[u8], parsed: &Value) -> Result<(), AdminError> {
     let given = match serde_json::from_slice(body) {
         Ok(given) => given,
-        // The body is empty or binary, and has no fields.
+        // The body is empty or not JSON, so it has no fields.
         Err(_) if parsed.is_null() => return Ok(()),
         Err(error) => return Err(AdminError::Body(error.to_string())),
     };
