@@ -8,13 +8,9 @@
 //! The caller provides what lies underneath: stores, a transport, a clock and threads. The server passes files and
 //! sockets, and tests pass memory. No safety rule can be switched off, and all of them hold before a peer is served.
 
-mod integrity;
 mod quotas;
 
-pub use integrity::data_loss::DataLossStatus;
-
 use actix::ArbiterHandle;
-use integrity::{data_loss, row_check};
 use quotas::QuotaTracker;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -25,10 +21,13 @@ use tokio::task::AbortHandle;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Progress;
+use troupe_control::incarnation::IncarnationHandle;
 use troupe_control::incarnation::actor::{CommitPositions, OpenedIncarnation};
 use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
 use troupe_control::membership::{About, MemberId, Membership};
 use troupe_control::{Control, ControlOptions, OnCluster, StartError};
+use troupe_integrity::data_loss::{self, DataLossStatus};
+use troupe_integrity::row_check;
 use troupe_replication::Replicas;
 use troupe_replication::anti_entropy::expiries::{self, ExpiryProgress};
 use troupe_replication::anti_entropy::tombstones::{self, CollectionProgress, CollectorParts};
@@ -147,12 +146,8 @@ impl Engine {
         let (about, seed) = (settings.about.clone(), rng.next_u64());
         let (membership, membership_service) =
             Membership::start(Arc::clone(&peers), own, about, seed, clock, incarnation.handle());
-        let data_loss = DataLossStatus {
-            node,
-            control: control.clone(),
-            shards: shards.clone(),
-            incarnation: incarnation.handle(),
-        };
+        let verdict = incarnation.handle();
+        let data_loss = DataLossStatus::new(node, control.clone(), shards.clone(), verdict.clone());
         let forwarding = data_loss.start(incarnation, Arc::clone(&peers), positions).await;
         let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
         let (replicas, replica_service) =
@@ -160,7 +155,8 @@ impl Engine {
 
         let (layout, thread) = (current_layout(&control), &settings.background_thread);
         let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
-        let (entropy, entropy_service) = start_entropy(&data_loss, peers, rng.next_u64(), thread)?;
+        let (entropy, entropy_service) =
+            start_entropy(node, control.clone(), shards.clone(), verdict, peers, rng.next_u64(), thread)?;
         let delay = Duration::from_millis(settings.limits.tombstone_delay_ms);
         let tombstone_collector =
             tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
@@ -230,12 +226,14 @@ fn incarnation_of(stores: &[Environment]) -> Incarnation {
 }
 
 fn start_entropy(
-    data_loss: &DataLossStatus,
+    node: NodeId,
+    control: Control,
+    shards: Shards,
+    incarnation: IncarnationHandle,
     peers: Peers,
     boot: u64,
     thread: &ArbiterHandle,
 ) -> Result<(Entropy, EntropyService), StoreError> {
-    let DataLossStatus { node, control, shards, incarnation } = data_loss.clone();
     let layout = current_layout(&control);
     let voided_by = Arc::new(move || incarnation.status().answered.clone());
     let on_synced = Arc::new(move |version, synced| {

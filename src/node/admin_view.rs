@@ -13,7 +13,7 @@ use tokio::time::interval;
 use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
 use troupe_admin::model::{
     DiskReadsResp, FreeSpaceResp, ListLargestPartitionsResponse, MemoryResp, PartitionConflicts, RepairType,
-    WorkerInfoResp,
+    ScrubCommand, WorkerInfoResp,
 };
 use troupe_admin::{
     BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
@@ -25,6 +25,7 @@ use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_base::machine;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
+use troupe_integrity::repair::{RepairCommand, RepairKind};
 use troupe_replication::ReadError;
 use troupe_replication::anti_entropy::CompareNow;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
@@ -297,6 +298,15 @@ impl NodeView for StoreView {
     }
 
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
+        let order = |kind, command| {
+            let command = match command {
+                ScrubCommand::Start => RepairCommand::Start,
+                ScrubCommand::Pause => RepairCommand::Pause,
+                ScrubCommand::Resume => RepairCommand::Resume,
+                ScrubCommand::Cancel => RepairCommand::Cancel,
+            };
+            self.upkeep.repairs.order(kind, command)
+        };
         match repair {
             RepairType::Tables => self.entropy.compare_now(CompareNow::All),
             RepairType::Rebalance => self.entropy.compare_now(CompareNow::Incomplete),
@@ -305,7 +315,10 @@ impl NodeView for StoreView {
                 log::info!("an operator has confirmed this node's clock");
                 self.shards.time().trust();
             }
-            of_this_node => return self.upkeep.repairs.order(of_this_node),
+            RepairType::Scrub(command) => order(RepairKind::Scrub, command)?,
+            RepairType::Recount(command) => order(RepairKind::Recount, command)?,
+            RepairType::Compact(command) => order(RepairKind::Compact, command)?,
+            _ => return Err("Troupe does not offer this repair".to_owned()),
         }
         Ok(())
     }

@@ -1,6 +1,5 @@
 //! The node's store and the lane that writes to it.
 
-use super::integrity::checksums;
 use super::{NodeError, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
@@ -12,6 +11,7 @@ use troupe_base::blocking;
 use troupe_base::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
 use troupe_config::{self as config, Bytes, StoreConfig};
 use troupe_gateway::watchdog::Beats;
+use troupe_integrity::checksums;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::{Drain, LaneActor, OnBroken};

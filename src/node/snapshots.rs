@@ -8,7 +8,6 @@
 //!
 //! Each is a `metadata_dir` that a node can start with: the store, the node's key, and their checksums.
 
-use super::integrity::checksums;
 use super::{archive, identity};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -30,6 +29,7 @@ use troupe_base::job::{self, Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::sync_dir;
 use troupe_config::{Bytes, SnapshotConfig};
+use troupe_integrity::checksums;
 use troupe_store::StoreError;
 use troupe_store::journalled::NodeStore;
 use troupe_store::lmdb::CopyError;

@@ -2,8 +2,6 @@
 
 use super::NodeError;
 use super::backup::BackupSettings;
-use super::integrity::damaged_rows;
-use super::integrity::repair::{RepairParts, Repairs};
 use super::lane::Lane;
 use super::snapshots::Snapshots;
 use tokio::runtime::Handle;
@@ -13,6 +11,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
 use troupe_config::Config;
 use troupe_garage::{GarageAdmin, GarageService};
+use troupe_integrity::repair::{RepairParts, Repairs};
 
 /// The maintenance tasks, as the admin API uses them.
 pub(super) struct Upkeep {
@@ -61,7 +60,6 @@ impl Upkeep {
             runtime: Handle::current(),
             stop: stop.clone(),
         });
-        damaged_rows::keep_replacing(store.clone(), repairs.clone());
         Ok(Upkeep { backup_service, backup, backup_stop, garage, snapshots, repairs })
     }
 }

@@ -4,13 +4,13 @@
 //! metadata_dir/variables      one line each: NAME VALUE
 //! ```
 
-use super::integrity::repair::Repairs;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use troupe_admin::VariableError;
 use troupe_base::whole_file;
 use troupe_config::Bytes;
+use troupe_integrity::repair::Repairs;
 use troupe_replication::anti_entropy::{Entropy, Rate};
 
 const FILE: &str = "variables";

@@ -1,6 +1,5 @@
 //! Describes a node's background workers for operators.
 
-use super::integrity::repair::{RepairKind, RepairProgress, RepairState};
 use super::snapshots::SnapshotProgress;
 use super::view::StoreView;
 use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
@@ -11,6 +10,7 @@ use troupe_config::Bytes;
 use troupe_config::duration::duration;
 use troupe_control as control;
 use troupe_control::membership::{MemberState, Membership};
+use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
 use troupe_replication::anti_entropy::expiries::ExpiryProgress;
 use troupe_replication::anti_entropy::tombstones::CollectionProgress;
 use troupe_replication::anti_entropy::{EntropyProgress, FillProgress};

@@ -1,4 +1,4 @@
-//! Detecting and repairing what a disk damaged or lost.
+//! The store's checks of its own files and rows. The crate `troupe-integrity` builds on them.
 //!
 //! | fault | detected by | when |
 //! |---|---|---|
@@ -6,11 +6,9 @@
 //! | a crash, or a restored copy | `witness`, judged by [`crate::epoch`] | when the store is opened |
 //! | a damaged item row | its checksum, then queued in [`damage`] | on every read |
 //! | a missing item row | [`row_check`] | before its segment is first used after a start |
-//! | wrong counters of a partition | [`audit`] | during a repair |
 //! | a damaged or missing row of a partition | [`row_check`], then repaired by `rebuild` | in the background after a start |
 //! | a damaged or missing row of a shard | `shard_sums` | when the store is opened |
 
-pub mod audit;
 pub mod damage;
 pub mod lost_files;
 pub(super) mod rebuild;

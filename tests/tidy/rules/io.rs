@@ -12,6 +12,9 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("actors/store/integrity/lost_files.rs", "reads a data file before LMDB maps it"),
     ("actors/store/integrity/witness.rs", "the file that proves a clean close"),
     ("actors/store/journalled/folders.rs", "the folder of the store"),
+    ("actors/integrity/checksums.rs", "reads the files of a snapshot"),
+    ("actors/integrity/restores.rs", "the file that tells a restore from a crash"),
+    ("actors/integrity/repair.rs", "the file with the progress of a repair"),
     ("actors/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
     ("actors/replication/conditional/shell.rs", "a task for each shard that this node leads"),
     (

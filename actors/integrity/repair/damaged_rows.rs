@@ -1,15 +1,13 @@
 //! Replaces the damaged rows that readers find with the other replicas' states, without waiting for a scrub.
 
-use super::repair::Repairs;
+use super::Repairs;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use troupe_base::blocking;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::PartitionHash;
 use troupe_base::job;
 use troupe_base::limits::DAMAGED_ITEMS_MAX;
-use troupe_store::journalled::NodeStore;
 
 /// How often the reported damage is collected.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,12 +15,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two attempts on the same partition.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Starts the background task. Ends with the runtime.
-pub(crate) fn keep_replacing(store: Arc<NodeStore>, repairs: Repairs) {
+/// Runs until the runtime ends.
+pub(super) async fn keep_replacing(repairs: Repairs) {
     let mut tried: BTreeMap<PartitionHash, Instant> = BTreeMap::new();
-    actix_rt::spawn(job::every(INTERVAL, async move || {
+    job::every(INTERVAL, async move || {
         tried.retain(|_, at| at.elapsed() < RETRY);
-        let found = store.tree().damage().take().into_iter();
+        let found = repairs.0.parts.store.tree().damage().take().into_iter();
         let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
         for partition in partitions {
             if tried.contains_key(&partition) || tried.len() >= DAMAGED_ITEMS_MAX {
@@ -35,5 +33,6 @@ pub(crate) fn keep_replacing(store: Arc<NodeStore>, repairs: Repairs) {
             }
             tried.insert(partition, monotonic_now());
         }
-    }));
+    })
+    .await;
 }

@@ -14,12 +14,12 @@ use troupe_base::whole_file;
 const FILE: &str = "last-restore";
 
 /// Whether a store exists. Call it before the store is opened.
-pub(crate) fn has_store(metadata_dir: &Path) -> bool {
+pub fn has_store(metadata_dir: &Path) -> bool {
     folder_identity(metadata_dir).is_some()
 }
 
 /// When the node first started on this copy of its store; 0 if it created the store itself. In doubt that is now.
-pub(crate) fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
+pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
     let folder = folder_identity(metadata_dir).unwrap_or_default().to_string();
     let saved = std::fs::read_to_string(metadata_dir.join(FILE)).unwrap_or_default();
     let saved = saved.trim().split_once(' ').filter(|(saved, _)| *saved == folder);

@@ -5,7 +5,7 @@ use troupe_base::limits::SHARD_COUNT;
 
 /// The kind of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RepairKind {
+pub enum RepairKind {
     /// Replaces damaged rows, and corrects counters and digests.
     Scrub,
     /// Corrects counters and digests.
@@ -16,41 +16,46 @@ pub(crate) enum RepairKind {
 
 /// Whether a repair is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RepairState {
+pub enum RepairState {
+    /// None has begun, or the last one has ended.
     Idle,
+    /// It is at work, and continues after a restart.
     Running,
+    /// It keeps its place until it is resumed.
     Paused,
 }
 
 /// The progress of the current repair, or the result of the last one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct RepairProgress {
-    pub(crate) kind: RepairKind,
-    pub(crate) state: RepairState,
+pub struct RepairProgress {
+    /// What it does.
+    pub kind: RepairKind,
+    /// Whether it is running.
+    pub state: RepairState,
     /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
-    pub(crate) shards: usize,
+    pub shards: usize,
     /// Items whose rows were damaged.
-    pub(crate) damaged: u64,
+    pub damaged: u64,
     /// Damaged items that were replaced.
-    pub(crate) replaced: u64,
+    pub replaced: u64,
     /// Partitions whose counters or digest did not match their rows.
-    pub(crate) corrected: u64,
+    pub corrected: u64,
     /// Some of the items that remain damaged, with the reasons.
-    pub(crate) left: Vec<String>,
+    pub left: Vec<String>,
     /// Why the last repair ended early.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
     /// Identifies the thread that runs the repair.
-    pub(crate) run: u64,
+    pub(super) run: u64,
 }
 
 impl RepairProgress {
-    pub(crate) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
+    pub(super) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
         let (left, failure) = (Vec::new(), None);
         RepairProgress { kind, state, shards: 0, damaged: 0, replaced: 0, corrected: 0, left, failure, run }
     }
 
     /// The text that is saved; empty for a finished repair.
-    pub(crate) fn to_text(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let RepairProgress { kind, state, shards, damaged, replaced, corrected, .. } = self;
         match state {
             RepairState::Idle => String::new(),
@@ -59,7 +64,7 @@ impl RepairProgress {
         }
     }
 
-    pub(crate) fn of_text(text: &str) -> Option<RepairProgress> {
+    pub(super) fn of_text(text: &str) -> Option<RepairProgress> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [kind, state, numbers @ ..] = words.as_slice() else { return None };
         let numbers: Vec<u64> = numbers.iter().map(|number| number.parse().ok()).collect::<Option<_>>()?;

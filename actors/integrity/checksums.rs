@@ -12,7 +12,7 @@ const FILE: &str = "SHA256SUMS";
 const STORE: &str = "store";
 
 /// Records the checksums of all files of the snapshot in `home`.
-pub(crate) fn write(home: &Path) -> io::Result<()> {
+pub fn write(home: &Path) -> io::Result<()> {
     for folder in [home.to_owned(), home.join(STORE)] {
         let (mut lines, mut unvisited) = (String::new(), vec![PathBuf::new()]);
         while let Some(name) = unvisited.pop() {
@@ -33,7 +33,7 @@ pub(crate) fn write(home: &Path) -> io::Result<()> {
 }
 
 /// Call it before the store is opened. The error has the file of checksums that does not hold.
-pub(crate) fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
+pub fn check_and_remove(home: &Path) -> Result<(), (PathBuf, io::Error)> {
     let folders: Vec<PathBuf> =
         [home.to_owned(), home.join(STORE)].into_iter().filter(|folder| folder.join(FILE).exists()).collect();
     let remove =

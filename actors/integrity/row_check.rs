@@ -10,12 +10,12 @@ use troupe_shard::{HasPeers, Shards};
 use troupe_store::segments::SegmentSet;
 
 /// A shard needs its check unless this node is known to be its only replica.
-pub(crate) fn has_peers(node: NodeId, control: Control) -> HasPeers {
+pub fn has_peers(node: NodeId, control: Control) -> HasPeers {
     Arc::new(move |shard| !control.snapshot().layout.is_sole_holder(node, shard))
 }
 
 /// Checks the shards that have rows now, one at a time and at a low rate.
-pub(crate) async fn verify_all_shards(shards: Shards) {
+pub async fn verify_all_shards(shards: Shards) {
     let stored = ShardIndex::all().filter(|shard| shards.store().digests().holds_any(*shard));
     for shard in stored.collect::<Vec<_>>() {
         let mut left = SegmentSet::ALL;

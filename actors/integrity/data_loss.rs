@@ -26,18 +26,28 @@ const NOTIFICATIONS_MAX: usize = 64;
 /// Whether this node has lost data. Cheap to clone.
 #[derive(Clone)]
 pub struct DataLossStatus {
-    pub(crate) node: NodeId,
-    pub(crate) control: Control,
-    pub(crate) shards: Shards,
-    pub(crate) incarnation: IncarnationHandle,
+    node: NodeId,
+    control: Control,
+    shards: Shards,
+    incarnation: IncarnationHandle,
 }
 
 /// A shard votes only while the node's data is intact, unless it has no other replica that could reveal a loss.
-pub(crate) fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
+pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
     Arc::new(move |shard| incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard))
 }
 
 impl DataLossStatus {
+    /// The status of `node`. Nothing is verified before [`DataLossStatus::start`].
+    pub fn new(
+        node: NodeId,
+        control: Control,
+        shards: Shards,
+        incarnation: IncarnationHandle,
+    ) -> DataLossStatus {
+        DataLossStatus { node, control, shards, incarnation }
+    }
+
     /// How many shards are recovering from data loss.
     pub fn recovering_shards(&self) -> usize {
         ShardIndex::all().filter(|shard| self.shards.status(*shard).is_recovering()).count()
@@ -66,7 +76,7 @@ impl DataLossStatus {
     }
 
     /// Starts verification. Returns the task that keeps it up to date.
-    pub(crate) async fn start(
+    pub async fn start(
         &self,
         opened: OpenedIncarnation,
         peers: Peers,

@@ -7,17 +7,19 @@
 //! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with those of the other
 //! replicas.
 
+mod damaged_rows;
 mod progress;
 
-pub(crate) use progress::{RepairKind, RepairProgress, RepairState};
+pub use progress::{RepairKind, RepairProgress, RepairState};
 
+use crate::audit::{AuditReport, AuditStep, PartitionAudit};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
-use troupe_admin::model::{RepairType, ScrubCommand};
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::job::{self, Pace, Progress, Stop};
 use troupe_base::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
@@ -25,7 +27,6 @@ use troupe_base::{blocking, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_shard::Shards;
-use troupe_store::integrity::audit::{AuditReport, AuditStep, PartitionAudit};
 use troupe_store::journalled::NodeStore;
 use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_store::lmdb::CompactionStep;
@@ -42,19 +43,40 @@ const NAMED_MAX: usize = 10;
 
 /// Runs the repairs of this node's store, one at a time.
 #[derive(Clone)]
-pub(crate) struct Repairs(Arc<RepairsInner>);
+pub struct Repairs(Arc<RepairsInner>);
 
 /// The dependencies of a repair.
 #[derive(Clone)]
-pub(crate) struct RepairParts {
-    pub(crate) metadata_dir: PathBuf,
-    pub(crate) store: Arc<NodeStore>,
-    pub(crate) lane: LaneHandle,
-    pub(crate) shards: Shards,
-    pub(crate) replicas: Replicas,
-    pub(crate) control: Control,
-    pub(crate) runtime: Handle,
-    pub(crate) stop: Stop,
+pub struct RepairParts {
+    /// Where the progress is saved.
+    pub metadata_dir: PathBuf,
+    /// The store to read.
+    pub store: Arc<NodeStore>,
+    /// Commits corrections.
+    pub lane: LaneHandle,
+    /// This node's replicas.
+    pub shards: Shards,
+    /// Fetches intact rows from other nodes.
+    pub replicas: Replicas,
+    /// Has the layout.
+    pub control: Control,
+    /// Runs the job.
+    pub runtime: Handle,
+    /// Interrupts a repair when the node stops.
+    pub stop: Stop,
+}
+
+/// An operator's order for a repair.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RepairCommand {
+    /// Begin at the first shard.
+    Start,
+    /// Stop, and keep the place.
+    Pause,
+    /// Continue after a pause.
+    Resume,
+    /// Stop, and forget the place.
+    Cancel,
 }
 
 struct RepairsInner {
@@ -66,8 +88,9 @@ struct RepairsInner {
 }
 
 impl Repairs {
-    /// Resumes a repair that the node's last run did not finish.
-    pub(crate) fn start(parts: RepairParts) -> Repairs {
+    /// Resumes a repair that the node's last run did not finish, and begins to replace the damaged rows that readers
+    /// find. Call it on an arbiter.
+    pub fn start(parts: RepairParts) -> Repairs {
         let repairs = Repairs(Arc::new(RepairsInner {
             parts,
             partition_lock: Arc::default(),
@@ -82,46 +105,44 @@ impl Repairs {
                 repairs.spawn();
             }
         }
+        tokio::task::spawn_local(damaged_rows::keep_replacing(repairs.clone()));
         repairs
     }
 
-    pub(crate) fn progress(&self) -> RepairProgress {
+    /// The current repair, or the last one.
+    pub fn progress(&self) -> RepairProgress {
         self.0.progress.get()
     }
 
-    pub(crate) fn bytes_per_s(&self) -> u64 {
+    /// The rate at which a repair reads.
+    pub fn bytes_per_s(&self) -> u64 {
         self.0.bytes_per_s.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_bytes_per_s(&self, rate: u64) {
+    /// Changes the rate, also for a repair in progress.
+    pub fn set_bytes_per_s(&self, rate: u64) {
         self.0.bytes_per_s.store(rate, Ordering::Relaxed);
     }
 
     /// Starts, pauses, resumes or cancels a repair. The error is human-readable.
-    pub(crate) fn order(&self, repair: RepairType) -> Result<(), String> {
-        let (kind, command) = match repair {
-            RepairType::Scrub(command) => (RepairKind::Scrub, command),
-            RepairType::Recount(command) => (RepairKind::Recount, command),
-            RepairType::Compact(command) => (RepairKind::Compact, command),
-            _ => return Err("Troupe does not offer this repair".to_owned()),
-        };
+    pub fn order(&self, kind: RepairKind, command: RepairCommand) -> Result<(), String> {
         let mut progress = self.0.progress.lock();
         let is_other = progress.kind != kind || progress.state == RepairState::Idle;
         match command {
-            ScrubCommand::Start if progress.state != RepairState::Idle => {
+            RepairCommand::Start if progress.state != RepairState::Idle => {
                 let RepairProgress { kind, shards, .. } = &*progress;
                 return Err(format!("a {kind} has done {shards} of {SHARD_COUNT} shards: cancel it first"));
             }
-            ScrubCommand::Start => *progress = RepairProgress::new(kind, RepairState::Running, progress.run),
+            RepairCommand::Start => *progress = RepairProgress::new(kind, RepairState::Running, progress.run),
             _ if is_other => return Err(format!("no {kind} is under way")),
-            ScrubCommand::Pause => progress.state = RepairState::Paused,
-            ScrubCommand::Resume => progress.state = RepairState::Running,
-            ScrubCommand::Cancel => progress.state = RepairState::Idle,
+            RepairCommand::Pause => progress.state = RepairState::Paused,
+            RepairCommand::Resume => progress.state = RepairState::Running,
+            RepairCommand::Cancel => progress.state = RepairState::Idle,
         }
         let (text, is_running) = (progress.to_text(), progress.state == RepairState::Running);
         // Reports read the progress, and the rest waits for the disk.
         drop(progress);
-        if (kind, command) == (RepairKind::Compact, ScrubCommand::Cancel) {
+        if (kind, command) == (RepairKind::Compact, RepairCommand::Cancel) {
             self.0.parts.store.tree().stop_compaction();
         }
         self.0.save(&text);
@@ -133,7 +154,7 @@ impl Repairs {
 
     /// Replaces the damaged items of one partition and recounts it, interleaved with any repair in progress. Blocks
     /// until it is done.
-    pub(crate) fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
+    fn repair_partition(&self, partition: PartitionHash) -> Result<(), String> {
         let found = RepairsInner {
             parts: self.0.parts.clone(),
             partition_lock: Arc::clone(&self.0.partition_lock),
@@ -200,7 +221,7 @@ impl RepairRun<'_> {
 
     /// Works for [`SAVE_INTERVAL`] and saves the progress. Returns `copied` for the next pass, or `None` if the run ends.
     fn pass(mut self) -> Option<u64> {
-        let began = Instant::now();
+        let began = monotonic_now();
         while self.is_wanted() {
             let (done, kind) = {
                 let progress = self.shared.progress.lock();

@@ -1,10 +1,10 @@
 //! Partition audit: recounts a partition's rows and compares the result with its stored state.
 
-use crate::partition::{PartitionState, StoredPartition};
-use crate::range::KeyRange;
-use crate::{Snapshot, StoreError, Write};
 use std::ops::ControlFlow;
 use troupe_base::ids::{PartitionHash, SortKey};
+use troupe_store::partition::{PartitionState, StoredPartition};
+use troupe_store::range::KeyRange;
+use troupe_store::{Snapshot, StoreError, Write};
 
 /// The minimum number of bytes charged for an item, which bounds the number of small items in a step.
 const ITEM_BYTES_MIN: usize = 256;
