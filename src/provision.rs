@@ -191,8 +191,8 @@ mod tests {
     use troupe_store::Epoch;
     use troupe_store::lane::LaneHandle;
     use troupe_store::lane::actor::LaneActor;
+    use troupe_test_kit::no_peers::NoPeers;
     use troupe_test_kit::store::memory_store;
-    use troupe_transport::NoPeers;
 
     const NODE: NodeId = NodeId([1; 32]);
 

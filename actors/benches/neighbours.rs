@@ -31,7 +31,7 @@ use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch};
-use troupe_transport::NoPeers;
+use troupe_test_kit::no_peers::NoPeers;
 
 /// Computed once, because a plan holds a whole layout.
 static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));

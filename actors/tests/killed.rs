@@ -26,7 +26,7 @@ use troupe_store::lane::{Fence, LaneHandle};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
 use troupe_store::{CommitError, Epoch, Snapshot, Store, StoreError, StoreSnapshot, Write};
-use troupe_transport::NoPeers;
+use troupe_test_kit::no_peers::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
 

@@ -24,7 +24,8 @@ const HEAD_BYTES_MAX: usize = 64;
 
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Effect<A> {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Effect<A> {
     /// Serve a request, then call [`LinkProtocol::served`] with its size. The peer waits at most `deadline`.
     Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
     /// Deliver a one-way message.
@@ -48,7 +49,7 @@ pub(crate) enum Effect<A> {
 
 /// Why a link ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum LinkError {
+pub enum LinkError {
     /// The received bytes are not valid frames.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -79,7 +80,7 @@ pub(crate) struct Due<A> {
 }
 
 /// The protocol state of one link.
-pub(crate) struct LinkProtocol<A> {
+pub struct LinkProtocol<A> {
     version: u8,
     opened: Instant,
     last_received: Instant,
@@ -100,7 +101,7 @@ pub(crate) struct LinkProtocol<A> {
 
 impl<A> LinkProtocol<A> {
     /// A link on which both sides have agreed on the wire version `version`.
-    pub(crate) fn new(now: Instant, version: u8) -> LinkProtocol<A> {
+    pub fn new(now: Instant, version: u8) -> LinkProtocol<A> {
         LinkProtocol {
             version,
             opened: now,
@@ -123,7 +124,7 @@ impl<A> LinkProtocol<A> {
     }
 
     /// Requests that wait for their answers.
-    pub(crate) fn pending(&mut self) -> &mut Pending<A> {
+    pub fn pending(&mut self) -> &mut Pending<A> {
         &mut self.pending
     }
 
@@ -133,7 +134,7 @@ impl<A> LinkProtocol<A> {
     }
 
     /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
-    pub(crate) fn receive(
+    pub fn receive(
         &mut self,
         now: Instant,
         frame: Frame<'_>,
@@ -159,7 +160,7 @@ impl<A> LinkProtocol<A> {
     }
 
     /// Handles a frame of a kind that this version does not know.
-    pub(crate) fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
+    pub fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
         self.last_received = now;
         Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
     }

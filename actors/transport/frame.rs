@@ -19,7 +19,8 @@ const PREFIX_BYTES: usize = 5;
 
 /// The kind and header of a frame. The variant order is the wire format: append only.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Head {
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Head {
     /// The first frame of either side. Trailing bytes are fields of a newer version, and are ignored.
     Hello(Box<Hello>),
     /// The last frame of a side that rejects the other.
@@ -67,7 +68,7 @@ impl Head {
 
 /// The result of decoding the first frame of a buffer.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Read<'a> {
+pub enum Read<'a> {
     /// There is no whole frame yet.
     Incomplete,
     /// A frame.
@@ -83,20 +84,20 @@ pub(crate) enum Read<'a> {
 
 /// A frame that was read.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Frame<'a> {
+pub struct Frame<'a> {
     /// Its wire version.
-    pub(crate) version: u8,
+    pub version: u8,
     /// Its header.
-    pub(crate) head: Head,
+    pub head: Head,
     /// Its body.
-    pub(crate) body: &'a [u8],
+    pub body: &'a [u8],
     /// Its encoded length.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
 }
 
 /// Why received bytes are not a valid frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum FrameError {
+pub enum FrameError {
     /// The announced length exceeds the limit.
     #[error("a frame of {0} bytes, and at most {FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
@@ -106,7 +107,7 @@ pub(crate) enum FrameError {
 }
 
 /// Reads the first frame of `bytes`. Nothing is allocated for a body.
-pub(crate) fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
+pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<4>() else { return Ok(Read::Incomplete) };
     let length = u32::from_be_bytes(*length) as usize;
     if length > FRAME_BYTES_MAX {

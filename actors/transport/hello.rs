@@ -24,7 +24,7 @@ pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 8..=8;
 
 /// A node's first message on a connection. Fields are only ever appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Hello {
+pub struct Hello {
     /// The oldest wire version that it supports.
     pub(crate) version_oldest: u8,
     /// The newest wire version that it supports.
@@ -82,7 +82,7 @@ pub enum Goodbye {
 
 /// One end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ConnectionSide {
+pub enum ConnectionSide {
     /// The side that connected.
     Dialer,
     /// The side that accepted.
@@ -142,22 +142,22 @@ fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha2
 }
 
 /// The local facts against which a peer's hello is checked.
-pub(crate) struct HelloCheck<'a> {
+pub struct HelloCheck<'a> {
     /// This node.
-    pub(crate) own: NodeId,
+    pub own: NodeId,
     /// The id of its process.
-    pub(crate) run: u64,
+    pub run: u64,
     /// `rpc_secret`.
-    pub(crate) secret: &'a RpcSecret,
+    pub secret: &'a RpcSecret,
     /// This node's cluster, once it has one.
-    pub(crate) cluster: Option<ClusterId>,
+    pub cluster: Option<ClusterId>,
     /// The keying material that TLS exports for this session.
-    pub(crate) session: [u8; 32],
+    pub session: [u8; 32],
 }
 
 impl HelloCheck<'_> {
     /// Checks the hello that `peer` sent from `side`, and returns the wire version to use.
-    pub(crate) fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
+    pub fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
         }

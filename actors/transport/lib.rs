@@ -14,14 +14,11 @@
 //! - Every queue is bounded in messages and bytes, and refuses when it is full.
 
 mod condition;
-mod connection;
-mod frame;
-#[cfg(feature = "fuzzing")]
-pub mod fuzzing;
+pub mod connection;
+pub mod frame;
 mod hello;
 mod interface;
 mod link;
-mod no_peers;
 mod outbox;
 mod peer_addr;
 mod pending;
@@ -31,9 +28,8 @@ mod service;
 pub mod tcp;
 
 pub use condition::{DiskState, Duplicate, NodeCondition};
-pub use hello::{Goodbye, RpcSecret};
+pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret};
 pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
 pub use link::{Environment, Link, LinkState};
-pub use no_peers::NoPeers;
 pub use peer_addr::{NotAPeerAddr, PeerAddr};
 pub use service::{PeerService, Refusal, Services, Subsystem};

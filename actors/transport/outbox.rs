@@ -21,7 +21,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 /// A message to be sent. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum OutgoingMessage<A> {
+pub enum OutgoingMessage<A> {
     /// A request, which is not sent after `until`.
     Request { subsystem: u8, body: Bytes, until: Instant, recipient: A },
     /// An answer to a request.

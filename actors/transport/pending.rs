@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use troupe_base::limits::LINK_REQUESTS_IN_FLIGHT_MAX;
 
 /// Pending requests by id. `A` is the recipient of a request's outcome.
-pub(crate) struct Pending<A> {
+pub struct Pending<A> {
     last_id: u64,
     waiting: BTreeMap<u64, PendingRequest<A>>,
 }
@@ -38,7 +38,7 @@ impl<A> Pending<A> {
     }
 
     /// Registers a request that is sent now, and returns its id.
-    pub(crate) fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
+    pub fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
         self.last_id += 1;
         self.waiting.insert(self.last_id, PendingRequest { recipient, sent: now, until });
         self.last_id

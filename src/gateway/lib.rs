@@ -10,13 +10,13 @@
 //! | [`edge`] | sockets, TLS, HTTP/2, deadlines and connection limits; the admin API listens through it too |
 //! | [`budget`] | accounts for the memory that is held for clients |
 //! | [`metrics`] | counts of requests, for Prometheus and `troupe top` |
-//! | `call` | the names of the calls, which `http` serves and `metrics` counts |
+//! | [`call`] | the names of the calls, which `http` serves and `metrics` counts |
 //! | [`watchdog`] | notices threads that make no progress |
 //!
 //! Nothing acts on a request before its signature and its body are verified.
 
 pub mod budget;
-mod call;
+pub mod call;
 pub mod edge;
 pub mod http;
 pub mod metrics;

@@ -5,9 +5,11 @@
 //! | [`store`] | the journal's file and LMDB |
 //! | [`layouts`] | an operator who applies layouts |
 //! | [`network`] | the sockets between nodes |
+//! | [`no_peers`] | the sockets of a node that is alone |
 //!
 //! The contracts in `actors/tests/store` and `actors/tests/transport` check that each behaves like the real one.
 
 pub mod layouts;
 pub mod network;
+pub mod no_peers;
 pub mod store;

@@ -5,19 +5,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use link::{admits_first_bytes, feed_peer_bytes};
 use std::collections::BTreeMap;
 use std::path::Path;
-use troupe_base::clock::WallMs;
-use troupe_base::ids::{BucketId, NodeId, PartitionHash};
+use troupe_base::ids::PartitionHash;
 use troupe_causality::{Item, TokenKey};
 use troupe_config::Config;
-use troupe_control::layout::{LayoutParameters, NodeRole, StagedRole};
-use troupe_control::membership;
-use troupe_control::{
-    Command, ControlCore, ControlMessage, ControlState, Effect, Envelope, Event, RequestId,
-};
+use troupe_control::{ControlState, Envelope, membership};
 use troupe_gateway::http::delegation::Policy;
-use troupe_gateway::http::k2v::fuzz as k2v;
 use troupe_gateway::http::sigv4::{
     Authentication, BodyHash, HeaderSource, RequestHead, SESSION_TOKEN_BYTES_MAX, SignerKey, VerifierConfig,
     authenticate, claimed_key_id, diagnose,
@@ -25,12 +20,14 @@ use troupe_gateway::http::sigv4::{
 use troupe_replication as replication;
 use troupe_replication::anti_entropy;
 use troupe_shard::message::MergeRequest;
-use troupe_transport::fuzzing::{admits_first_bytes, feed_peer_bytes};
 
+mod control;
+mod http2;
+mod k2v;
+mod link;
 #[cfg(test)]
 mod tests;
 
-const BUCKET: BucketId = BucketId([7; 32]);
 const PARTITION: PartitionHash = PartitionHash([7; 16]);
 
 fn token_key() -> TokenKey {
@@ -125,7 +122,7 @@ pub fn session_token(input: &[u8]) {
 
 /// The bodies of the batch calls and of PollRange.
 pub fn body(input: &[u8]) {
-    k2v::parse_bodies(input, BUCKET, &token_key());
+    k2v::parse_bodies(input, &token_key());
 }
 
 /// A request line's path and query, and an `Accept` header, a line each.
@@ -141,7 +138,7 @@ pub fn request_line(input: &[u8]) {
 /// # Panics
 /// If the connection or one of its slots outlives the client.
 pub fn http2(input: &[u8]) {
-    troupe_gateway::edge::serve_frames(input);
+    http2::serve_frames(input);
 }
 
 /// A configuration file.
@@ -173,39 +170,7 @@ pub fn peer_message(input: &[u8]) {
     }
     states.iter().for_each(|state| item(state.encoded()));
     let _ = (replication::message::Message::decode(input), membership::Message::decode(input));
-    Envelope::decode(input).into_iter().for_each(send_to_control_plane);
-}
-
-/// Sends a message to a cluster of one node and one bucket, as a node of that cluster without a role.
-fn send_to_control_plane(mut envelope: Envelope) {
-    let (node, now) = (NodeId([1; 32]), WallMs(1));
-    let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &[]).expect("there are no rows");
-    let role = NodeRole { zone: "z".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
-    for command in [
-        Command::StageLayout { roles: vec![(node, StagedRole::Assign(role))], parameters: None },
-        Command::ApplyLayout { version: 1 },
-        Command::CreateBucket { id: BUCKET, global_alias: None, local_alias: None },
-    ] {
-        // The node's own rows may follow those of the command.
-        for event in [Event::Command { request: RequestId(0), command }, Event::Persisted, Event::Persisted] {
-            if let Some(Effect::Publish(snapshot)) = core.step(now, event).first() {
-                envelope.cluster = snapshot.cluster;
-            }
-        }
-    }
-    assert!(envelope.cluster.is_some(), "the cluster was not founded");
-    for effect in core.step(now, Event::Received { from: NodeId([2; 32]), envelope }) {
-        assert!(!matches!(effect, Effect::Persist { .. }), "a node without a role made a change");
-        if let Effect::Send {
-            envelope: Envelope { message: ControlMessage::Rows { rows, .. }, .. }, ..
-        } = effect
-        {
-            assert!(
-                ControlState::from_peer(&rows).buckets.is_empty(),
-                "a node without a role was sent a bucket"
-            );
-        }
-    }
+    Envelope::decode(input).into_iter().for_each(control::send_without_role);
 }
 
 /// Rows of the control tables: alternating keys and values, a line each.

@@ -116,7 +116,7 @@ fn the_seeds_are_valid_inputs() {
             .and(Envelope::decode(seed!("peer_message/wanted")))
             .is_some()
     );
-    let answers = troupe_gateway::edge::serve_frames(seed!("http2/calls"));
+    let answers = http2::serve_frames(seed!("http2/calls"));
     assert!(["echo", "refused"].iter().all(|body| String::from_utf8_lossy(&answers).contains(body)));
     let text = std::str::from_utf8(seed!("config/garage")).unwrap();
     assert!(Config::parse(Path::new("troupe.toml"), text, &BTreeMap::new()).is_ok());

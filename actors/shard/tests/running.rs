@@ -18,8 +18,8 @@ use troupe_store::rows::{Keyspace, RowChange};
 use troupe_store::segments::SegmentSet;
 use troupe_store::tree::Tree;
 use troupe_store::{Snapshot, Store, StoreError};
+use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::{MemoryStore, memory_store};
-use troupe_transport::NoPeers;
 
 const MIB: usize = 1 << 20;
 

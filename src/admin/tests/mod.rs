@@ -31,8 +31,8 @@ use troupe_gateway::metrics::{Activity, Top};
 use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
+use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
-use troupe_transport::NoPeers;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);

@@ -7,7 +7,7 @@
 mod ledger;
 pub mod limits;
 
-pub(crate) use ledger::Owner;
+pub use ledger::Owner;
 
 use ledger::Ledger;
 use limits::{
@@ -83,7 +83,7 @@ impl Budget {
     }
 
     /// An empty share that can grow. Creating it costs nothing.
-    pub(crate) fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
+    pub fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
         Share { owner, bytes: 0, is_estimate: false, budget: Arc::clone(self) }
     }
 

@@ -25,7 +25,8 @@ pub(super) struct ShareClaim {
 }
 
 impl Capacity {
-    pub(super) fn new(connections_max: usize) -> Arc<Capacity> {
+    /// All slots are free.
+    pub fn new(connections_max: usize) -> Arc<Capacity> {
         Arc::new(Capacity {
             connections_max,
             open: AtomicUsize::new(0),
@@ -34,7 +35,7 @@ impl Capacity {
     }
 
     /// Whether there are connections or requests.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.open.load(Ordering::Relaxed) > 0 || !self.shares().is_empty()
     }
 

@@ -10,11 +10,9 @@
 //! bytes than an HTTP/1.1 connection does. A request ends when its stream or its connection does.
 
 mod exchange;
-#[cfg(feature = "fuzzing")]
-pub(super) mod in_memory;
 mod outgoing;
 
-pub(super) use self::exchange::WorkerServices;
+pub use self::exchange::WorkerServices;
 
 use self::outgoing::SendQuota;
 use super::limits::{HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX};
@@ -44,7 +42,7 @@ use troupe_base::clock::monotonic_now;
 ///
 /// # Errors
 /// The connection broke or was closed, or the client violated the protocol.
-pub(crate) async fn serve<Io, App, CheckExpect>(
+pub async fn serve<Io, App, CheckExpect>(
     stream: Stream<Io>,
     services: Rc<WorkerServices<App, CheckExpect>>,
 ) -> io::Result<()>

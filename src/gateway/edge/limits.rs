@@ -43,7 +43,7 @@ pub(super) const HTTP2_WINDOW_BYTES: u32 = 256 << 10;
 
 /// A connection is closed after this time if the client reads none of its response, or if its machine does not answer
 /// keep-alive probes.
-pub(crate) const CLIENT_SILENCE: Duration = Duration::from_secs(60);
+pub const CLIENT_SILENCE: Duration = Duration::from_secs(60);
 
 /// How often the deadlines of connections are checked.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);

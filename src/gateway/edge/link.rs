@@ -15,7 +15,7 @@ use std::time::Instant;
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
 /// worker takes it, except when the registry checks the connection.
 #[derive(Debug)]
-pub(super) struct ClientLink {
+pub struct ClientLink {
     pub(super) source: ClientNetwork,
     state: Mutex<LinkInner>,
 }

@@ -23,7 +23,7 @@ mod capacity;
 mod connection;
 mod descriptors;
 mod handshakes;
-mod http2;
+pub mod http2;
 pub mod limits;
 mod link;
 mod progress;
@@ -36,11 +36,12 @@ mod stream;
 mod tls;
 
 pub use bound_socket::{AcceptGate, BoundSocket};
-pub(crate) use capacity::Capacity;
+pub use capacity::Capacity;
 pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
-#[cfg(feature = "fuzzing")]
-pub use http2::in_memory::serve_frames;
+pub use registry::Registry;
 pub use request::claim;
-pub use server::{Listener, NOT_APPLIED, serve};
+pub use server::{Listener, NOT_APPLIED, requests, serve};
 pub use shares::{Principal, Purpose, ShareUsedUp};
+pub use shedding::ClientNetwork;
+pub use stream::Stream;
 pub use tls::{Certificate, CertificateError};

@@ -19,7 +19,7 @@ use std::time::Instant;
 
 /// The connections of one listener.
 #[derive(Debug)]
-pub(super) struct Registry {
+pub struct Registry {
     capacity: Arc<Capacity>,
     state: Mutex<RegistryState>,
 }
@@ -34,7 +34,7 @@ struct RegistryState {
 
 impl Registry {
     /// Creates a registry and spawns its sweep task, which ends when the registry is dropped.
-    pub(super) fn start(capacity: Arc<Capacity>) -> Arc<Registry> {
+    pub fn start(capacity: Arc<Capacity>) -> Arc<Registry> {
         let registry = Arc::new(Registry { capacity, state: Mutex::default() });
         let weak = Arc::downgrade(&registry);
         actix_rt::spawn(async move {
@@ -49,12 +49,7 @@ impl Registry {
     }
 
     /// Admits a connection; `None` if it must be refused.
-    pub(super) fn admit(
-        &self,
-        now: Instant,
-        source: ClientNetwork,
-        head_share: Share,
-    ) -> Option<Arc<ClientLink>> {
+    pub fn admit(&self, now: Instant, source: ClientNetwork, head_share: Share) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
         let link = Arc::new(ClientLink::new(ConnectionCore::new(now, head_share), slot, source));

@@ -212,7 +212,7 @@ where
 }
 
 /// The application, with its errors converted to responses.
-pub(super) fn requests<Factory>(
+pub fn requests<Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
 ) -> impl ServiceFactory<
     Request,

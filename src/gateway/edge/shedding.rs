@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
 /// The default stands for a Unix socket.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct ClientNetwork(Option<IpAddr>);
+pub struct ClientNetwork(Option<IpAddr>);
 
 impl ClientNetwork {
     pub(super) fn of(ip: IpAddr) -> ClientNetwork {

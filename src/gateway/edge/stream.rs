@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A watched socket.
 #[derive(Debug)]
-pub(super) struct Stream<Io> {
+pub struct Stream<Io> {
     io: Io,
     link: Arc<ClientLink>,
     /// Whether the last write was partial.
@@ -42,7 +42,8 @@ const SLOW_HEAD_ANSWER: &[u8] =
 const AHEAD_STEP_BYTES: usize = 4 << 10;
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
-    pub(super) fn new(io: Io, link: Arc<ClientLink>) -> Stream<Io> {
+    /// Wraps a socket that the registry has admitted as `link`.
+    pub fn new(io: Io, link: Arc<ClientLink>) -> Stream<Io> {
         let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
         Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0 }
     }

@@ -29,7 +29,7 @@ use troupe_store::range::KeyRange;
 
 /// Who signed a request.
 #[derive(Debug, Clone)]
-pub(crate) struct Requester {
+pub struct Requester {
     pub(crate) key: KeyId,
     /// The policy of temporary credentials.
     pub(crate) policy: Option<Arc<Policy>>,
@@ -38,7 +38,8 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(crate) fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+    /// The signer of a verified request. Fails if its session token is no policy.
+    pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
         Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s })
     }
@@ -97,7 +98,7 @@ impl Requester {
 
 /// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
 #[derive(Debug, Clone)]
-pub(crate) struct Grant {
+pub struct Grant {
     /// The admitted access key. Memory is charged to it.
     pub(crate) key: KeyId,
     terms: Arc<GrantTerms>,
@@ -121,7 +122,7 @@ struct GrantTerms {
 
 impl Grant {
     /// The permission of `requester` for the bucket that it calls `name`.
-    pub(crate) fn new(
+    pub fn new(
         control: &ControlSnapshot,
         requester: &Requester,
         name: &str,
@@ -143,7 +144,7 @@ impl Grant {
     }
 
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
-    #[cfg(any(test, feature = "fuzzing"))]
+    #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
         let requester = Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None };
         Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
@@ -181,7 +182,7 @@ impl Grant {
     ///
     /// # Errors
     /// 400 for an invalid key, 403 for one outside the prefix.
-    pub(crate) fn partition(&self, key: &str) -> Result<Partition, ApiError> {
+    pub fn partition(&self, key: &str) -> Result<Partition, ApiError> {
         let key = PartitionKey::new(key)?;
         self.admit(key.as_str())?;
         Ok(Partition::new(self.terms.bucket, key))

@@ -22,4 +22,8 @@ pub mod sigv4;
 mod words;
 
 pub use error::ApiError;
+pub use grant::{Grant, Requester};
+pub use query::Query;
 pub use response_budget::{ResponseBudget, settle_any};
+pub use route::{Target, route};
+pub use words::check_head;

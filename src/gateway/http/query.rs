@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 /// The known parameters of a request, percent-decoded. `None` means absent; `Some("")` may come bare.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Query<'a> {
+pub struct Query<'a> {
     pub(crate) sort_key: Option<Cow<'a, str>>,
     pub(crate) causality_token: Option<Cow<'a, str>>,
     pub(crate) timeout: Option<Cow<'a, str>>,
@@ -45,7 +45,7 @@ pub enum QueryError {
 
 impl<'a> Query<'a> {
     /// Reads what follows the `?`.
-    pub(crate) fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
+    pub fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
         let mut query = Query::default();
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

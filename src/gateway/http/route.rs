@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 /// What a path names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Target<'a> {
+pub struct Target<'a> {
     /// The bucket, by name or id.
     pub(crate) bucket: Cow<'a, str>,
     /// Everything after the bucket's slash; `None` without one. May be empty.
@@ -47,7 +47,7 @@ pub enum RouteError {
 
 impl<'a> Target<'a> {
     /// Splits the raw path: nothing is normalised, so `a//b` and `a/../b` are ordinary partition keys.
-    pub(crate) fn parse(raw_path: &'a str) -> Result<Target<'a>, RouteError> {
+    pub fn parse(raw_path: &'a str) -> Result<Target<'a>, RouteError> {
         let path = raw_path.strip_prefix('/').ok_or(RouteError::NoBucket)?;
         let (bucket, partition_key) = match path.split_once('/') {
             Some((bucket, partition_key)) => (bucket, Some(decode(partition_key)?)),
@@ -64,7 +64,7 @@ impl<'a> Target<'a> {
 ///
 /// `/<bucket>/` names the bucket, because clients that join paths write it that way. If the query names an item or a
 /// range to poll, the partition key is empty instead, and is refused later.
-pub(crate) fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Call, RouteError> {
+pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Call, RouteError> {
     let has_partition = match target.partition_key.as_deref() {
         None => false,
         Some("") => query.sort_key.is_some() || query.has_poll_range,

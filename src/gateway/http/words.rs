@@ -72,12 +72,7 @@ pub(super) fn is_word(name: &str) -> bool {
 }
 
 /// Refuses the query parameters and the headers that the call does not honour. `request` does so for JSON fields.
-pub(super) fn check_head(
-    call: Call,
-    method: &str,
-    query: &Query<'_>,
-    headers: &HeaderMap,
-) -> Result<(), ApiError> {
+pub fn check_head(call: Call, method: &str, query: &Query<'_>, headers: &HeaderMap) -> Result<(), ApiError> {
     let taken = parameters(call, method);
     let is_ignored = |name: &str| match call.access() {
         Access::Read => !is_word(name),

@@ -30,12 +30,15 @@ use tokio::time::timeout;
 use troupe_base::clock::wall_now;
 
 /// The services that handle the requests of one worker.
-pub(crate) struct WorkerServices<App, CheckExpect> {
-    pub(crate) app: App,
+pub struct WorkerServices<App, CheckExpect> {
+    /// Answers requests.
+    pub app: App,
     /// Decides whether a client that sent `Expect: 100-continue` may send its body.
-    pub(crate) check_expect: CheckExpect,
-    pub(crate) stopping: GracefulShutdownSignal,
-    pub(crate) registry: Arc<Registry>,
+    pub check_expect: CheckExpect,
+    /// Fires when the server stops.
+    pub stopping: GracefulShutdownSignal,
+    /// Has the slots for additional requests.
+    pub registry: Arc<Registry>,
 }
 
 /// Serves a request. Returns whether the response asks the client to close the connection.

@@ -5,7 +5,7 @@ use actix_web::http::header::ACCEPT;
 
 /// The response form that a client accepts or prefers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Accept {
+pub enum Accept {
     /// A JSON list of values.
     Json,
     /// The raw bytes of the one value.
@@ -32,7 +32,7 @@ impl Accept {
     ///
     /// The most specific range that names a type gives its quality (RFC 9110, section 12.5.1); quality 0 is a refusal.
     /// Raw bytes win unless JSON has the higher quality.
-    pub(crate) fn parse<'a>(headers: impl Iterator<Item = &'a str>) -> Result<Accept, NotAcceptable> {
+    pub fn parse<'a>(headers: impl Iterator<Item = &'a str>) -> Result<Accept, NotAcceptable> {
         let mut json = Quality::default();
         let mut octets = Quality::default();
         let mut is_absent = true;

@@ -50,7 +50,7 @@ range_query! {
 
 /// One query, validated.
 #[derive(Debug)]
-pub(super) struct DeleteQuery {
+pub struct DeleteQuery {
     partition: Partition,
     listing: Listing,
     range: KeyRange,
@@ -67,7 +67,7 @@ impl DeleteQuery {
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
+pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
         DeleteQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })

@@ -82,7 +82,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 
 /// A batch, validated.
 #[derive(Debug, Default)]
-pub(super) struct InsertBatch {
+pub struct InsertBatch {
     /// The writes of each shard, in the client's order.
     writes: BTreeMap<ShardIndex, Vec<ItemWrite>>,
     /// The shard of each item, in the client's order.
@@ -117,7 +117,7 @@ pub(super) struct InsertItem<'b> {
 }
 
 /// Reads and validates the whole body. Times to live count from `ttl_start`.
-pub(super) fn parse_insert_batch(
+pub fn parse_insert_batch(
     body: &[u8],
     grant: &Grant,
     tokens: &TokenKey,

@@ -1,13 +1,12 @@
 //! The calls of the K2V API, one file each, and what they share.
 //!
-//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response.
+//! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response. The parsers
+//! of the first step are pure functions, and public.
 
 pub(crate) mod accept;
 mod delete_batch;
 mod delete_item;
 pub(super) mod expiry;
-#[cfg(feature = "fuzzing")]
-pub mod fuzz;
 mod garage_tokens;
 mod insert_batch;
 mod insert_item;
@@ -30,9 +29,17 @@ mod take;
 mod tests;
 mod watch;
 
+pub use accept::Accept;
+pub use delete_batch::parse_delete_batch;
 pub use expiry::requested_expiry;
+pub use insert_batch::parse_insert_batch;
 pub use listing::Listing;
+pub use poll_range::parse_poll_range;
+pub use read_batch::parse_read_batch;
+pub use read_index::parse_read_index;
 pub(crate) use service::{Admitted, Outcome, Service};
+pub use take::parse_take;
+pub use watch::{BucketEventId, WatchQuery};
 
 use super::error::ApiError;
 use crate::call::Call;

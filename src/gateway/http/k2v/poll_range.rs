@@ -73,7 +73,7 @@ range_query! {
 
 /// What a poll waits for, validated.
 #[derive(Debug)]
-pub(super) struct PollRange {
+pub struct PollRange {
     range: KeyRange,
     timeout: Duration,
     /// `None`: the client has seen nothing and waits for nothing.
@@ -82,7 +82,7 @@ pub(super) struct PollRange {
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_poll_range(
+pub fn parse_poll_range(
     body: &[u8],
     partition: &Partition,
     tokens: &TokenKey,

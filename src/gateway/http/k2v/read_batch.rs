@@ -57,7 +57,7 @@ range_query! {
 
 /// One query, validated.
 #[derive(Debug)]
-pub(super) struct ReadQuery {
+pub struct ReadQuery {
     partition: Partition,
     listing: Listing,
     range: KeyRange,
@@ -68,7 +68,7 @@ pub(super) struct ReadQuery {
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
+pub fn parse_read_batch(body: &[u8], grant: &Grant) -> Result<Vec<ReadQuery>, ApiError> {
     let queries: Vec<RawQuery> = parse_list(body, BATCH_QUERIES_MAX)?;
     let validated = queries.into_iter().enumerate().map(|(at, query)| {
         ReadQuery::new(query, grant).map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })

@@ -24,7 +24,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 }
 
 /// Reads the parameters of the listing from the query string.
-pub(super) fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
+pub fn parse_read_index(query: &Query<'_>) -> Result<Listing, ApiError> {
     let limit = match query.limit.as_deref() {
         None => None,
         Some(limit) => Some(non_negative(limit).ok_or(ApiError::Parameter {

@@ -62,7 +62,7 @@ pub(super) struct RawTake {
 }
 
 /// Reads and validates the whole body.
-pub(super) fn parse_take(body: &[u8], partition: Partition) -> Result<TakeQuery, ApiError> {
+pub fn parse_take(body: &[u8], partition: Partition) -> Result<TakeQuery, ApiError> {
     let take: RawTake = parse(body)?;
     let listing = Listing {
         prefix: take.prefix,

@@ -8,6 +8,8 @@ mod events;
 mod partitions;
 mod stream;
 
+pub use bucket::BucketEventId;
+
 use super::request::parse;
 use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
@@ -28,7 +30,8 @@ use troupe_base::ids::{Partition, PartitionKey};
 /// stream that ends, but gives up after any other status than 200.
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let is_in_body = request.head.method() == Method::POST;
-    let query = if is_in_body { parse(request.body)? } else { WatchQuery::from_url(&request.query)? };
+    let query =
+        if is_in_body { WatchQuery::from_body(request.body)? } else { WatchQuery::from_url(&request.query)? };
     // A browser keeps its URL when it reconnects, so the header is the newer of the two.
     let header = request.head.headers().get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or_default());
     let last_id = header.or(query.last_event_id.as_deref()).unwrap_or_default();
@@ -58,18 +61,23 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 /// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct WatchQuery {
+pub struct WatchQuery {
     /// The partition keys. Without them, the whole bucket.
     partitions: Option<Vec<String>>,
     /// Instead of `partitions`: only partition keys that begin with it.
     prefix: Option<String>,
     /// The id of the last event that was received, to resume from.
-    last_event_id: Option<String>,
+    pub last_event_id: Option<String>,
 }
 
 impl WatchQuery {
+    /// Reads the body of a POST.
+    pub fn from_body(body: &[u8]) -> Result<WatchQuery, ApiError> {
+        parse(body)
+    }
+
     /// Reads the form that an `EventSource` can send.
-    fn from_url(query: &Query<'_>) -> Result<WatchQuery, ApiError> {
+    pub fn from_url(query: &Query<'_>) -> Result<WatchQuery, ApiError> {
         let partitions = query.partitions.as_deref().map(serde_json::from_str).transpose();
         Ok(WatchQuery {
             partitions: partitions.map_err(|_| ApiError::WatchedPartitions)?,
@@ -79,7 +87,7 @@ impl WatchQuery {
     }
 
     /// The distinct keys of `partitions`; `None` without it.
-    fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
+    pub fn keys(&self) -> Result<Option<BTreeSet<PartitionKey>>, ApiError> {
         let Some(keys) = &self.partitions else { return Ok(None) };
         if keys.is_empty() || self.prefix.is_some() {
             return Err(ApiError::WatchedPartitions);
@@ -88,14 +96,5 @@ impl WatchQuery {
             return Err(ApiError::TooManyElements { elements_max: WATCH_PARTITIONS_MAX });
         }
         Ok(Some(keys.iter().map(|key| PartitionKey::new(key)).collect::<Result<_, _>>()?))
-    }
-}
-
-/// Reads both forms of a watch, for `fuzz`.
-#[cfg(feature = "fuzzing")]
-pub(super) fn parse_untrusted(query: &Query<'_>, body: &[u8]) {
-    for asked in [WatchQuery::from_url(query), parse(body)].into_iter().flatten() {
-        let _ = asked.keys().map_err(|error| error.to_string());
-        let _ = asked.last_event_id.as_deref().map(bucket::BucketEventId::parse);
     }
 }

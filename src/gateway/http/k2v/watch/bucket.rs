@@ -11,7 +11,7 @@ use troupe_causality::{Item, TokenKey};
 use troupe_replication::feed::{BucketFeed, BucketPosition, FeedEvent};
 
 mod id;
-pub(super) use id::BucketEventId;
+pub use id::BucketEventId;
 
 pub(super) struct BucketEvents {
     /// Binds ids to the bucket and the prefix.

@@ -17,14 +17,15 @@ use troupe_shard::{LogId, LogPosition};
 
 /// What a client has received, and of what.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct BucketEventId {
+pub struct BucketEventId {
     /// A hash of the bucket and the prefix.
     pub(super) scope: u64,
     pub(super) position: BucketPosition,
 }
 
 impl BucketEventId {
-    pub(crate) fn parse(id: &str) -> Option<BucketEventId> {
+    /// Reads the id that a client sends back; `None` if it is malformed.
+    pub fn parse(id: &str) -> Option<BucketEventId> {
         let number = |digits| u64::from_str_radix(digits, 16).ok();
         let (numbers, listed_upto) = match id.split_once('~') {
             Some((numbers, key)) => {

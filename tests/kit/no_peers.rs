@@ -1,9 +1,11 @@
-use super::{Link, LinkState, NotSent, OnOutcome, Peers, Subsystem, Transport};
+//! A transport that reaches no other node.
+
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::NodeId;
+use troupe_transport::{Link, LinkState, NotSent, OnOutcome, Peers, Subsystem, Transport};
 
 /// The transport of a node without peers.
 #[derive(Clone, Copy, Debug)]

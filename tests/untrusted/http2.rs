@@ -1,13 +1,5 @@
-//! An in-memory HTTP/2 connection, for fuzzers and property tests.
+//! An in-memory HTTP/2 connection.
 
-use super::{WorkerServices, serve};
-use crate::budget::{Budget, Owner};
-use crate::edge::limits::CLIENT_SILENCE;
-use crate::edge::registry::Registry;
-use crate::edge::server::requests;
-use crate::edge::shedding::ClientNetwork;
-use crate::edge::stream::Stream;
-use crate::edge::{Capacity, Principal, Purpose, claim};
 use actix_http::Request;
 use actix_server::ServerBuilder;
 use actix_service::ServiceFactory;
@@ -16,6 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use troupe_gateway::budget::{Budget, Owner};
+use troupe_gateway::edge::http2::{WorkerServices, serve};
+use troupe_gateway::edge::limits::CLIENT_SILENCE;
+use troupe_gateway::edge::{Capacity, ClientNetwork, Principal, Purpose, Registry, Stream, claim, requests};
 
 /// Small enough that short inputs reach the share limits and shedding.
 const SLOTS: usize = 4;
@@ -27,7 +23,7 @@ const PIPE_BYTES: usize = 32;
 ///
 /// # Panics
 /// If the connection or one of its slots outlives the client.
-pub fn serve_frames(frames: &[u8]) -> Vec<u8> {
+pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let capacity = Capacity::new(SLOTS);

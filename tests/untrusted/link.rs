@@ -1,17 +1,17 @@
-//! Feeds bytes to the private parsers of a link.
+//! Feeds bytes to the parsers of a link.
 
-use super::connection::LinkProtocol;
-use super::frame::{self, Frame, Head, Read};
-use super::hello::{ConnectionSide, HelloCheck, RpcSecret};
 use std::time::Duration;
 use troupe_base::clock;
 use troupe_base::ids::NodeId;
+use troupe_transport::connection::LinkProtocol;
+use troupe_transport::frame::{self, Frame, Head, Read};
+use troupe_transport::{ConnectionSide, HelloCheck, RpcSecret};
 
-/// Processes `bytes` as a peer's frames after the handshake, until one ends the link. For fuzzers and property tests.
+/// Processes `bytes` as a peer's frames after the handshake, until one ends the link.
 ///
 /// # Panics
 /// If the decoder reports a frame that is longer than its input.
-pub fn feed_peer_bytes(mut bytes: &[u8]) {
+pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
     let now = clock::monotonic_now();
     let mut connection = LinkProtocol::new(now, 1);
     // Pending requests for answers to refer to.
@@ -35,8 +35,8 @@ pub fn feed_peer_bytes(mut bytes: &[u8]) {
     }
 }
 
-/// Whether a peer that sends `bytes` right after TLS is admitted. For fuzzers and property tests.
-pub fn admits_first_bytes(bytes: &[u8]) -> bool {
+/// Whether a peer that sends `bytes` right after TLS is admitted.
+pub(crate) fn admits_first_bytes(bytes: &[u8]) -> bool {
     let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
     let secret = RpcSecret::new([1; 32]).with_previous(Some([2; 32]));
     let hello_check =

@@ -1,0 +1,61 @@
+//! Feeds bytes to the parsers of the K2V calls.
+
+use crate::control::{ACCESS_KEY, BUCKET_NAME, founded_cluster};
+use actix_web::http::header::HeaderMap;
+use std::sync::{Arc, LazyLock};
+use troupe_base::cluster_time::TtlStart;
+use troupe_base::limits::VALUE_BYTES_MAX_DEFAULT;
+use troupe_causality::TokenKey;
+use troupe_control::ControlSnapshot;
+use troupe_gateway::call::Access;
+use troupe_gateway::http::k2v::{
+    Accept, BucketEventId, WatchQuery, parse_delete_batch, parse_insert_batch, parse_poll_range,
+    parse_read_batch, parse_read_index, parse_take,
+};
+use troupe_gateway::http::sigv4::{Authenticated, PayloadCheck};
+use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head, route};
+
+/// Reads one body as each call would. Refusals are made into the text that a client would see.
+pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
+    let grant = &grant();
+    let _ = parse_insert_batch(body, grant, tokens, VALUE_BYTES_MAX_DEFAULT, TtlStart::default())
+        .map_err(|e| e.to_string());
+    let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
+    let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
+    check_watch(WatchQuery::from_body(body));
+    if let Ok(partition) = grant.partition("pk") {
+        let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());
+        let _ = parse_take(body, partition).map_err(|e| e.to_string());
+    }
+}
+
+/// Reads path and query as the routing would, then the parameters of a listing.
+pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) {
+    let _ = Accept::parse(std::iter::once(accept));
+    let (Ok(target), Ok(query)) = (Target::parse(raw_path), Query::parse(raw_query)) else { return };
+    for method in ["GET", "PUT", "POST", "SEARCH", "DELETE", "HEAD", accept] {
+        let check =
+            |call| check_head(call, method, &query, &HeaderMap::new()).map_err(|error| error.to_string());
+        let _ = route(method, &target, &query).map_err(|error| error.to_string()).and_then(check);
+    }
+    check_watch(WatchQuery::from_url(&query));
+    if let Ok(listing) = parse_read_index(&query) {
+        let _ = listing.range().map_err(|error| error.to_string());
+    }
+}
+
+fn check_watch(watch: Result<WatchQuery, ApiError>) {
+    let Ok(watch) = watch.map_err(|error| error.to_string()) else { return };
+    let _ = watch.keys().map_err(|error| error.to_string());
+    let _ = watch.last_event_id.as_deref().map(BucketEventId::parse);
+}
+
+/// The permission to write and read a whole bucket.
+fn grant() -> Grant {
+    static CONTROL: LazyLock<Arc<ControlSnapshot>> = LazyLock::new(|| founded_cluster().1);
+    let key = ACCESS_KEY.parse().expect("a key id");
+    let signed =
+        Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
+    let requester = Requester::new(&signed).expect("there is no session token");
+    Grant::new(&CONTROL, &requester, BUCKET_NAME, Access::Write).expect("the key owns the bucket")
+}
