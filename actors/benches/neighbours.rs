@@ -31,10 +31,11 @@ use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::{CommitError, Epoch};
+use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::no_peers::NoPeers;
 
 /// Computed once, because a plan holds a whole layout.
-static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
+static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::new(held_by(&[NODE])));
 
 const NODE: NodeId = NodeId([1; 32]);
 

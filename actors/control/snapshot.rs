@@ -9,7 +9,7 @@ use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::state::ControlState;
 use super::trusted::Trusted;
-use crate::layout::{AssignmentError, Layout, LayoutParameters, LayoutVersion, ParameterChanges, StagedRole};
+use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -265,15 +265,6 @@ impl ControlSnapshot {
     /// All admin tokens, by id.
     pub fn admin_tokens(&self) -> impl Iterator<Item = &AdminToken> {
         self.admin_tokens.values()
-    }
-
-    /// The version that the staged changes would produce. `first` are the default parameters of the first version.
-    ///
-    /// # Errors
-    /// [`AssignmentError`] if the roles allow no assignment.
-    pub fn next_layout(&self, first: LayoutParameters) -> Result<LayoutVersion, AssignmentError> {
-        let current = self.layout.version();
-        current.next(&self.staged_roles, current.next_parameters(self.staged_parameters, first))
     }
 
     /// The snapshot of a node that has not loaded its rows yet.

@@ -63,13 +63,6 @@ pub struct States {
     pub items: Vec<ItemState>,
 }
 
-impl States {
-    /// Their approximate size.
-    pub fn bytes(&self) -> usize {
-        self.items.iter().map(ItemState::bytes).sum()
-    }
-}
-
 impl Serialize for ItemState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ItemState { partition, sort_key, encoded } = self;

@@ -19,6 +19,7 @@ use troupe_causality::{Context, Dot, Item, Value};
 use troupe_store::counters::CountersDelta;
 use troupe_store::lane::PersistError;
 use troupe_store::{CommitError, Epoch, Position, ShardMeta, Write};
+use troupe_test_kit::layouts::held_by;
 
 const NOW: WallMs = WallMs(1_000);
 /// The node that holds the replica.
@@ -44,14 +45,14 @@ fn index() -> ShardIndex {
 
 /// `NODE` holds every shard alone.
 fn sole_plan() -> WritePlan {
-    static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::sole_replica(NODE));
+    static PLAN: LazyLock<WritePlan> = LazyLock::new(|| WritePlan::new(held_by(&[NODE])));
     PLAN.clone()
 }
 
 /// `NODE` and the nodes 2 and 3 hold every shard.
 fn replicated_plan() -> WritePlan {
     static PLAN: LazyLock<WritePlan> =
-        LazyLock::new(|| WritePlan::majority_of(&[NODE, NodeId([2; 32]), NodeId([3; 32])]));
+        LazyLock::new(|| WritePlan::new(held_by(&[NODE, NodeId([2; 32]), NodeId([3; 32])])));
     PLAN.clone()
 }
 

@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
 use troupe_base::cluster_time::ExpiryTime;
-use troupe_base::ids::{ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
 use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Dot, ETag, Item, Value};
-use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionDelta;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
@@ -197,24 +197,6 @@ impl WritePlan {
     /// A plan by `layout`, without a quota and without receipts.
     pub fn new(layout: Layout) -> WritePlan {
         WritePlan { layout, quota: None, wants_receipts: false, expiry_time: ExpiryTime::default() }
-    }
-
-    /// [`WritePlan::majority_of`] a single node.
-    pub fn sole_replica(node: NodeId) -> WritePlan {
-        WritePlan::majority_of(&[node])
-    }
-
-    /// A plan for shards that run without a control plane: each of `nodes` holds every shard, and a majority must be
-    /// durable. This computes a whole layout, so call it once and clone the plan.
-    ///
-    /// # Panics
-    /// Unless `nodes` are 1 to 255 different nodes.
-    pub fn majority_of(nodes: &[NodeId]) -> WritePlan {
-        let role = NodeRole { zone: "default".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
-        let role = StagedRole::Assign(role);
-        let parameters = LayoutParameters::replicated(u8::try_from(nodes.len()).expect("at most 255 nodes"));
-        let version = LayoutVersion::empty().next(nodes.iter().map(|node| (node, &role)), parameters);
-        WritePlan::new(Layout::new(Arc::new(version.expect("there is one node for each replica"))))
     }
 }
 

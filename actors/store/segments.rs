@@ -187,11 +187,6 @@ impl Default for SegmentDigests {
 }
 
 impl SegmentDigests {
-    /// The XOR of the digests of a segment's items.
-    pub fn segment(&self, segment: Segment) -> u64 {
-        self.sum(segment).digest
-    }
-
     /// The digests of a shard's segments, in order.
     pub fn segments(&self, shard: ShardIndex) -> [u64; SHARD_SEGMENTS] {
         self.sums(shard).map(|sum| sum.digest)

@@ -26,6 +26,7 @@ use troupe_store::lane::{Fence, LaneHandle};
 use troupe_store::lmdb::LmdbOptions;
 use troupe_store::segments::SegmentDigests;
 use troupe_store::{CommitError, Epoch, Snapshot, Store, StoreError, StoreSnapshot, Write};
+use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::no_peers::NoPeers;
 
 const NODE: NodeId = NodeId([1; 32]);
@@ -122,7 +123,7 @@ fn run_until_killed(dir: &Path) {
         let shards = Shards::start(parts, &mut rng).unwrap();
         let shard = partition().shard();
         let one = |value| Arc::new(vec![write(value)]);
-        let plan = WritePlan::sole_replica(NODE);
+        let plan = WritePlan::new(held_by(&[NODE]));
         shards.write(shard, one(b"acknowledged"), plan.clone()).await.unwrap();
         shards.write(shard, one(b"sent"), plan).await.unwrap();
     });
@@ -171,7 +172,7 @@ fn a_process_killed_between_send_and_commit_mints_under_a_new_writer_afterwards(
     let old_writer = *meta.as_ref().unwrap().writers.last().unwrap();
     let (shard, limits) = (partition().shard(), ShardLimits::default());
     let mut shard = ShardCore::open(shard, NODE, meta, store.epoch(), limits, Fence::first(0), [9; 32]);
-    let (request, plan) = (RequestId(1), WritePlan::sole_replica(NODE));
+    let (request, plan) = (RequestId(1), WritePlan::new(held_by(&[NODE])));
     let staged =
         shard.stage(wall_now(), &[write(b"afterwards")], plan, &mut |_| Ok(Some(stored.clone()))).unwrap();
     let effects = shard.step(Event::Submit { request, staged });

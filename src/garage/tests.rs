@@ -16,8 +16,8 @@ use troupe_control::{
 use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
+use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
-use troupe_transport::NoPeers;
 
 const READ: Permissions = Permissions { read: true, write: false, owner: false };
 

@@ -96,8 +96,6 @@ pub struct Node {
     pub id: NodeId,
     /// Where the K2V API listens; `None` for a Unix socket.
     pub k2v_addr: Option<SocketAddr>,
-    /// Where other nodes connect.
-    pub rpc_addr: SocketAddr,
     /// Where the admin API listens; `None` if the configuration names no port.
     pub admin_addr: Option<SocketAddr>,
     /// Buckets, keys, permissions, layout.
@@ -130,18 +128,8 @@ struct EngineThreads {
 }
 
 impl Node {
-    /// Starts a node within the current actix system. It serves as soon as it can.
-    ///
-    /// # Errors
-    /// [`NodeError`] names the cause.
-    pub async fn start(config: &Config) -> Result<Node, NodeError> {
-        let mut node = Node::prepare(config).await?;
-        node.serve();
-        Ok(node)
-    }
-
-    /// Starts a node without its K2V server. Clients are refused until [`Node::serve`], so the caller can provision the
-    /// node first.
+    /// Starts a node within the current actix system, without its K2V server. Clients are refused until [`Node::serve`],
+    /// so the caller can provision the node first.
     ///
     /// # Errors
     /// [`NodeError`] names the cause.
@@ -262,7 +250,6 @@ impl Node {
         Ok(Node {
             id,
             k2v_addr: bound,
-            rpc_addr,
             admin_addr,
             control,
             stop_signals,
@@ -298,11 +285,6 @@ impl Node {
     /// The TLS certificates of the node's ports.
     pub fn certificates(&self) -> Certificates {
         self.certificates.clone()
-    }
-
-    /// How many polls are waiting.
-    pub fn poller_count(&self) -> usize {
-        self.engine.shards.poller_count()
     }
 
     /// Serves until SIGTERM or SIGINT, then stops: it accepts no new requests, answers waiting polls, finishes requests

@@ -2,7 +2,16 @@
 
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
-use troupe_control::layout::{LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+
+/// A layout in which each of `nodes` holds every shard. It takes long to compute, so call this once and clone it.
+pub fn held_by(nodes: &[NodeId]) -> Layout {
+    let role = NodeRole { zone: "default".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
+    let role = StagedRole::Assign(role);
+    let parameters = LayoutParameters::replicated(u8::try_from(nodes.len()).expect("at most 255 nodes"));
+    let version = LayoutVersion::empty().next(nodes.iter().map(|node| (node, &role)), parameters);
+    Layout::new(Arc::new(version.expect("there is one node for each replica")))
+}
 
 /// Versions 1, 2, … in each of which these nodes store everything, with three replicas. Each byte of a node's id is its
 /// number.

@@ -24,11 +24,6 @@ impl ShardSet {
         self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word |= more);
     }
 
-    /// Whether the set contains every shard of `other`.
-    pub fn includes(&self, other: &ShardSet) -> bool {
-        self.0.iter().zip(other.0).all(|(word, wanted)| wanted & !word == 0)
-    }
-
     /// The number of shards in the set.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
@@ -68,7 +63,6 @@ mod tests {
         let found: Vec<usize> =
             ShardIndex::all().filter(|shard| some.contains(*shard)).map(ShardIndex::index).collect();
         assert_eq!((found, some.len(), some.is_empty()), (vec![0, 63, 64, 1023], 4, false));
-        assert!(some.includes(&set(&[63])) && !set(&[63]).includes(&some));
         let mut both = set(&[5]);
         both.extend_with(&some);
         assert_eq!(both, set(&[0, 5, 63, 64, 1023]));

@@ -1,5 +1,5 @@
 use super::about::About;
-use super::identity::{AdvertisedAddr, MemberId};
+use super::identity::MemberId;
 use super::members::{Member, MemberState, Members};
 use super::message::Message;
 use super::rng::SeededRng;
@@ -60,8 +60,6 @@ pub enum Event {
     },
     /// The time that the last [`Effect::WakeAt`] named has come.
     Tick,
-    /// This node's advertised address changed.
-    Moved(Option<AdvertisedAddr>),
     /// This node stops, and notifies the others so that they need not detect it.
     Leave,
 }
@@ -200,10 +198,6 @@ impl MembershipCore {
                     let _ = self.foca.handle_timer(timer, &mut runtime);
                 }
                 self.foca.apply_many(abandoned.into_iter(), true, &mut runtime)
-            }
-            Event::Moved(addr) => {
-                let moved = MemberId { addr, ..self.foca.identity().renewed() };
-                self.foca.change_identity(moved, &mut runtime)
             }
             Event::Leave => self.foca.leave_cluster(&mut runtime),
         };

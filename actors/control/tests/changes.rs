@@ -174,9 +174,7 @@ fn a_reverted_layout_leaves_nothing_staged() {
     let zone_redundancy = ZoneRedundancy::AtLeast(1);
     let zones = ParameterChanges { zone_redundancy: Some(zone_redundancy), ..ParameterChanges::default() };
     plane.run(stage_parameters(zones)).unwrap();
-    let expected = LayoutParameters { zone_redundancy, ..LayoutParameters::replicated(1) };
-    let next = plane.snapshot.next_layout(LayoutParameters::replicated(1)).unwrap();
-    assert_eq!(next.parameters, expected);
+    assert_eq!(plane.snapshot.staged_parameters, zones);
     plane.run(Command::RevertLayout).unwrap();
     assert!(plane.snapshot.staged_roles.is_empty() && plane.snapshot.staged_parameters.is_empty());
     plane.refuses(Command::ApplyLayout { version: 1 }, "there are no staged changes to apply");

@@ -12,7 +12,7 @@
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
 
-use super::{MessageError, decode, encode};
+use super::{MessageError, RegisterAnswer, WriteAnswer, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
@@ -220,8 +220,8 @@ impl<'a> WireItem<'a> {
 }
 
 macro_rules! answers {
-    ($($name:ident),*) => {$(
-        impl<'a> $name<'a> {
+    ($($name:ty),*) => {$(
+        impl<'a> $name {
             /// The bytes that are sent.
             pub fn encode(&self) -> Vec<u8> {
                 encode(self)
@@ -231,40 +231,11 @@ macro_rules! answers {
             ///
             /// # Errors
             /// [`MessageError::Malformed`].
-            pub fn decode(body: &'a [u8]) -> Result<$name<'a>, MessageError> {
+            pub fn decode(body: &'a [u8]) -> Result<$name, MessageError> {
                 decode(body)
             }
         }
     )*};
 }
-answers!(ChangedKeysAnswer, StateAnswer, PageAnswer, PartitionsAnswer, ChangesAnswer);
-
-impl DigestAnswer {
-    /// The bytes that are sent.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self)
-    }
-
-    /// Reads what [`DigestAnswer::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MessageError::Malformed`].
-    pub fn decode(body: &[u8]) -> Result<DigestAnswer, MessageError> {
-        decode(body)
-    }
-}
-
-impl SubscribeAnswer {
-    /// The bytes that are sent.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self)
-    }
-
-    /// Reads what [`SubscribeAnswer::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MessageError::Malformed`].
-    pub fn decode(body: &[u8]) -> Result<SubscribeAnswer, MessageError> {
-        decode(body)
-    }
-}
+answers!(ChangedKeysAnswer<'a>, StateAnswer<'a>, PageAnswer<'a>, PartitionsAnswer<'a>, ChangesAnswer<'a>);
+answers!(DigestAnswer, SubscribeAnswer, RegisterAnswer, WriteAnswer);

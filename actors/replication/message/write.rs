@@ -6,7 +6,7 @@
 //! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
 //! ```
 
-use super::{MessageError, decode, encode};
+use super::MessageError;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
@@ -79,21 +79,6 @@ pub struct WriteAnswer(pub Result<Written, WriteError>);
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterAnswer(pub Result<RegisterReply, WriteError>);
 
-impl RegisterAnswer {
-    /// The bytes that are sent.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self)
-    }
-
-    /// Reads what [`RegisterAnswer::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MessageError`].
-    pub fn decode(body: &[u8]) -> Result<RegisterAnswer, MessageError> {
-        decode(body)
-    }
-}
-
 /// What a coordinator reports about writes that it has not refused.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Written {
@@ -101,19 +86,4 @@ pub struct Written {
     pub growth: Growth,
     /// One for each write, in their order, if they were asked for.
     pub receipts: Vec<Receipt>,
-}
-
-impl WriteAnswer {
-    /// Encodes the answer.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(self)
-    }
-
-    /// Decodes what [`WriteAnswer::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MessageError::Malformed`].
-    pub fn decode(body: &[u8]) -> Result<WriteAnswer, MessageError> {
-        decode(body)
-    }
 }

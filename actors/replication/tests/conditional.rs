@@ -9,8 +9,9 @@ use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_shard::{
     Condition, ItemWrite, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest, ShardLimits,
-    WriteError, WritePlan,
+    WriteError,
 };
+use troupe_test_kit::layouts::held_by;
 
 const NODES: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 
@@ -22,7 +23,7 @@ fn stall_in_a_pause(mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterR
     let plan = DecisionPlan {
         node: NODES[0],
         shard: partition.shard(),
-        layout: WritePlan::majority_of(&NODES).layout,
+        layout: held_by(&NODES),
         peers: NODES[1..].to_vec(),
         leader: 1,
         limits: ShardLimits::default(),

@@ -11,7 +11,7 @@ use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::Layout;
 use troupe_store::{Position, ShardState, StoredItem};
-use troupe_test_kit::layouts::versions;
+use troupe_test_kit::layouts::{held_by, versions};
 
 const B: NodeId = NodeId([2; 32]);
 const C: NodeId = NodeId([3; 32]);
@@ -360,7 +360,7 @@ fn the_quorum_of_each_layout_version_has_to_be_durable() {
 fn only_a_replica_of_the_shard_coordinates() {
     let mut shard = shard();
     let request =
-        Request { plan: WritePlan::majority_of(&[B, C]), ..write(1, "k", &Context::empty(), b"v", None) };
+        Request { plan: WritePlan::new(held_by(&[B, C])), ..write(1, "k", &Context::empty(), b"v", None) };
     let outcome = Err(WriteError::NotHere);
     assert_eq!(shard.feed(NOW, request), vec![Effect::Answer { request: RequestId(1), outcome }]);
 }

@@ -118,7 +118,7 @@ fn a_failure_of_the_store_is_an_unknown_outcome_and_a_refusal_is_not() {
 #[test]
 fn a_refusal_here_is_an_unknown_outcome_if_other_replicas_were_sent_the_write() {
     let mut shard = shard();
-    let plan = WritePlan::majority_of(&[NODE, NodeId([2; 32])]);
+    let plan = WritePlan::new(held_by(&[NODE, NodeId([2; 32])]));
     shard.feed(NOW, Request { plan, ..write(1, "k", &Context::empty(), b"v", None) });
     let effects = shard.feed(NOW, refused(0, PersistError::Full(CommitError::DiskFull)));
     assert!(matches!(effects.as_slice(), [Effect::Answer { outcome: Err(WriteError::Unknown(_)), .. }]));

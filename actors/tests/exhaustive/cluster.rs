@@ -20,10 +20,11 @@ use troupe_shard::{
 };
 use troupe_store::lane::{BatchId, Fence};
 use troupe_store::{Epoch, Position, ShardMeta, StoredItem, Write};
+use troupe_test_kit::layouts::held_by;
 
 /// The plans for one to five copies. Computed once, because a plan holds a whole layout.
 static PLANS: LazyLock<Vec<WritePlan>> = LazyLock::new(|| {
-    (1..=5).map(|copies| WritePlan::majority_of(&(0..copies).map(node).collect::<Vec<_>>())).collect()
+    (1..=5).map(|copies| WritePlan::new(held_by(&(0..copies).map(node).collect::<Vec<_>>()))).collect()
 });
 
 const NOW: WallMs = WallMs(1);

@@ -7,6 +7,7 @@ use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
+use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryTraffic;
 
 fn name(number: usize) -> String {
@@ -31,7 +32,7 @@ async fn delete(cluster: &Cluster, numbers: Range<usize>) {
 /// Deletes an item at one replica only.
 async fn delete_only_at(cluster: &Cluster, at: usize, number: usize, context: Context) {
     let (node, writes) = (&cluster.nodes[at], Arc::new(vec![write(number, context, Value::Tombstone)]));
-    let plan = WritePlan::sole_replica(node.id);
+    let plan = WritePlan::new(held_by(&[node.id]));
     node.shards.write(partition("pk").shard(), writes, plan).await.expect("the replica is up");
 }
 

@@ -18,6 +18,7 @@ use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_replication::range_read::delete::deletion;
 use troupe_shard::{ItemWrite, WritePlan};
 use troupe_store::range::KeyRange;
+use troupe_test_kit::layouts::held_by;
 use troupe_transport::{Services, Subsystem};
 
 /// Writes `count` concurrent tombstones at one replica only.
@@ -30,7 +31,7 @@ async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &
         condition: None,
     };
     let (node, writes) = (&cluster.nodes[at], Arc::new((0..count).map(write).collect()));
-    let plan = WritePlan::sole_replica(node.id);
+    let plan = WritePlan::new(held_by(&[node.id]));
     node.shards.write(partition("pk").shard(), writes, plan).await.expect("the replica is up");
 }
 

@@ -27,6 +27,7 @@ use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_store::range::KeyRange;
 use troupe_store::{Epoch, Snapshot};
+use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::store::{MemoryStore, memory_store};
 use troupe_transport::{Environment, Peers};
@@ -211,7 +212,7 @@ impl Cluster {
             condition: None,
         };
         node.shards
-            .write(shard, Arc::new(vec![write]), WritePlan::sole_replica(node.id))
+            .write(shard, Arc::new(vec![write]), WritePlan::new(held_by(&[node.id])))
             .await
             .expect("nothing fails here");
     }

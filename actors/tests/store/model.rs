@@ -160,7 +160,11 @@ impl Model {
             let whole = of_shard.clone().fold(0, |sum, (_, digest)| sum ^ digest);
             assert_eq!(store.digests().shard(shard), whole, "shard {shard}");
             for (segment, digest) in of_shard {
-                assert_eq!(store.digests().segment(*segment), *digest, "{segment:?}");
+                assert_eq!(
+                    store.digests().segments(segment.shard)[usize::from(segment.index)],
+                    *digest,
+                    "{segment:?}"
+                );
             }
         }
     }

@@ -1,6 +1,6 @@
 mod hand_over;
 // The test kit links another copy of this crate, whose types the unit tests cannot use. They compile its source instead.
-#[expect(unreachable_pub, reason = "public in the test kit")]
+#[expect(dead_code, unreachable_pub, reason = "the unit tests use a part of it")]
 #[path = "../../../../tests/kit/layouts.rs"]
 mod layouts;
 mod routes;

@@ -168,8 +168,6 @@ fn a_node_comes_back_under_another_address() {
         world.is_converged() && [0, 2, 3].into_iter().all(|by| addr_at(by).unwrap().as_str() == addr)
     };
     assert!(world.time_until(2 * SECOND, |world| moved(world, "elsewhere.example:3901")).is_some());
-    world.step(1, Event::Moved(AdvertisedAddr::new("again.example:1").ok()));
-    assert!(world.time_until(2 * SECOND, |world| moved(world, "again.example:1")).is_some());
 }
 
 #[test]

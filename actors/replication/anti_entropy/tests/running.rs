@@ -19,6 +19,7 @@ use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_store::segments::SegmentSet;
 use troupe_store::{Epoch, ShardState, Snapshot, Store};
+use troupe_test_kit::layouts::held_by;
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::store::{MemoryStore, memory_store};
 use troupe_transport::{Peers, Services, Subsystem};
@@ -167,7 +168,7 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
         network.cut(id(0), id(2));
         network.cut(id(1), id(2));
         until_layout_is_seen(&nodes).await;
-        let plan = WritePlan::majority_of(&[id(0), id(1), id(2)]);
+        let plan = WritePlan::new(held_by(&[id(0), id(1), id(2)]));
         write_all(&nodes[0], &plan).await;
         assert!(!holds(&nodes[2], &write(0)));
         let served = || nodes.iter().map(|node| node.shards.client_requests() > 0).collect::<Vec<_>>();
@@ -208,7 +209,7 @@ fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
         let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::new(first))));
         let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
         until_layout_is_seen(&nodes[..2]).await;
-        write_all(&nodes[0], &WritePlan::majority_of(&[id(0), id(1)])).await;
+        write_all(&nodes[0], &WritePlan::new(held_by(&[id(0), id(1)]))).await;
         let shard = write(0).partition.shard();
         let minting = nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer;
         *layout.write().unwrap() = Layout::new(second);

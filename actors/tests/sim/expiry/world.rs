@@ -19,6 +19,7 @@ use troupe_store::lane::{BatchId, Fence, PersistError};
 use troupe_store::range::KeyRange;
 use troupe_store::schedule::still_scheduled;
 use troupe_store::{Epoch, Snapshot, Store, Write};
+use troupe_test_kit::layouts::held_by;
 
 /// How long clients write and faults occur, and how long the run lasts.
 const FAULTS_MS: u64 = 30_000;
@@ -41,7 +42,7 @@ enum Wrong {
 
 /// The plans for one, three and five nodes.
 static PLANS: LazyLock<[WritePlan; 3]> = LazyLock::new(|| {
-    [1, 3, 5].map(|nodes| WritePlan::majority_of(&(0..nodes).map(node_id).collect::<Vec<_>>()))
+    [1, 3, 5].map(|nodes| WritePlan::new(held_by(&(0..nodes).map(node_id).collect::<Vec<_>>())))
 });
 
 enum Message {

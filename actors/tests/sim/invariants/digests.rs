@@ -34,7 +34,7 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
         })?;
     }
     for (segment, digest) in segments {
-        let kept = store.digests().segment(segment);
+        let kept = store.digests().segments(segment.shard)[usize::from(segment.index)];
         require(EXACT, kept == digest, || format!("{segment:?} has {digest}, {kept} is kept"))?;
     }
     Ok(())
