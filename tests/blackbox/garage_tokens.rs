@@ -45,7 +45,7 @@ fn a_poll_or_a_watch_with_garages_marker_starts_over() {
         assert_eq!(page_items(&page).len(), count);
         poll(page["seenMarker"].clone()).expect(304);
         let mut watch = client.watch(&[("partitions", &json!([pk]).to_string()), ("last_event_id", marker)]);
-        assert_eq!(watch.until("ready"), [format!("reset {pk}"), format!("item {pk}/a"), "ready".to_owned()]);
+        assert_eq!(watch.until("ready"), ["reset *", &format!("item {pk}/a"), "ready"]);
     }
 }
 
