@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use troupe_gateway::budget::{Budget, Owner};
+use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::http2::{WorkerServices, serve};
 use troupe_gateway::edge::limits::CLIENT_SILENCE;
 use troupe_gateway::edge::{Capacity, ClientNetwork, Principal, Purpose, Registry, Stream, claim, requests};
@@ -28,7 +28,7 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity));
-        let head_share = Budget::new(0, 0).empty_share(Owner::Anonymous);
+        let head_share = Budget::new(0, 0).anonymous_share();
         let link =
             registry.admit(Instant::now(), ClientNetwork::default(), head_share).expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))

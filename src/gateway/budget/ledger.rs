@@ -6,7 +6,7 @@ use troupe_control::KeyId;
 
 /// The account to which bytes are charged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Owner {
+pub(crate) enum Owner {
     /// All unauthenticated clients together.
     Anonymous,
     /// An access key.

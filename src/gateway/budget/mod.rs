@@ -7,7 +7,7 @@
 mod ledger;
 pub mod limits;
 
-pub use ledger::Owner;
+pub(crate) use ledger::Owner;
 
 use ledger::Ledger;
 use limits::{
@@ -82,8 +82,13 @@ impl Budget {
         Arc::new(Budget { state: Mutex::new(state) })
     }
 
+    /// An empty share for a client that is not authenticated yet.
+    pub fn anonymous_share(self: &Arc<Budget>) -> Share {
+        self.empty_share(Owner::Anonymous)
+    }
+
     /// An empty share that can grow. Creating it costs nothing.
-    pub fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
+    pub(crate) fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
         Share { owner, bytes: 0, is_estimate: false, budget: Arc::clone(self) }
     }
 

@@ -11,7 +11,7 @@ use super::request::InProgress;
 use super::shedding::ClientNetwork;
 use super::stream::Stream;
 use super::tls::{Certificate, HTTP2};
-use crate::budget::{Budget, Owner};
+use crate::budget::Budget;
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
 use actix_http::header::{HeaderName, HeaderValue};
@@ -145,8 +145,7 @@ impl Admission {
             let Admission { registry, requests, beats } = self.clone();
             beats.watch_this_thread(HTTP_WORKER);
             ready(Ok(fn_service(move |io: Io| {
-                let link =
-                    registry.admit(Instant::now(), prepare(&io), requests.empty_share(Owner::Anonymous));
+                let link = registry.admit(Instant::now(), prepare(&io), requests.anonymous_share());
                 ready(match link {
                     Some(link) => Ok((io, link)),
                     None => Err(DispatchError::Io(io::ErrorKind::ResourceBusy.into())),
