@@ -4,12 +4,12 @@ use crate::cors::WireRule;
 use crate::endpoint::Endpoint;
 use crate::error::GarageError;
 use crate::limits::QUOTED_CHARS_MAX;
-use crate::state::{GarageBucket, GarageKey};
+use crate::state::{GarageBucket, GarageKey, KeySummary};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use troupe_control::{CorsRule, Permissions};
 
 /// The admin port of a Garage, with a token for it.
@@ -31,9 +31,13 @@ impl GarageAdmin {
         })
     }
 
-    pub(crate) async fn key_ids(&self) -> Result<BTreeSet<String>, GarageError> {
-        let keys: Vec<ListedKey> = self.get("ListKeys", &[]).await?;
-        Ok(keys.into_iter().map(|key| key.id).collect())
+    pub(crate) async fn keys(&self) -> Result<BTreeMap<String, KeySummary>, GarageError> {
+        const CALL: &str = "ListKeys";
+        let keys: Vec<ListedKey> = self.get(CALL, &[]).await?;
+        let summary = |ListedKey { id, name, expiration }| {
+            Ok((id, KeySummary { name, expires_ms: expires_ms(CALL, expiration)? }))
+        };
+        keys.into_iter().map(summary).collect()
     }
 
     /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a grant.
@@ -54,15 +58,24 @@ impl GarageAdmin {
             Err(GarageError::Refused { code, .. }) if code == "NoSuchAccessKey" => return Ok(None),
             answer => answer?,
         };
-        let expires = key.expiration.map(|text| text.parse::<jiff::Timestamp>()).transpose();
-        let expires = expires.ok().filter(|_| key.access_key_id == id).ok_or(GarageError::Malformed(CALL))?;
+        if key.access_key_id != id {
+            return Err(GarageError::Malformed(CALL));
+        }
         Ok(Some(GarageKey {
             secret: key.secret_access_key,
             name: key.name,
-            expires_ms: expires.map(|time| u64::try_from(time.as_millisecond()).unwrap_or(0)),
+            expires_ms: expires_ms(CALL, key.expiration)?,
             may_create_buckets: key.permissions.create_bucket,
             grants: key.buckets.into_iter().map(|bucket| (bucket.id, bucket.permissions)).collect(),
         }))
+    }
+
+    /// The permissions on a bucket, by key. There are none if Garage answers that there is no such bucket.
+    pub(crate) async fn grants(&self, bucket: &str) -> Result<BTreeMap<String, Permissions>, GarageError> {
+        match self.get::<BucketInfo>("GetBucketInfo", &[("id", bucket)]).await {
+            Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket" => Ok(BTreeMap::new()),
+            info => Ok(info?.keys.into_iter().map(|key| (key.access_key_id, key.permissions)).collect()),
+        }
     }
 
     /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted meanwhile.
@@ -96,9 +109,17 @@ impl GarageAdmin {
     }
 }
 
+fn expires_ms(call: &'static str, expiration: Option<String>) -> Result<Option<u64>, GarageError> {
+    let Some(text) = expiration else { return Ok(None) };
+    let time: jiff::Timestamp = text.parse().map_err(|_| GarageError::Malformed(call))?;
+    Ok(Some(u64::try_from(time.as_millisecond()).unwrap_or(0)))
+}
+
 #[derive(Deserialize)]
 struct ListedKey {
     id: String,
+    name: String,
+    expiration: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -136,5 +157,17 @@ struct KeyPermissions {
 #[derive(Deserialize)]
 struct KeyBucket {
     id: String,
+    permissions: Permissions,
+}
+
+#[derive(Deserialize)]
+struct BucketInfo {
+    keys: Vec<BucketKey>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BucketKey {
+    access_key_id: String,
     permissions: Permissions,
 }

@@ -3,12 +3,15 @@
 
 use crate::admin_api::GarageAdmin;
 use crate::error::GarageError;
-use crate::limits::{CALL_TIMEOUT, CALLS_MAX, ROUND_INTERVAL, ROUND_KEYS_TIME, ROUND_TIMEOUT, STATE_AGE_MAX};
+use crate::limits::{
+    CALL_TIMEOUT, CALLS_MAX, ROUND_CALLS_TIME, ROUND_INTERVAL, ROUND_TIMEOUT, STATE_AGE_MAX,
+};
 use crate::report::SyncReport;
+use crate::schedule::{Schedule, Subject};
 use crate::service::{Baseline, FollowerStatus, Request, TroupeAccess};
-use crate::state::{GarageKey, GarageState};
-use futures_util::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::state::GarageState;
+use futures_util::{FutureExt, StreamExt, stream};
+use std::collections::BTreeMap;
 use std::time::Instant;
 use tokio::time::{sleep, timeout};
 
@@ -16,37 +19,25 @@ use tokio::time::{sleep, timeout};
 pub struct GarageFollower<'a> {
     garage: &'a GarageAdmin,
     troupe: &'a dyn TroupeAccess,
-    /// The start of the last round that applied both lists.
-    listed: Instant,
-    keys: BTreeMap<String, KeyTimes>,
+    schedule: Schedule,
     /// Of the last round.
     problems: Vec<String>,
 }
 
-/// The starts of the last rounds that asked for a key, and that applied an answer.
-#[derive(Clone, Copy)]
-struct KeyTimes {
-    asked: Instant,
-    applied: Instant,
-}
-
-/// The result of asking for keys. A call without an answer ran out of time.
-type Answers = BTreeMap<String, Option<Result<Option<GarageKey>, GarageError>>>;
-
 impl<'a> GarageFollower<'a> {
     /// A follower that has not begun.
     pub fn new(garage: &'a GarageAdmin, troupe: &'a dyn TroupeAccess) -> GarageFollower<'a> {
-        GarageFollower { garage, troupe, listed: Instant::now(), keys: BTreeMap::new(), problems: Vec::new() }
+        GarageFollower { garage, troupe, schedule: Schedule::new(Instant::now()), problems: Vec::new() }
     }
 
     /// Fails unless both sides answer and accept their tokens.
     pub async fn check(&self) -> Result<(), GarageError> {
         Request::Baseline.send::<Baseline>(self.troupe).await?;
-        self.garage.buckets().await?;
-        match self.garage.key_ids().await?.first() {
-            Some(id) => self.garage.key(id).await.map(drop),
-            None => Ok(()),
+        let key = self.garage.keys().await?.into_keys().take(1).map(Subject::Key);
+        for subject in key.chain(self.garage.buckets().await?.into_keys().take(1).map(Subject::Bucket)) {
+            self.read(subject).await?;
         }
+        Ok(())
     }
 
     /// Follows until `stop` is ready. `on_round` receives the changes of each round, and the status after it.
@@ -79,21 +70,30 @@ impl<'a> GarageFollower<'a> {
     async fn round(&mut self) -> Result<Vec<String>, GarageError> {
         let (began, mut problems) = (Instant::now(), Vec::new());
         let baseline: Baseline = Request::Baseline.send(self.troupe).await?;
-        let (listed, buckets) = tokio::join!(self.garage.key_ids(), self.garage.buckets());
-        problems.extend(list_problem("keys", listed.as_ref().map(BTreeSet::len), baseline.has_keys));
+        let (listed, buckets) = tokio::join!(self.garage.keys(), self.garage.buckets());
+        problems.extend(list_problem("keys", listed.as_ref().map(BTreeMap::len), baseline.has_keys));
         problems.extend(list_problem("buckets", buckets.as_ref().map(BTreeMap::len), baseline.has_buckets));
         problems.dedup();
-        let (listed, buckets) = (listed.unwrap_or_default(), buckets.unwrap_or_default());
+        let (listed_keys, buckets) = (listed.unwrap_or_default(), buckets.unwrap_or_default());
         let has_lists = problems.is_empty();
 
-        let order = self.order(&listed, &baseline.keys);
-        let answers = self.ask(order).await;
-        let mut state = GarageState { revision: baseline.revision, keys: BTreeMap::new(), buckets };
-        for (id, answer) in &answers {
+        let mut state =
+            GarageState { revision: baseline.revision, listed_keys, buckets, ..GarageState::default() };
+        let (subjects, mut calls) = (self.schedule.next(&baseline, &state, began), BTreeMap::new());
+        let reads = stream::iter(subjects).map(|subject| {
+            calls.insert(subject.clone(), false);
+            self.read(subject.clone()).map(|answer| (subject, answer))
+        });
+        let answers: Vec<_> =
+            reads.buffer_unordered(CALLS_MAX).take_until(sleep(ROUND_CALLS_TIME)).collect().await;
+        for (subject, answer) in answers {
             match answer {
-                Some(Ok(key)) => _ = state.keys.insert(id.clone(), key.clone()),
-                Some(Err(error)) if has_lists => problems.push(format!("key {id:?}: {error}")),
-                Some(Err(_)) | None => {}
+                Ok(part) => {
+                    state.keys.extend(part.keys);
+                    state.grants.extend(part.grants);
+                    calls.insert(subject, true);
+                }
+                Err(error) => problems.extend(has_lists.then(|| format!("{subject:?}: {error}"))),
             }
         }
         if began.elapsed() > STATE_AGE_MAX {
@@ -102,42 +102,18 @@ impl<'a> GarageFollower<'a> {
         let report: Option<SyncReport> = Request::Apply(state).send(self.troupe).await?;
         let SyncReport { changes, refusals, .. } = report.ok_or(GarageError::Overtaken)?;
 
-        for (id, times) in &mut self.keys {
-            match answers.get(id) {
-                Some(Some(Ok(_))) => *times = KeyTimes { asked: began, applied: began },
-                Some(_) => times.asked = began,
-                None => {}
-            }
-        }
-        if has_lists {
-            self.listed = began;
-        }
+        self.schedule.record(began, has_lists, &calls);
         self.problems = [problems, refusals].concat();
         Ok(changes)
     }
 
-    /// Keys that have left the list come first, since they were probably deleted. The others take turns.
-    fn order(&mut self, listed: &BTreeSet<String>, imported: &BTreeSet<String>) -> Vec<String> {
-        let new = KeyTimes { asked: Instant::now(), applied: self.listed };
-        self.keys =
-            listed.union(imported).map(|id| (id.clone(), *self.keys.get(id).unwrap_or(&new))).collect();
-        let mut order: Vec<_> = self.keys.iter().collect();
-        order.sort_by_cached_key(|(id, times)| {
-            (listed.contains(*id), times.asked, !imported.contains(*id), times.applied)
-        });
-        order.into_iter().map(|(id, _)| id.clone()).collect()
-    }
-
-    async fn ask(&self, order: Vec<String>) -> Answers {
-        let mut answers = Answers::new();
-        let calls = stream::iter(order).map(|id| {
-            answers.insert(id.clone(), None);
-            async move { (id.clone(), Some(self.garage.key(&id).await)) }
-        });
-        let answered: Vec<_> =
-            calls.buffer_unordered(CALLS_MAX).take_until(sleep(ROUND_KEYS_TIME)).collect().await;
-        answers.extend(answered);
-        answers
+    async fn read(&self, subject: Subject) -> Result<GarageState, GarageError> {
+        let mut part = GarageState::default();
+        match subject {
+            Subject::Key(id) => _ = part.keys.insert(id.clone(), self.garage.key(&id).await?),
+            Subject::Bucket(id) => _ = part.grants.insert(id.clone(), self.garage.grants(&id).await?),
+        }
+        Ok(part)
     }
 
     fn status(&self) -> FollowerStatus {
@@ -146,8 +122,7 @@ impl<'a> GarageFollower<'a> {
             [only] => Some(only.clone()),
             [first, others @ ..] => Some(format!("{first} (and {} more)", others.len())),
         };
-        let oldest = self.keys.values().map(|times| times.applied).fold(self.listed, Instant::min);
-        FollowerStatus { age: oldest.elapsed(), problem }
+        FollowerStatus { age: self.schedule.complete_until().elapsed(), problem }
     }
 
     async fn publish(&self, status: Option<FollowerStatus>) {

@@ -21,6 +21,7 @@ mod follower;
 pub mod limits;
 mod plan;
 mod report;
+mod schedule;
 mod service;
 mod settings;
 mod state;

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// From the start of one round of a follower to the start of the next.
 pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a round asks for keys. The next round asks for the rest. A revocation that one round just misses takes two.
-pub(crate) const ROUND_KEYS_TIME: Duration = Duration::from_secs(3);
+/// How long a round asks for keys and buckets. The next round asks for the rest. A revocation that one round just misses takes two.
+pub(crate) const ROUND_CALLS_TIME: Duration = Duration::from_secs(3);
 
 /// The wait for one answer of Garage. Beyond it, Garage counts as unreachable.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,8 +20,11 @@ pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The age that raises an alarm. It allows for a restart of Garage.
 pub const AGE_ALARM: Duration = Duration::from_secs(30);
 
-/// Calls to Garage at a time.
-pub(crate) const CALLS_MAX: usize = 16;
+/// Calls to Garage at a time. Each keeps one of its cores busy.
+pub(crate) const CALLS_MAX: usize = 4;
+
+/// New keys that a round reads before the grants of the known ones. The others get the time that is left.
+pub(crate) const NEW_KEYS_AHEAD_MAX: usize = 16;
 
 /// Bytes of an answer of Garage, and of a request to a node: about 100,000 keys. A longer one is an error.
 pub const BODY_BYTES_MAX: usize = 32 << 20;

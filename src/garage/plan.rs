@@ -1,7 +1,7 @@
 //! The core: a pure function from Garage's state and Troupe's to the changes that make them agree.
 
 use crate::limits::DECREE_CHANGES_MAX;
-use crate::state::{GarageBucket, GarageKey, GarageState};
+use crate::state::{GarageBucket, GarageKey, GarageState, KeySummary};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use troupe_base::ids::BucketId;
@@ -36,7 +36,7 @@ impl Plan {
                     .push(format!("bucket {:?}: {reason}", bucket.aliases.first().unwrap_or(id)));
             }
         }
-        for (id, key) in &garage.keys {
+        for (id, key) in garage.keys.iter().chain(&unread_keys(garage, troupe)) {
             match key.as_ref().map(|key| planner.key(id, key)) {
                 Some(Ok(())) => continue,
                 Some(Err(reason)) => planner.plan.refusals.push(format!("key {id:?}: {reason}")),
@@ -205,6 +205,31 @@ impl Planner<'_> {
         }
         wanted
     }
+}
+
+/// The imported keys that are listed but were not read: as Troupe has them, with what the list and the buckets say. A
+/// revoked key is left out, because it returns only with its secret.
+fn unread_keys(garage: &GarageState, troupe: &ControlSnapshot) -> BTreeMap<String, Option<GarageKey>> {
+    let unread = garage.listed_keys.iter().filter(|(id, _)| !garage.keys.contains_key(*id));
+    let unread = unread.filter_map(|(id, listed)| {
+        let key = troupe
+            .key(id)
+            .filter(|key| troupe.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS))?;
+        let held = key.buckets().map(|id| (id.to_string(), key.permissions(id)));
+        let grants = held.filter(|(id, _)| !garage.grants.contains_key(id)).collect();
+        let KeySummary { name, expires_ms } = listed.clone();
+        let (secret, may_create_buckets) = (key.secret.reveal().to_owned(), key.may_create_buckets);
+        Some((id.clone(), Some(GarageKey { secret, name, expires_ms, may_create_buckets, grants })))
+    });
+    let mut keys: BTreeMap<_, _> = unread.collect();
+    for (bucket, grants) in &garage.grants {
+        for (id, grant) in grants {
+            if let Some(Some(key)) = keys.get_mut(id) {
+                key.grants.insert(bucket.clone(), *grant);
+            }
+        }
+    }
+    keys
 }
 
 /// `None` if nothing is left.

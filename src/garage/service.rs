@@ -54,11 +54,13 @@ pub(crate) enum Request {
 }
 
 /// What a reader must know before it asks Garage.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Baseline {
     pub(crate) revision: u64,
     /// The imported keys that are not revoked. Garage is asked for each, whether it lists it or not.
     pub(crate) keys: BTreeSet<String>,
+    /// The imported buckets on which imported keys have grants.
+    pub(crate) buckets: BTreeSet<String>,
     /// Whether there is an imported key, revoked or not.
     pub(crate) has_keys: bool,
     /// Whether there is an imported bucket.
@@ -94,6 +96,8 @@ impl GarageService {
         let troupe = self.control.snapshot();
         let mut keys = troupe.keys();
         keys.retain(|key| troupe.imported.contains(&Imported::Key(key.id)));
+        let granted = keys.iter().flat_map(|key| key.buckets());
+        let granted = granted.filter(|id| troupe.imported.contains(&Imported::Bucket(*id)));
         Baseline {
             revision: troupe.import_revision,
             keys: keys
@@ -101,6 +105,7 @@ impl GarageService {
                 .filter(|key| !key.is_expired(REVOKED_MS))
                 .map(|key| key.id.to_string())
                 .collect(),
+            buckets: granted.map(|id| id.to_string()).collect(),
             has_keys: !keys.is_empty(),
             has_buckets: troupe
                 .buckets()

@@ -49,12 +49,12 @@ impl SettingsImport<'_> {
 
     async fn read(&self) -> Result<GarageState, GarageError> {
         let Baseline { revision, mut keys, .. } = Request::Baseline.send(self.troupe).await?;
-        keys.append(&mut self.garage.key_ids().await?);
+        keys.extend(self.garage.keys().await?.into_keys());
         let keys =
             stream::iter(keys).map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
         let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
         let mut buckets = self.garage.buckets().await?;
-        let state = GarageState { revision, keys, buckets: BTreeMap::new() };
+        let state = GarageState { revision, keys, ..GarageState::default() };
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
             self.cors_rules(id, owners.get(id.as_str())).await.map(|rules| bucket.cors_rules = rules)

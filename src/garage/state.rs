@@ -14,6 +14,17 @@ pub struct GarageState {
     pub keys: BTreeMap<String, Option<GarageKey>>,
     /// By id.
     pub buckets: BTreeMap<String, GarageBucket>,
+    /// By id. Together with `grants`, it updates the imported keys that are not among `keys`.
+    pub(crate) listed_keys: BTreeMap<String, KeySummary>,
+    /// All permissions on some buckets, by the id of the bucket and then of the key.
+    pub(crate) grants: BTreeMap<String, BTreeMap<String, Permissions>>,
+}
+
+/// What the list of keys says about one.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct KeySummary {
+    pub(crate) name: String,
+    pub(crate) expires_ms: Option<u64>,
 }
 
 /// An access key of Garage. Only tests can print it, because of the secret.

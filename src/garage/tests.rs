@@ -2,6 +2,7 @@
 
 use crate::plan::Plan;
 use crate::service::Request;
+use crate::state::KeySummary;
 use crate::{GarageBucket, GarageKey, GarageService, GarageState, SyncReport};
 use actix::{Arbiter, System};
 use proptest::collection::{btree_map, vec};
@@ -82,9 +83,9 @@ fn garage(keys: &[u8], buckets: &[(u8, &str)]) -> GarageState {
     let reader = garage_key(buckets.iter().map(|(number, _)| (*number, READ)));
     let named = |name: &str| GarageBucket { aliases: vec![name.to_owned()], ..GarageBucket::default() };
     GarageState {
-        revision: 0,
         keys: keys.iter().map(|number| (key(*number).to_string(), Some(reader.clone()))).collect(),
         buckets: buckets.iter().map(|(number, name)| (bucket(*number).to_string(), named(name))).collect(),
+        ..GarageState::default()
     }
 }
 
@@ -173,6 +174,22 @@ async fn a_key_and_a_bucket_that_were_restored_from_a_backup_are_followed_again(
     state.keys.values_mut().flatten().for_each(|key| key.secret = "0".repeat(64));
     apply(&troupe, &state).await;
     assert_eq!(troupe.snapshot().key_by_id(key(OWN)).unwrap().permissions(bucket(OWN)), READ);
+}
+
+#[actix_rt::test]
+async fn the_list_and_the_buckets_update_imported_keys_but_revive_and_adopt_none() {
+    let (troupe, mut state) = (troupe().await, garage(&[1, 2], &[(1, "mail"), (2, "unread")]));
+    apply(&troupe, &state).await;
+    state.keys.insert(key(2).to_string(), None);
+    apply(&troupe, &state).await;
+    state.keys.clear();
+    let summary = KeySummary { name: String::new(), expires_ms: Some(5) };
+    state.listed_keys = [1, 2, OWN].map(|number| (key(number).to_string(), summary.clone())).into();
+    state.grants.insert(bucket(1).to_string(), [2, OWN].map(|number| (key(number).to_string(), READ)).into());
+    assert_eq!(
+        Plan::of(&state, &troupe.snapshot()).decrees().collect::<Vec<_>>(),
+        [[ImportChange::Expire(key(1), 5), ImportChange::Deny(key(1), bucket(1), READ)]]
+    );
 }
 
 fn any_garage() -> impl Strategy<Value = GarageState> {

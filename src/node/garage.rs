@@ -7,7 +7,7 @@ use troupe_config::Config;
 use troupe_garage::{GarageAdmin, GarageFollower, GarageService};
 
 /// As how many workers the thread counts among the file descriptors, for its connections to Garage.
-pub(super) const WORKERS_OF_DESCRIPTORS: usize = 3;
+pub(super) const WORKERS_OF_DESCRIPTORS: usize = 2;
 
 /// The section `[garage]`, checked.
 pub(super) fn read(config: &Config) -> Result<Option<GarageAdmin>, NodeError> {

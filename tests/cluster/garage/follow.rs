@@ -33,7 +33,8 @@ fn bucket_and_key(garage: &Garage) -> (String, Credentials) {
 #[test]
 fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_is_dead() {
     let Some(garage) = Garage::start() else { return };
-    let token = garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets troupe");
+    let token =
+        garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets,GetBucketInfo troupe");
     let mut cluster = following(3, garage.admin_addr, token.trim());
     let (bucket, key) = bucket_and_key(&garage);
     let (client, id) = (cluster.client(1).with_key(&key).in_bucket("mail"), [("id", key.key_id.as_str())]);
@@ -52,6 +53,23 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
     wait_for_write(&cluster.client(1), 204);
     let log = wait_for_text("revoke key", || cluster.node(1).log() + &cluster.node(2).log());
     assert!(!log.contains(&key.secret) && !log.contains(token.trim()));
+}
+
+#[test]
+fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
+    let Some(garage) = Garage::start() else { return };
+    let (cluster, bucket) = (following(1, garage.admin_addr, Garage::TOKEN), garage.create_bucket("mail"));
+    // Rounds read one key each, in order, so the turn of the last comes after these waits have ended.
+    let key = (0..40).map(|_| garage.create_key("app")).max_by_key(|key| key.key_id.clone()).unwrap();
+    let client = cluster.client(0).with_key(&key).in_bucket("mail");
+    garage.allow(&bucket, &key, &["read", "write"]);
+    wait_for_write(&client, 204);
+    garage.deny(&bucket, &key, &["write"]);
+    wait_for_write(&client, 403);
+    client.get("p", "s").expect(200);
+    garage.create_bucket("other");
+    garage.run("bucket delete --yes mail");
+    wait_for_read(&client, 403);
 }
 
 #[test]

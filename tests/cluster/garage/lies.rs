@@ -36,8 +36,14 @@ impl FakeGarage {
 
     /// Becomes an honest Garage whose keys may use its one bucket, `mail`.
     fn hold(&self, bucket: &str, keys: std::ops::Range<usize>) {
+        let all = json!({ "read": true, "write": true, "owner": false });
+        let grants = keys.clone().map(|at| json!({ "accessKeyId": key(at).key_id, "permissions": all }));
         let lists = [
-            ("ListKeys".to_owned(), keys.clone().map(|at| json!({ "id": key(at).key_id })).collect()),
+            (bucket.to_owned(), json!({ "keys": grants.collect::<Value>() })),
+            (
+                "ListKeys".to_owned(),
+                keys.clone().map(|at| json!({ "id": key(at).key_id, "name": "" })).collect(),
+            ),
             (
                 "ListBuckets".to_owned(),
                 json!([{ "id": bucket, "globalAliases": ["mail"], "localAliases": [] }]),
@@ -57,7 +63,8 @@ fn serve(mut stream: &TcpStream, answers: &Answers) {
         let Some(target) = line.strip_prefix("GET /v2/") else { continue };
         let name = target.rsplit("?id=").next().unwrap().split(['&', ' ']).next().unwrap();
         let answer = answers.lock().unwrap().get(name).cloned();
-        let (status, body) = answer.unwrap_or((404, json!({ "code": "NoSuchAccessKey" })));
+        let code = if name.starts_with("GK") { "NoSuchAccessKey" } else { "NoSuchBucket" };
+        let (status, body) = answer.unwrap_or((404, json!({ "code": code })));
         if status != HANGS {
             let length = body.to_string().len();
             let _ = stream.write_all(
@@ -130,7 +137,7 @@ fn revocations_pass_a_thousand_keys_a_failing_list_and_more_hanging_calls_than_a
     let cluster = following(1, garage.addr, "token");
     let clients = [998, 999].map(|at| client(&cluster, at));
     clients.iter().for_each(|client| wait_for_write(client, 204));
-    (0..20).for_each(|at| garage.answer(&key(at).key_id, HANGS, Value::Null));
+    (0..5).for_each(|at| garage.answer(&key(at).key_id, HANGS, Value::Null));
     garage.answer("ListBuckets", 500, Value::Null);
     wait_for_alarm(&cluster, "status 500");
     garage.answer(&key(998).key_id, 200, key_info(998, &bucket, false));
