@@ -221,6 +221,10 @@ impl Call {
         call
     }
 
+    pub(crate) fn item_limits() -> Self {
+        Self::new(Method::GET, "/.well-known/k2v-limits".into(), Safety::Read)
+    }
+
     /// Reads and deletes items of one partition.
     pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
         let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::ConditionalWrite);

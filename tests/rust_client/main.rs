@@ -9,6 +9,7 @@ mod arguments;
 mod behaviours;
 mod conditions;
 mod conflicts;
+mod copy;
 mod editor;
 mod endpoints;
 mod exit_codes;

@@ -158,7 +158,7 @@ fn start_racer(
     lines: &mpsc::Sender<String>,
 ) -> Process {
     let mut command =
-        Command::new(built("examples/patterns", "examples/patterns", &["--example", "patterns"]));
+        Command::new(built("examples/patterns", &["examples/patterns"], &["--example", "patterns"]));
     command.args(arguments).env_clear().env("K2V_ENDPOINT", endpoints).env("K2V_BUCKET", BUCKET);
     command.env("AWS_ACCESS_KEY_ID", &cluster.credentials.key_id);
     command.env("AWS_SECRET_ACCESS_KEY", &cluster.credentials.secret);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
+use tempfile::TempDir;
 use troupe_harness::admin::{OWNER, READ, WRITE};
 use troupe_harness::{Node, Process, Ran, run_with_input, shared_node, unique};
 
@@ -19,6 +20,8 @@ pub(crate) struct Program {
     directory: Option<PathBuf>,
     /// Keeps a shared node running.
     _node: Option<Arc<Node>>,
+    /// Holds the records of copies.
+    _state: Arc<TempDir>,
 }
 
 impl Program {
@@ -43,7 +46,10 @@ impl Program {
 
     /// Without connection settings.
     pub(crate) fn nowhere() -> Self {
-        Self { environment: vec![("HOME".into(), "/nonexistent".into())], directory: None, _node: None }
+        let state = Arc::new(TempDir::new().unwrap());
+        let folder = state.path().display().to_string();
+        let environment = vec![("HOME".into(), "/nonexistent".into()), ("XDG_STATE_HOME".into(), folder)];
+        Self { environment, directory: None, _node: None, _state: state }
     }
 
     /// With this variable, or without it if it is empty.
@@ -144,17 +150,17 @@ impl Program {
 /// The command line.
 pub(crate) fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| built("k2v-cli", "cli/src", &["--bin", "k2v-cli"]))
+    BINARY.get_or_init(|| built("k2v-cli", &["cli/src", "copy/src"], &["--bin", "k2v-cli"]))
 }
 
 /// A program below `client`. `cargo test --workspace` has built it. If it is missing, or older than the library
-/// or the folder `source`, it is built with the options `target`.
-pub(crate) fn built(name: &str, source: &str, target: &[&str]) -> PathBuf {
+/// or the folders `sources`, it is built with the options `target`.
+pub(crate) fn built(name: &str, sources: &[&str], target: &[&str]) -> PathBuf {
     let directory = Path::new(env!("CARGO_BIN_EXE_troupe")).parent().expect("a program is in a folder");
     let binary = directory.join(name);
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest = newest_below(&client.join("src")).max(newest_below(&client.join(source)));
-    if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| built >= newest) {
+    let newest = sources.iter().chain(&["src"]).map(|folder| newest_below(&client.join(folder))).max();
+    if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| Some(built) >= newest) {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));

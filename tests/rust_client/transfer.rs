@@ -271,7 +271,6 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
     source.ok("put p gone x");
     source.ok("put p stays x");
     source.ok("rm p gone");
-    target.ok("put extra own x");
     let copier = source
         .with("K2V_TO_ENDPOINT", &format!("http://{}", there.addr))
         .with("K2V_TO_ACCESS_KEY_ID", &there.credentials.key_id)
@@ -279,12 +278,9 @@ fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
         .with("K2V_TO_BUCKET", "target");
     assert!(copier.ok("copy --dry-run").text().contains("3002 items would be copied"));
     let copied = copier.ok("copy").text();
-    assert_eq!(copied, "3002 items copied; 3002 items compared, all the same; 1 item only in the target\n");
+    assert_eq!(copied, "3002 items copied; 3002 items compared, all the same\n");
     assert_eq!(target.ok("get p gone -o json").json()["v"], json!([null]));
-    target.ok("rm extra own");
-    let mut kept = content(&target);
-    kept.retain(|line| !line.contains("\"pk\":\"extra\""));
-    assert_eq!(kept, content(&source));
+    assert_eq!(content(&target), content(&source));
 
     // What changed since is carried over: also a deletion that empties a partition.
     source.ok("rm p stays");

@@ -74,6 +74,8 @@ pub(crate) struct Gateway {
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
     pub(crate) body_bytes_max: usize,
+    /// The limits of an item, as JSON.
+    pub(crate) item_limits: bytes::Bytes,
 }
 
 impl sigv4::SignerKey for AccessKey {
@@ -175,6 +177,10 @@ impl Gateway {
     ) -> Result<Outcome, ApiError> {
         if request.method() == Method::OPTIONS {
             return self.preflight(request).map(Outcome::Now);
+        }
+        if request.path() == super::item_limits::PATH && request.method() == Method::GET {
+            let limits = HttpResponse::Ok().content_type("application/json").body(self.item_limits.clone());
+            return Ok(Outcome::Now(limits));
         }
         check_serving(&self.service.control)?;
         let head = RequestHead::of(request);

@@ -8,6 +8,7 @@ mod denial;
 mod error;
 mod gateway;
 mod grant;
+mod item_limits;
 mod json;
 pub mod k2v;
 pub mod limits;

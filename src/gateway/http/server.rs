@@ -116,6 +116,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             clock_window: config.requests.clock_window,
         },
         body_bytes_max: config.requests.body_bytes_max,
+        item_limits: super::item_limits::document(config),
     };
     let slow = SlowLog {
         after: config.requests.slow_request,

@@ -218,7 +218,7 @@ impl Connection {
         })
     }
 
-    fn client_with(&self, retry: RetryPolicy) -> Result<K2vClient, Failure> {
+    pub(crate) fn client_with(&self, retry: RetryPolicy) -> Result<K2vClient, Failure> {
         let mut builder = K2vClient::builder(
             &self.region.value,
             &self.endpoint.value,

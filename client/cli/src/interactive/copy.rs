@@ -1,21 +1,14 @@
 //! `copy`: a bucket from one server to another.
-//!
-//! A copy walks through both buckets side by side and writes what differs. It repeats until a walk finds no difference,
-//! so the last walk verifies the copy. An interrupted copy therefore resumes where it stopped, and a later run
-//! transfers only the changes.
 
 use clap::Args;
-use indicatif::ProgressBar;
-use k2v_client::Bucket;
+use k2v_copy::{Copier, CopyError, Location, Options, Progress, Report, Side, retry_policy};
+use tokio::time::Instant;
 
 use super::progress_bar;
-use super::reconcile::{Existing, Plan, Tally, plan};
-use super::side_by_side::{Pair, PartitionKeys, SideBySide};
-use super::writer::{Change, OnRefusal, Writer};
 use crate::connection::{self, Connection, ConnectionOptions, Names, Secret, Setting};
 use crate::failure::Failure;
 use crate::manual::profile_names;
-use crate::output::{Line, count};
+use crate::output::count;
 use crate::session::Session;
 
 /// Copy a bucket to another one, of the same or another server
@@ -23,7 +16,11 @@ use crate::session::Session;
 /// The source is given as usual (options, profile, environment). The target is given by --to-… options, a profile, or
 /// the variables K2V_TO_ENDPOINT, K2V_TO_REGION, K2V_TO_ACCESS_KEY_ID, K2V_TO_SECRET_ACCESS_KEY, K2V_TO_SESSION_TOKEN
 /// and K2V_TO_BUCKET; omitted settings are those of the source. Concurrent values, tombstones and times of expiry are
-/// kept. At the end both buckets are compared, item by item. Items that exist only in the target are kept.
+/// kept.
+///
+/// A copy can be repeated, also in the other direction. It brings the source's writes and deletes, and keeps those of the
+/// target. To tell them apart it needs the records of the earlier copies, in the folder of --state. At the end both
+/// buckets are compared, item by item. The exit code is 0 only if they are equal.
 #[derive(Debug, Args)]
 pub(crate) struct Copy {
     /// The target's profile [env: K2V_TO_PROFILE]
@@ -47,9 +44,11 @@ pub(crate) struct Copy {
     /// Only partitions whose key begins with this
     #[arg(short, long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     prefix: Option<String>,
-    /// Only report the differences
+    /// Write nothing; list every item that would be refused or stay different, and then exit with 1
     #[arg(short = 'n', long)]
     dry_run: bool,
+    #[command(flatten)]
+    options: Options,
 }
 
 const NAMES: Names = Names {
@@ -62,47 +61,47 @@ const NAMES: Names = Names {
     bucket: "K2V_TO_BUCKET",
 };
 
-/// The maximum number of walks. Each finds only the changes made during the previous one.
-const WALKS_MAX: u32 = 5;
-
-/// The counts of one walk.
-#[derive(Clone, Copy, Default)]
-struct Walk {
-    tally: Tally,
-    extra: u64,
-}
-
 impl Copy {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let source = session.connection()?;
         let target = self.target(session, &source)?;
-        let is_same = (&source.endpoint.value, source.bucket_name()?)
-            == (&target.endpoint.value, target.bucket_name()?);
-        if is_same {
+        let from = Location::new(&source.endpoint.value, source.bucket_name()?);
+        let to = Location::new(&target.endpoint.value, target.bucket_name()?);
+        if from == to {
             return Err(Failure::usage(
                 "source and target are the same bucket: name another with --to-bucket",
             ));
         }
-        let from = source.persistent_client()?.bucket(source.bucket_name()?);
-        let to = target.persistent_client()?.bucket(target.bucket_name()?);
-        let mut written = 0;
-        for _ in 0..WALKS_MAX {
-            let bar = progress_bar::bar(session.terminal, &from, self.prefix.as_deref()).await?;
-            let walked = self.walk(&from, &to, &bar).await;
-            bar.finish_and_clear();
-            let walk = walked?;
-            if self.dry_run {
-                return self.report_dry_run(session, walk);
+        let source = source.client_with(retry_policy())?.bucket(source.bucket_name()?);
+        let target = target.client_with(retry_policy())?.bucket(target.bucket_name()?);
+        let copier = Copier {
+            source: &source,
+            from,
+            to,
+            limits: target.client().item_limits().await.map_err(Side::Target.failed())?,
+            prefix: self.prefix.as_deref().unwrap_or_default(),
+            options: &self.options,
+            started: Instant::now(),
+        };
+        let bar = progress_bar::bar(session.terminal, &source, self.prefix.as_deref());
+        let bar = bar.await.map_err(Side::Source.failed())?;
+        let mut printed = Ok(());
+        let mut progress = |progress: Progress<'_>| match progress {
+            Progress::Compared(items) => bar.set_position(items),
+            Progress::Found(finding) if self.dry_run && printed.is_ok() => {
+                printed = bar.suspend(|| session.out.line(&finding.to_string()));
             }
-            if walk.tally.written == 0 {
-                return report(session, walk, written);
-            }
-            written += walk.tally.written;
-            session.terminal.remark(&format!("{} copied; comparing", count(walk.tally.written, "item")));
-        }
-        Err(Failure::other(format!(
-            "the source still changes: each of {WALKS_MAX} comparisons found differences. Stop its writers, then start the copy again."
-        )))
+            Progress::Found(_) => {}
+        };
+        let report = if self.dry_run {
+            copier.plan(Some(&target), &mut progress).await
+        } else {
+            copier.run(&target, &mut progress).await
+        };
+        bar.finish_and_clear();
+        let report = report?;
+        let printed = printed.and_then(|()| self.print(session, &report));
+        self.verdict(&report).and(printed)
     }
 
     fn target(&self, session: &Session, source: &Connection) -> Result<Connection, Failure> {
@@ -158,54 +157,45 @@ impl Copy {
         Ok(target)
     }
 
-    /// Walks through both buckets and writes what differs.
-    async fn walk(&self, from: &Bucket, to: &Bucket, bar: &ProgressBar) -> Result<Walk, Failure> {
-        let mut walk = Walk::default();
-        let mut writer = Writer::new(to.clone(), OnRefusal::Stop);
-        let mut partitions = PartitionKeys::new(from, to, self.prefix.as_deref());
-        while let Some(pk) = partitions.next().await? {
-            let mut pairs = SideBySide::new(from, to, &pk);
-            while let Some(pair) = pairs.next().await? {
-                let (entry, held) = match pair {
-                    Pair::Missing(entry) => (entry, None),
-                    Pair::Both(entry, held) => (entry, Some(held.item)),
-                    Pair::Extra(_) => {
-                        walk.extra += 1;
-                        continue;
-                    }
-                };
-                let line = Line::new(&pk, entry);
-                match plan(&line, held.as_ref(), Existing::Replace) {
-                    Plan::Write(_) if self.dry_run => walk.tally.written += 1,
-                    Plan::Write(writes) => writer.push(Change { line: None, writes }).await?,
-                    Plan::Unchanged | Plan::Kept => walk.tally.unchanged += 1,
-                }
-                bar.inc(1);
-            }
+    fn print(&self, session: &mut Session, report: &Report) -> Result<(), Failure> {
+        let copied = count(report.copied, "item");
+        if self.dry_run {
+            session.out.line(&format!("{copied} would be copied, {} the same already", report.equal))?;
+        } else {
+            report.examples.iter().try_for_each(|finding| session.out.line(&finding.to_string()))?;
+            let equal =
+                if report.equal == report.compared() { "all".into() } else { report.equal.to_string() };
+            let compared = count(report.compared(), "item");
+            session.out.line(&format!("{copied} copied; {compared} compared, {equal} the same"))?;
         }
-        writer.flush().await?;
-        walk.tally.written += writer.acknowledged;
-        Ok(walk)
+        report.advice().try_for_each(|line| session.out.line(&line))
     }
 
-    fn report_dry_run(&self, session: &mut Session, walk: Walk) -> Result<(), Failure> {
-        session.out.line(&format!(
-            "{} would be copied, {} the same already",
-            count(walk.tally.written, "item"),
-            walk.tally.unchanged
-        ))
+    fn verdict(&self, report: &Report) -> Result<(), Failure> {
+        if report.rest > 0 && !self.dry_run {
+            let rest = count(report.rest, "item");
+            return Err(Failure::other(format!(
+                "the source still changes: the last comparison copied {rest}"
+            ))
+            .with_hint("Stop its writers, then start the copy again."));
+        }
+        let items = count(report.differences.values().sum(), "item");
+        if report.differences.is_empty() {
+            Ok(())
+        } else if self.dry_run {
+            Err(Failure::other(format!("the buckets would still differ in {items}")))
+        } else {
+            Err(Failure::other(format!("the buckets differ in {items}"))
+                .with_hint("--dry-run lists all of them."))
+        }
     }
 }
 
-fn report(session: &mut Session, walk: Walk, written: u64) -> Result<(), Failure> {
-    let extra = if walk.extra == 0 {
-        String::new()
-    } else {
-        format!("; {} only in the target", count(walk.extra, "item"))
-    };
-    session.out.line(&format!(
-        "{} copied; {} compared, all the same{extra}",
-        count(written, "item"),
-        count(walk.tally.total(), "item")
-    ))
+impl From<CopyError> for Failure {
+    fn from(error: CopyError) -> Self {
+        let CopyError::Server(side, error) = error else { return Self::other(error.to_string()) };
+        let cause = if side == Side::Target { Self::write(error) } else { error.into() };
+        let hint = cause.hint().unwrap_or_else(|| "The next copy resumes where this one stopped.".into());
+        Self::Explained(Box::new((cause.exit(), format!("at the {side}: {cause}")))).with_hint(hint)
+    }
 }

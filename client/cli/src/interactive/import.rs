@@ -5,15 +5,15 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use clap::Args;
 use indicatif::ProgressBar;
 use k2v_client::{BatchRead, Bucket};
+use k2v_copy::{Change, OnRefusal, Refusal, WriteFailure, Writer, read_all};
 use serde_json::json;
 
-use super::import_group::{Group, Numbered, read_all};
+use super::import_group::{Group, Numbered};
 use super::import_source;
 use super::reconcile::{Existing, Plan, Tally, plan};
-use super::writer::{Change, OnRefusal, Refusal, SKIP, Writer};
 use crate::encoding::{foreign, without_mark};
-use crate::failure::Failure;
-use crate::output::{Format, Line, count};
+use crate::failure::{Exit, Failure};
+use crate::output::{Format, Line, count, short_key};
 use crate::session::Session;
 
 /// Import JSON lines, as `export` writes them
@@ -47,6 +47,9 @@ const LINE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// How many line numbers a message lists.
 const LINES_LISTED_MAX: usize = 20;
+
+/// The hint for a line that is invalid or refused.
+const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
 
 /// An import in progress.
 struct Run<'a> {
@@ -146,7 +149,7 @@ impl Run<'_> {
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
-                    let refusal = Refusal { line: Some(number), pk: line.pk, sk: line.sk, error };
+                    let refusal = Refusal { number, pk: line.pk, sk: line.sk, error };
                     self.writer.refuse(refusal)?;
                     continue;
                 }
@@ -156,7 +159,7 @@ impl Run<'_> {
                 Plan::Unchanged => self.tally.unchanged += 1,
                 Plan::Kept => self.tally.kept += 1,
                 Plan::Write(_) if self.import.dry_run => self.tally.written += 1,
-                Plan::Write(writes) => self.writer.push(Change { line: Some(number), writes }).await?,
+                Plan::Write(writes) => self.writer.push(Change { number, writes }).await?,
             }
         }
         self.writer.flush().await?;
@@ -166,7 +169,7 @@ impl Run<'_> {
     fn skip_refused(&mut self) -> Result<(), Failure> {
         std::mem::take(&mut self.writer.refused)
             .into_iter()
-            .try_for_each(|refusal| self.skip(refusal.line.unwrap_or_default(), &refusal.describe()))
+            .try_for_each(|refusal| self.skip(refusal.number, &describe(&refusal)))
     }
 
     /// Reports a skipped line.
@@ -251,4 +254,22 @@ fn parse(text: &[u8], number: u64) -> Result<Line, Failure> {
 
 fn bad_line(message: String) -> Failure {
     Failure::other(message).with_hint(format!("Correct the line. {SKIP}"))
+}
+
+/// Describes a refused item and the reason, as part of a sentence.
+fn describe(Refusal { number, pk, sk, error }: &Refusal) -> String {
+    format!("line {number}, item {} / {}: {error}", short_key(pk), short_key(sk))
+}
+
+impl From<WriteFailure> for Failure {
+    fn from(failure: WriteFailure) -> Self {
+        match failure {
+            WriteFailure::Failed(error) => Self::write(error),
+            WriteFailure::Refused(refusal) => {
+                let message = describe(&refusal);
+                let hint = Self::write(refusal.error).hint().map(|hint| hint + " ").unwrap_or_default();
+                Self::Explained(Box::new((Exit::Other, message))).with_hint(hint + SKIP)
+            }
+        }
+    }
 }

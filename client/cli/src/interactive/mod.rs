@@ -27,5 +27,3 @@ mod merge_command;
 mod progress_bar;
 mod reconcile;
 mod siblings;
-mod side_by_side;
-mod writer;

@@ -1,16 +1,10 @@
-//! Makes a target item equal to a source item, with as few writes as possible.
-//!
-//! An item is the *set* of its values, each with its time of expiry.
-//! To write a set, each value is written with the same causality token, which
-//! covers the old values. The first write replaces the old values, and the others become its siblings. This is
-//! idempotent, because equal sets are skipped.
-
-use std::time::{Duration, UNIX_EPOCH};
+//! What `import` writes for a line, given the stored item. Equal items are skipped, so an import is idempotent.
 
 use clap::ValueEnum;
-use k2v_client::{BatchInsert, Expiry, Item};
+use k2v_client::{BatchInsert, Item};
+use k2v_copy::ValueSet;
 
-use crate::output::{Line, TimedValue, with_expiry};
+use crate::output::Line;
 
 /// What to do with an existing item that differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -55,39 +49,26 @@ impl Tally {
 
 /// Plans the writes that make an item equal to `wanted`.
 pub(crate) fn plan(wanted: &Line, held: Option<&Item>, existing: Existing) -> Plan {
-    let goal = distinct(wanted.timed_values());
-    let have = distinct(held.map(|item| with_expiry(item.values.clone(), &item.expires)).unwrap_or_default());
+    let (goal, have) = (ValueSet::from_iter(wanted.timed_values()), ValueSet::of(held));
     if goal == have {
         return Plan::Unchanged;
     }
-    let write = |(value, expiry): &TimedValue| BatchInsert {
-        expiry: expiry
-            .and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds)))
-            .map(Expiry::At),
-        ..BatchInsert::new(&wanted.pk, &wanted.sk, value.clone())
-    };
-    let is_new = |(value, _): &&TimedValue| have.iter().all(|(held, _)| held != value);
+    let write = |token| goal.writes(&wanted.pk, &wanted.sk, token);
+    let is_new = |write: &BatchInsert| have.values().iter().all(|(held, _)| *held != write.value);
     let writes: Vec<_> = match (held, existing) {
-        (None, _) => goal.iter().map(write).collect(),
+        (None, _) => write(None),
         (Some(item), Existing::Missing) if !item.is_tombstone() => return Plan::Kept,
-        (Some(item), Existing::Replace | Existing::Missing) => {
-            goal.iter().map(|value| write(value).token(&item.token)).collect()
-        }
+        (Some(item), Existing::Replace | Existing::Missing) => write(Some(&item.token)),
         (Some(_), Existing::Keep) => return Plan::Kept,
-        (Some(_), Existing::Merge) => goal.iter().filter(is_new).map(write).collect(),
+        (Some(_), Existing::Merge) => write(None).into_iter().filter(is_new).collect(),
     };
     if writes.is_empty() { Plan::Unchanged } else { Plan::Write(writes) }
 }
 
-/// The values as a set.
-fn distinct(mut values: Vec<TimedValue>) -> Vec<TimedValue> {
-    values.sort();
-    values.dedup();
-    values
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use k2v_client::Value;
 
     use super::*;

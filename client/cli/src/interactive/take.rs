@@ -2,11 +2,12 @@
 
 use clap::Args;
 use k2v_client::{KeyRange, Taken, Value};
+use k2v_copy::with_expiry;
 
 use super::get::print_data;
 use crate::failure::Failure;
 use crate::filter::Span;
-use crate::output::{Format, Line, Listing, with_expiry};
+use crate::output::{Format, Line, Listing};
 use crate::session::Session;
 
 /// Print and delete an item in one step

@@ -1,10 +1,9 @@
 //! Items, as they are printed: in listings, in exports, and one at a time.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k2v_client::{Entry, Item, Value};
+use k2v_copy::{TimedValue, with_expiry};
 use serde::{Deserialize, Serialize};
 
 use super::listing::Row;
@@ -31,9 +30,6 @@ pub(crate) struct Line {
     pub(crate) expires: Vec<Option<u64>>,
 }
 
-/// A value, and when it expires in Unix seconds.
-pub(crate) type TimedValue = (Value, Option<u64>);
-
 impl Line {
     pub(crate) fn new(pk: &str, Entry { sort_key, item }: Entry) -> Self {
         let line = Self::of_values(pk, sort_key, with_expiry(item.values, &item.expires));
@@ -55,17 +51,6 @@ impl Line {
             |index: usize, value: &Value| value.data().and(self.expires.get(index).copied().flatten());
         self.v.iter().enumerate().map(|(index, value)| (value.clone(), expiry(index, value))).collect()
     }
-}
-
-/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has none.
-pub(crate) fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
-    let seconds =
-        |index: usize| Some(expires.get(index).copied()??.duration_since(UNIX_EPOCH).ok()?.as_secs());
-    let timed = |(index, value): (usize, Value)| {
-        let expiry = value.data().and(seconds(index));
-        (value, expiry)
-    };
-    values.into_iter().enumerate().map(timed).collect()
 }
 
 /// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.

@@ -9,7 +9,7 @@ pub(crate) mod style;
 mod table;
 mod text;
 
-pub(crate) use entry::{Line, TimedValue, conflict_preview, describe, readable, sorted, with_expiry};
+pub(crate) use entry::{Line, conflict_preview, describe, readable, sorted};
 pub(crate) use format::{ColorChoice, Format};
 pub(crate) use listing::{Listing, Row};
 pub(crate) use out::{Out, stderr_width};

@@ -5,36 +5,52 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use k2v_client::{BatchInsert, Bucket, Error, Expiry, Value};
 
-use crate::failure::{Exit, Failure};
-use crate::output::short_key;
-
-/// How many writes go into one request.
-const WRITES_MAX: usize = 1_000;
-
-/// Bytes of values per request, unless a single item is larger. Even in base64 this is far below the 64 MiB that
-/// servers accept.
-const BYTES_MAX: usize = 4 * 1024 * 1024;
+use crate::limits::{REQUEST_BYTES_MAX, REQUEST_WRITES_MAX};
+use crate::refusal::is_refusal;
 
 /// The writes for one item. They are sent in one request.
 #[derive(Debug)]
-pub(crate) struct Change {
-    /// The input line that it comes from, if any.
-    pub(crate) line: Option<u64>,
-    pub(crate) writes: Vec<BatchInsert>,
+pub struct Change {
+    /// The caller's number for it, such as a line of input.
+    pub number: u64,
+    /// One write for each value.
+    pub writes: Vec<BatchInsert>,
 }
 
 /// An item that the server refuses to write or to read.
 #[derive(Debug)]
-pub(crate) struct Refusal {
-    pub(crate) line: Option<u64>,
-    pub(crate) pk: String,
-    pub(crate) sk: String,
-    pub(crate) error: Error,
+pub struct Refusal {
+    /// The number of its [`Change`].
+    pub number: u64,
+    /// The partition key.
+    pub pk: String,
+    /// The sort key.
+    pub sk: String,
+    /// The server's reason.
+    pub error: Error,
+}
+
+/// Why a writer stopped.
+#[derive(Debug)]
+pub enum WriteFailure {
+    /// An item was refused, with [`OnRefusal::Stop`].
+    Refused(Box<Refusal>),
+    /// A request failed for a reason that does not lie in one item.
+    Failed(Error),
+}
+
+impl WriteFailure {
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Self::Refused(refusal) => refusal.error,
+            Self::Failed(error) => error,
+        }
+    }
 }
 
 /// What happens when the server refuses an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnRefusal {
+pub enum OnRefusal {
     /// Stop with that error.
     Stop,
     /// Record it in [`Writer::refused`] and continue.
@@ -43,7 +59,7 @@ pub(crate) enum OnRefusal {
 
 /// Collects writes into requests.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     bucket: Bucket,
     on_refusal: OnRefusal,
     /// The pending changes, in the order of pushing. After an error, the unacknowledged ones.
@@ -51,13 +67,14 @@ pub(crate) struct Writer {
     waiting_writes: usize,
     waiting_bytes: usize,
     /// How many items the server has acknowledged.
-    pub(crate) acknowledged: u64,
+    pub acknowledged: u64,
     /// The refused items, for the caller to take.
-    pub(crate) refused: Vec<Refusal>,
+    pub refused: Vec<Refusal>,
 }
 
 impl Writer {
-    pub(crate) fn new(bucket: Bucket, on_refusal: OnRefusal) -> Self {
+    /// A writer that sends changes in the order of pushing.
+    pub fn new(bucket: Bucket, on_refusal: OnRefusal) -> Self {
         Self {
             bucket,
             on_refusal,
@@ -69,10 +86,11 @@ impl Writer {
         }
     }
 
-    pub(crate) async fn push(&mut self, change: Change) -> Result<(), Failure> {
+    /// Adds a change, after sending the earlier ones if their request is full.
+    pub async fn push(&mut self, change: Change) -> Result<(), WriteFailure> {
         let bytes: usize = change.writes.iter().filter_map(|write| write.value.data()).map(Bytes::len).sum();
-        let is_full =
-            self.waiting_writes + change.writes.len() > WRITES_MAX || self.waiting_bytes + bytes > BYTES_MAX;
+        let is_full = self.waiting_writes + change.writes.len() > REQUEST_WRITES_MAX
+            || self.waiting_bytes + bytes > REQUEST_BYTES_MAX;
         if is_full {
             self.flush().await?;
         }
@@ -84,7 +102,7 @@ impl Writer {
 
     /// Sends the pending changes. A refused request is split in half repeatedly until the offending item is found. This
     /// is safe because servers validate a whole batch before they apply any of it.
-    pub(crate) async fn flush(&mut self) -> Result<(), Failure> {
+    pub async fn flush(&mut self) -> Result<(), WriteFailure> {
         let mut size = self.waiting.len();
         while !self.waiting.is_empty() {
             size = size.clamp(1, self.waiting.len());
@@ -96,7 +114,7 @@ impl Writer {
                     self.acknowledged += size as u64;
                     size *= 2;
                 }
-                Err(error) if !is_refusal(&error) => return Err(Failure::write(error)),
+                Err(error) if !is_refusal(&error) => return Err(WriteFailure::Failed(error)),
                 Err(_) if size > 1 => size /= 2,
                 Err(error) => self.send_separately(error).await?,
             }
@@ -142,7 +160,7 @@ impl Writer {
 
     /// Retries the first pending item after a refusal, one value per request, because its values together may have been
     /// too large.
-    async fn send_separately(&mut self, mut error: Error) -> Result<(), Failure> {
+    async fn send_separately(&mut self, mut error: Error) -> Result<(), WriteFailure> {
         let Some(change) = self.waiting.front() else { return Ok(()) };
         if change.writes.len() > 1 && matches!(error, Error::TooLarge(_)) {
             let mut refused = None;
@@ -150,7 +168,7 @@ impl Writer {
                 match self.send(std::slice::from_ref(write)).await {
                     Ok(()) => {}
                     Err(error) if is_refusal(&error) => refused = Some(error),
-                    Err(error) => return Err(Failure::write(error)),
+                    Err(error) => return Err(WriteFailure::Failed(error)),
                 }
             }
             match refused {
@@ -162,15 +180,15 @@ impl Writer {
                 Some(refusal) => error = refusal,
             }
         }
-        let Some(Change { line, writes }) = self.waiting.pop_front() else { return Ok(()) };
+        let Some(Change { number, writes }) = self.waiting.pop_front() else { return Ok(()) };
         let Some(write) = writes.into_iter().next() else { return Ok(()) };
-        self.refuse(Refusal { line, pk: write.partition_key, sk: write.sort_key, error })
+        self.refuse(Refusal { number, pk: write.partition_key, sk: write.sort_key, error })
     }
 
     /// Records a refusal, or fails with it.
-    pub(crate) fn refuse(&mut self, refusal: Refusal) -> Result<(), Failure> {
+    pub fn refuse(&mut self, refusal: Refusal) -> Result<(), WriteFailure> {
         match self.on_refusal {
-            OnRefusal::Stop => Err(refusal.into()),
+            OnRefusal::Stop => Err(WriteFailure::Refused(Box::new(refusal))),
             OnRefusal::Continue => {
                 self.refused.push(refusal);
                 Ok(())
@@ -178,47 +196,8 @@ impl Writer {
         }
     }
 
-    /// The lines that were pushed but neither acknowledged nor refused. Empty unless a flush has failed.
-    pub(crate) fn unacknowledged(&self) -> Vec<u64> {
-        self.waiting.iter().filter_map(|change| change.line).collect()
-    }
-}
-
-/// Whether an error concerns a single item of a request, so that the other items may be accepted.
-pub(crate) fn is_refusal(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::TooLarge(_)
-            | Error::InvalidRequest(_)
-            | Error::Conflict(_)
-            | Error::InvalidToken(_)
-            | Error::InvalidArgument(_)
-    )
-}
-
-/// The hint for a line that is invalid or refused.
-pub(crate) const SKIP: &str = "`import --skip-errors` skips such lines and continues.";
-
-impl Refusal {
-    /// Describes the refused item and the reason, as part of a sentence.
-    pub(crate) fn describe(&self) -> String {
-        let line = self.line.map(|line| format!("line {line}, ")).unwrap_or_default();
-        format!("{line}item {} / {}: {}", short_key(&self.pk), short_key(&self.sk), self.error)
-    }
-}
-
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Self {
-        let (message, line) = (refusal.describe(), refusal.line);
-        let hint = Self::write(refusal.error).hint();
-        let hint = match line {
-            Some(_) => Some(format!("{}{SKIP}", hint.map(|hint| hint + " ").unwrap_or_default())),
-            None => hint,
-        };
-        let failure = Self::Explained(Box::new((Exit::Other, message)));
-        match hint {
-            Some(hint) => failure.with_hint(hint),
-            None => failure,
-        }
+    /// The numbers that were pushed but neither acknowledged nor refused. Empty unless a flush has failed.
+    pub fn unacknowledged(&self) -> Vec<u64> {
+        self.waiting.iter().map(|change| change.number).collect()
     }
 }

@@ -1,0 +1,193 @@
+//! The three-way decision for one item: from the source, the target, and the record of their last common state.
+
+#[cfg(test)]
+mod model;
+
+use k2v_client::Item;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::error::Side;
+use crate::limits::TOMBSTONE_LIFE_S;
+use crate::options::Options;
+use crate::value_set::ValueSet;
+
+/// Why an item stays different.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Difference {
+    /// Only the target has added, changed or deleted it. Nothing of the source's is lacking.
+    Newer,
+    /// Both sides have changed it, or no record tells which.
+    Conflict,
+    /// It was copied, and the target has not even a tombstone. The target was emptied, or deleted it long ago.
+    GoneFromTarget,
+    /// The same at the source.
+    GoneFromSource,
+    /// A server does not read or write it.
+    Refused(Side),
+}
+
+/// What to do with an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// Record the common state.
+    Equal,
+    /// Record the intent durably. Then write the source's values, or a tombstone, with the token that was read.
+    Write,
+    /// Leave the item and its record alone.
+    Keep(Difference),
+}
+
+/// The first half of a SHA-256.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Digest(pub(crate) u128);
+
+/// An item as one bucket returned it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Observation {
+    bucket: Digest,
+    /// Of the values. `None` if the item is deleted or absent.
+    content: Option<Digest>,
+    /// Of the values and the token, so it also changes when the same value is written again. `None` if the item is absent.
+    version: Option<Digest>,
+}
+
+/// What earlier copies know of an item. It serves both directions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    base: Option<Base>,
+    intent: Option<Intent>,
+}
+
+/// The last state that both buckets had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Base {
+    content: Option<Digest>,
+    /// Its versions in the two buckets, in any order. No third bucket has these tokens, so a foreign record matches nothing.
+    versions: [Option<Digest>; 2],
+}
+
+/// A write that may have been applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Intent {
+    bucket: Digest,
+    content: Option<Digest>,
+    source_version: Option<Digest>,
+    at_s: u64,
+}
+
+/// Decides for one item. The record must have [observed](Record::observe) both sides.
+pub(crate) fn decide(
+    source: Observation,
+    target: Observation,
+    record: Record,
+    options: &Options,
+    now_s: u64,
+) -> Decision {
+    if source.content == target.content {
+        // A tombstone is copied once, for clients that poll across the move.
+        let lacks_tombstone = source.is_present() && !target.is_present() && record == Record::default();
+        return if lacks_tombstone { Decision::Write } else { Decision::Equal };
+    }
+    let write_if =
+        |is_allowed, otherwise| if is_allowed { Decision::Write } else { Decision::Keep(otherwise) };
+    if !target.is_present() {
+        let is_allowed = options.add_missing || options.overwrite;
+        return write_if(is_allowed || !record.may_be_collected(now_s), Difference::GoneFromTarget);
+    }
+    if options.overwrite || record.is_base(target) {
+        return write_if(source.is_present() || options.delete, Difference::GoneFromSource);
+    }
+    let has_source_changed = record.base.map_or(source.is_present(), |base| base.content != source.content);
+    Decision::Keep(if has_source_changed { Difference::Conflict } else { Difference::Newer })
+}
+
+impl Record {
+    /// The record of two equal items. It is empty, and so removed, once both have collected their tombstones.
+    pub(crate) fn equal(source: Observation, target: Observation) -> Self {
+        let base = Base { content: source.content, versions: [source.version, target.version] };
+        Self { base: (source.is_present() || target.is_present()).then_some(base), intent: None }
+    }
+
+    /// The record before a write is sent.
+    pub(crate) fn intend(self, source: Observation, target: Observation, at_s: u64) -> Self {
+        let intent =
+            Intent { bucket: target.bucket, content: source.content, source_version: source.version, at_s };
+        Self { intent: Some(intent), ..self }
+    }
+
+    /// Takes the intended write as applied if its bucket shows its content.
+    pub(crate) fn observe(self, seen: Observation) -> Self {
+        match self.intent {
+            Some(intent)
+                if seen.is_present() && (intent.bucket, intent.content) == (seen.bucket, seen.content) =>
+            {
+                intent.applied(seen.version)
+            }
+            Some(_) | None => self,
+        }
+    }
+
+    /// The record after the write was acknowledged and read back. A client may have changed the item in between.
+    pub(crate) fn acknowledge(self, read_back: Observation) -> Self {
+        let record = self.observe(read_back);
+        record.intent.map_or(record, |intent| intent.applied(None))
+    }
+
+    /// The record after the write was refused.
+    pub(crate) fn withdraw(self) -> Self {
+        Self { intent: None, ..self }
+    }
+
+    /// Whether the item is unchanged since the common state.
+    pub(crate) fn is_base(self, seen: Observation) -> bool {
+        seen.is_present() && self.base.is_some_and(|base| base.versions.contains(&seen.version))
+    }
+
+    /// Whether an absent item may have held a value, whose tombstone was collected since.
+    fn may_be_collected(self, now_s: u64) -> bool {
+        self.base.is_some_and(|base| base.content.is_some())
+            || self.intent.is_some_and(|intent| now_s.abs_diff(intent.at_s) >= TOMBSTONE_LIFE_S)
+    }
+}
+
+impl Intent {
+    fn applied(self, version: Option<Digest>) -> Record {
+        Record {
+            base: Some(Base { content: self.content, versions: [self.source_version, version] }),
+            intent: None,
+        }
+    }
+}
+
+impl Observation {
+    pub(crate) fn new(bucket: Digest, item: Option<&Item>) -> Self {
+        let Some(item) = item else { return Self { bucket, content: None, version: None } };
+        let content = Digest::of(ValueSet::of(Some(item)).values().iter().map(|(value, expiry)| {
+            let expiry = expiry.unwrap_or(u64::MAX).to_be_bytes();
+            value.data().map_or(0, |data| Digest::of([&data[..], &expiry]).0).to_be_bytes()
+        }));
+        let version = Digest::of([item.token.as_str().as_bytes(), &content.0.to_be_bytes()]);
+        Self { bucket, content: (!item.is_tombstone()).then_some(content), version: Some(version) }
+    }
+
+    /// Whether the bucket holds a value or a tombstone.
+    pub(crate) fn is_present(self) -> bool {
+        self.version.is_some()
+    }
+
+    pub(crate) fn is_live(self) -> bool {
+        self.content.is_some()
+    }
+}
+
+impl Digest {
+    pub(crate) fn of(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut hash = Sha256::new();
+        for part in parts {
+            hash.update((part.as_ref().len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        Self(hash.finalize().iter().take(16).fold(0, |half, byte| half << 8 | u128::from(*byte)))
+    }
+}
