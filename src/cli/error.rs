@@ -24,8 +24,8 @@ pub(super) enum CliError {
     Garage(#[from] GarageError),
     #[error("--garage-token-file: {0}")]
     GarageTokenFile(#[source] troupe_config::SecretFileError),
-    #[error("Troupe refuses a part of what Garage has: follow the advice above, and repeat the import")]
-    NotAllImported,
+    #[error(transparent)]
+    Import(#[from] ImportError),
     #[error(
         "{count} buckets called `{name}` were deleted within the last day: `troupe bucket undelete` lists the ids, and \
          `troupe backup restore` reaches further back"
@@ -135,6 +135,7 @@ impl CliError {
             | CliError::Payload(_)
             | CliError::NoBody { .. }
             | CliError::KeyPair
+            | CliError::Import(ImportError::Endpoints)
             | CliError::Garage(GarageError::Setting(_))
             | CliError::GarageTokenFile(_)
             | CliError::DefaultKeyMissing { .. }
@@ -152,7 +153,7 @@ impl CliError {
             | CliError::WhichDeleted { .. }
             | CliError::BadBackups(_)
             | CliError::Garage(_)
-            | CliError::NotAllImported
+            | CliError::Import(_)
             | CliError::Identity(_)
             | CliError::Provision(_)
             | CliError::Client(_)
@@ -205,4 +206,30 @@ pub(super) enum ReplaceError {
     OnlyThere { old: String, new: String, shards: usize, role: String, version: u64 },
     #[error("node {0} was given its role back meanwhile: look at `troupe layout show`")]
     TakenBack(String),
+}
+
+/// Why an import from Garage is not complete. Repeating it is safe.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ImportError {
+    #[error("--garage-k2v must name the K2V port of Garage, and --k2v that of Troupe: check both")]
+    Endpoints,
+    #[error("--garage-k2v: {0}")]
+    GarageK2v(k2v_client::Error),
+    #[error("--k2v: {0}. It must name the K2V port of this cluster, whose region must be Garage's")]
+    TroupeK2v(k2v_client::Error),
+    #[error("bucket {0}, from Garage (the source) to Troupe (the target): {1}")]
+    Copy(String, Box<k2v_copy::CopyError>),
+    #[error("nothing was imported: follow the advice above, or import everything else with --skip-errors")]
+    NotBegun,
+    #[error("a part of what Garage has cannot be imported: follow the advice above, and repeat the import")]
+    Refused,
+    #[error("items that need your decision: {0}. Follow the advice above; --dry-run lists all of them")]
+    Differs(u64),
+    #[error(
+        "do not switch yet: applications still write to Garage (changes copied meanwhile: {0}). Pause them, and \
+         import the rest"
+    )]
+    StillWritten(u64),
+    #[error("do not switch yet: Garage's index lags behind its writes. Pause the writers, and import again")]
+    IndexLags,
 }

@@ -31,6 +31,19 @@ impl GarageAdmin {
         })
     }
 
+    /// Whether no running node has updates of the K2V index queued. Until then, ReadIndex may omit a new partition.
+    pub async fn is_index_current(&self) -> Result<bool, GarageError> {
+        let nodes: WorkersByNode = self.send("ListWorkers", &[("node", "*")], Some("{}")).await?;
+        let is_index_queue =
+            |worker: &&Worker| worker.name.starts_with("k2v_index") && worker.name.ends_with("queue");
+        Ok(nodes
+            .success
+            .values()
+            .flatten()
+            .filter(is_index_queue)
+            .all(|worker| worker.queue_length.unwrap_or(0) == 0))
+    }
+
     pub(crate) async fn keys(&self) -> Result<BTreeMap<String, KeySummary>, GarageError> {
         const CALL: &str = "ListKeys";
         let keys: Vec<ListedKey> = self.get(CALL, &[]).await?;
@@ -95,8 +108,17 @@ impl GarageAdmin {
         call: &'static str,
         query: &[(&str, &str)],
     ) -> Result<T, GarageError> {
+        self.send(call, query, None).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        call: &'static str,
+        query: &[(&str, &str)],
+        payload: Option<&'static str>,
+    ) -> Result<T, GarageError> {
         let url = self.endpoint.url(&format!("v2/{call}"), query);
-        match self.endpoint.get(call, url, self.headers.clone()).await? {
+        match self.endpoint.send(call, url, self.headers.clone(), payload).await? {
             // The parser's message may quote a secret.
             (200, body) => serde_json::from_slice(&body).map_err(|_| GarageError::Malformed(call)),
             (status, body) => {
@@ -170,4 +192,16 @@ struct BucketInfo {
 struct BucketKey {
     access_key_id: String,
     permissions: Permissions,
+}
+
+#[derive(Deserialize)]
+struct WorkersByNode {
+    success: BTreeMap<String, Vec<Worker>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Worker {
+    name: String,
+    queue_length: Option<u64>,
 }

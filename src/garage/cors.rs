@@ -41,7 +41,7 @@ impl GarageS3 {
                 Some(request.into_parts().0.headers)
             });
         let (status, body) =
-            self.endpoint.get(CALL, url, signed.ok_or(GarageError::Malformed("ListBuckets"))?).await?;
+            self.endpoint.send(CALL, url, signed.ok_or(GarageError::Malformed("ListBuckets"))?, None).await?;
         match (status, quick_xml::de::from_reader(body.as_slice())) {
             (204 | 404, _) if body.is_empty() => Ok(Vec::new()),
             (404, Ok(Answer::Error { code })) if code == "NoSuchCORSConfiguration" => Ok(Vec::new()),

@@ -43,12 +43,13 @@ impl Endpoint {
         url
     }
 
-    /// Returns the status and the body.
-    pub(crate) async fn get(
+    /// Returns the status and the body. A call with a payload is a POST.
+    pub(crate) async fn send(
         &self,
         call: &'static str,
         url: Url,
         headers: HeaderMap,
+        payload: Option<&'static str>,
     ) -> Result<(u16, Vec<u8>), GarageError> {
         let unreachable = |error: reqwest::Error| {
             let mut cause: &dyn Error = &error;
@@ -57,7 +58,11 @@ impl Endpoint {
             }
             GarageError::Unreachable { url: self.base.to_string(), reason: cause.to_string() }
         };
-        let mut response = self.client.get(url).headers(headers).send().await.map_err(unreachable)?;
+        let request = match payload {
+            Some(payload) => self.client.post(url).body(payload),
+            None => self.client.get(url),
+        };
+        let mut response = request.headers(headers).send().await.map_err(unreachable)?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
             if body.len() + chunk.len() > BODY_BYTES_MAX {

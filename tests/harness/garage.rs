@@ -90,6 +90,14 @@ impl Garage {
         Client::new(self.k2v_addr, key.clone(), bucket)
     }
 
+    /// `troupe garage import OPTIONS` into the Troupe with this K2V port.
+    pub fn import(&self, cli: &Cli, k2v_addr: SocketAddr, options: &str) -> Command {
+        let ports = format!("--garage-k2v http://{} --k2v http://{k2v_addr}", self.k2v_addr);
+        let mut command = self.command(cli, &format!("import {ports} {options}"));
+        command.env("XDG_STATE_HOME", self.home.path());
+        command
+    }
+
     /// `troupe garage LINE`, with this Garage's admin port and token.
     pub fn command(&self, cli: &Cli, line: &str) -> Command {
         let mut command = cli.command(&["garage"]);

@@ -13,6 +13,7 @@ mod copy;
 mod editor;
 mod endpoints;
 mod exit_codes;
+mod garage;
 mod guide;
 mod manual;
 mod patterns;

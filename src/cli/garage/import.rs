@@ -1,10 +1,19 @@
+//! `troupe garage import`: plan, confirm, import keys and buckets, copy the items, and say whether to switch.
+//!
+//! Garage is only read, with its admin token and its own keys. So no interruption can leave anything behind there.
+
 use super::GarageArgs;
+use super::items::{ItemsArgs, ItemsImport, ItemsReport, Pass};
+use super::temporary_key::TemporaryKey;
 use crate::cli::client::Client;
 use crate::cli::confirm::confirm;
-use crate::cli::error::CliError;
+use crate::cli::error::{CliError, ImportError};
+use crate::cli::limits::{GARAGE_INDEX_CHECKS_MAX, IMPORT_CHECK_INTERVAL};
 use crate::cli::report::Report;
 use clap::Args;
-use troupe_garage::{GarageS3, SettingsImport};
+use k2v_copy::Difference;
+use serde_json::json;
+use troupe_garage::{GarageAdmin, GarageS3, SettingsImport, SyncReport};
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct ImportArgs {
@@ -13,10 +22,9 @@ pub(in crate::cli) struct ImportArgs {
     /// The S3 API of Garage, such as `http://garage:3900`; before Garage 2.3, CORS rules are read there
     #[arg(long, value_name = "URL")]
     garage_s3: Option<String>,
-    /// `s3_region` of Garage's configuration
-    #[arg(long, value_name = "REGION", default_value = "garage")]
-    garage_region: String,
-    /// Print the plan, and change nothing
+    #[command(flatten)]
+    items: ItemsArgs,
+    /// Print the plan, and import nothing
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation
@@ -24,16 +32,86 @@ pub(in crate::cli) struct ImportArgs {
     yes: bool,
 }
 
+const SWITCH: &str = "Verified: Troupe has every write of Garage. Switch the applications to Troupe now.\n\
+    If one could still write to Garage during this import, import once more after the switch.";
+
 pub(super) async fn run(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
-    let garage = args.garage.connect()?;
-    let s3 = args.garage_s3.map(|url| GarageS3::new(&url, &args.garage_region)).transpose()?;
-    let settings = SettingsImport { garage: &garage, s3: s3.as_ref(), troupe: client };
-    let (_, mut report) = settings.plan().await?;
-    if !args.dry_run && !report.changes.is_empty() {
-        eprintln!("{report}");
-        confirm(args.yes, "Import this?")?;
-        (_, report) = settings.apply().await?;
+    let key = TemporaryKey::new(client, &args.garage.garage_admin);
+    let report = tokio::select! {
+        report = import(client, &key, &args) => report,
+        never = key.keep_alive() => match never {},
+    };
+    if let Err(error) = key.delete().await {
+        eprintln!("The import's key in Troupe was not deleted, and will expire: {error}");
     }
-    let failure = (!report.refusals.is_empty()).then_some(CliError::NotAllImported);
-    Ok(Report::new(&report, report.to_string()).failing(failure))
+    report
+}
+
+async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> Result<Report, CliError> {
+    let garage = args.garage.connect()?;
+    let s3 = args.garage_s3.as_ref().map(|url| GarageS3::new(url, &args.items.garage_region)).transpose()?;
+    let settings = SettingsImport { garage: &garage, s3: s3.as_ref(), troupe: client };
+    let items = ItemsImport::connect(&args.items, client, key).await?;
+
+    let (state, changes) = settings.plan().await?;
+    let is_indexed = await_index(&garage).await?;
+    let plan =
+        items.run(&state, &changes.buckets, if args.dry_run { Pass::DryRun } else { Pass::Plan }).await?;
+    if args.dry_run {
+        return Ok(report(
+            &changes,
+            &plan,
+            obstacle(&changes, &plan),
+            "This was the plan. Nothing was imported.",
+        ));
+    }
+    if !args.items.options.skip_errors && has_refusals(&changes, &plan) {
+        return Ok(report(&changes, &plan, Some(ImportError::NotBegun), ""));
+    }
+    if !changes.changes.is_empty() || plan.total() > 0 {
+        eprintln!("{changes}\n{plan}");
+        confirm(args.yes, "Import this?")?;
+        key.renew().await?;
+    }
+
+    let (state, changes) = settings.apply().await?;
+    let copied = items.run(&state, &changes.buckets, Pass::Copy).await?;
+    key.delete_abandoned().await?;
+    let written_meanwhile = copied.total().saturating_sub(plan.total()).max(copied.rest());
+    let failure = obstacle(&changes, &copied)
+        .or((written_meanwhile > 0).then_some(ImportError::StillWritten(written_meanwhile)))
+        .or((!is_indexed).then_some(ImportError::IndexLags));
+    Ok(report(&changes, &copied, failure, SWITCH))
+}
+
+/// Waits for a moment at which Garage's index lists every partition. Returns whether one came.
+async fn await_index(garage: &GarageAdmin) -> Result<bool, CliError> {
+    for _ in 0..GARAGE_INDEX_CHECKS_MAX {
+        if garage.is_index_current().await? {
+            return Ok(true);
+        }
+        tokio::time::sleep(IMPORT_CHECK_INTERVAL).await;
+    }
+    Ok(false)
+}
+
+fn has_refusals(settings: &SyncReport, items: &ItemsReport) -> bool {
+    !settings.refusals.is_empty()
+        || !items.unreadable.is_empty()
+        || items.count(|kind| matches!(kind, Difference::Refused(_))) > 0
+}
+
+/// What another import would not solve. Troupe's own writes are no obstacle: they are expected after the switch.
+fn obstacle(settings: &SyncReport, items: &ItemsReport) -> Option<ImportError> {
+    if has_refusals(settings, items) {
+        return Some(ImportError::Refused);
+    }
+    Some(items.count(|kind| kind != Difference::Newer)).filter(|count| *count > 0).map(ImportError::Differs)
+}
+
+fn report(settings: &SyncReport, items: &ItemsReport, failure: Option<ImportError>, success: &str) -> Report {
+    let text = format!("{settings}\n{items}\n{}", if failure.is_none() { success } else { "" });
+    let mut answer = json!(settings);
+    answer["items"] = items.to_json();
+    Report::new(&answer, text.trim_end()).failing(failure.map(CliError::from))
 }

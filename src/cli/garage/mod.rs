@@ -2,6 +2,8 @@
 
 mod follow;
 mod import;
+mod items;
+mod temporary_key;
 
 use super::client::{Client, ClientError};
 use super::error::CliError;
@@ -17,7 +19,10 @@ use troupe_garage::{GarageAdmin, GarageError, SYNC_CALL, TroupeAccess};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GarageCommand {
-    /// Bring over the keys and buckets of a Garage
+    /// Bring over the keys, buckets and K2V items of a Garage that is in use
+    ///
+    /// It prints a plan first, only reads Garage, and can be repeated. It keeps the items that applications have written
+    /// or deleted in Troupe. The exit code is 0 once Troupe has every write of Garage.
     Import(import::ImportArgs),
     /// Keep keys, buckets, aliases and grants as Garage has them, until interrupted
     ///

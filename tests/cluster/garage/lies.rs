@@ -60,8 +60,8 @@ impl FakeGarage {
 
 fn serve(mut stream: &TcpStream, answers: &Answers) {
     for line in BufReader::new(stream).lines().map_while(Result::ok) {
-        let Some(target) = line.strip_prefix("GET /v2/") else { continue };
-        let name = target.rsplit("?id=").next().unwrap().split(['&', ' ']).next().unwrap();
+        let Some((_, target)) = line.split_once(" /v2/") else { continue };
+        let name = target.rsplit("?id=").next().unwrap().split(['?', '&', ' ']).next().unwrap();
         let answer = answers.lock().unwrap().get(name).cloned();
         let code = if name.starts_with("GK") { "NoSuchAccessKey" } else { "NoSuchBucket" };
         let (status, body) = answer.unwrap_or((404, json!({ "code": code })));

@@ -7,7 +7,7 @@ use troupe_garage::{GarageAdmin, GarageError, SYNC_CALL, SettingsImport, TroupeA
 use troupe_harness::{BUCKET, Cluster, Connection, Garage, Ran, Request, Signing, run};
 
 fn import(garage: &Garage, cluster: &Cluster, flags: &str) -> Ran {
-    run(garage.command(&cluster.members[0].cli, &format!("import {flags}")))
+    run(garage.import(&cluster.members[0].cli, cluster.client(0).addr, flags))
 }
 
 fn bucket_info(cluster: &Cluster, id: &str) -> Value {
@@ -69,7 +69,7 @@ fn a_name_that_troupe_has_given_fails_the_import_and_opens_nothing() {
     let (cluster, key) = (Cluster::start(1), garage.create_key("app"));
     garage.allow(&garage.create_bucket(BUCKET), &key, &["read"]);
     cluster.client(0).put("p", "s", None, "v").expect(204);
-    let ran = import(&garage, &cluster, "--yes");
+    let ran = import(&garage, &cluster, "--yes --skip-errors");
     assert!(!ran.is_success() && ran.printed().contains("troupe bucket unalias"), "{ran:?}");
     cluster.client(0).with_key(&key).get("p", "s").expect(403);
     cluster.client(0).get("p", "s").expect(200);

@@ -1,0 +1,230 @@
+//! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name, so it needs no alias.
+
+use super::temporary_key::TemporaryKey;
+use crate::cli::client::Client;
+use crate::cli::error::{CliError, ImportError};
+use crate::cli::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_PROGRESS_INTERVAL};
+use crate::cli::table::table;
+use clap::Args;
+use k2v_client::{Bucket, Error, ItemLimits, K2vClient, KeyRange};
+use k2v_copy::{Copier, Difference, Location, Options, Progress, retry_policy};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use tokio::time::Instant;
+use troupe_admin::model::ListBucketsResponseItem;
+use troupe_base::clock::wall_now;
+use troupe_garage::GarageState;
+
+#[derive(Debug, Args)]
+pub(super) struct ItemsArgs {
+    /// The K2V API of Garage, such as `http://garage:3904`: the source
+    #[arg(long, value_name = "URL")]
+    garage_k2v: String,
+    /// The K2V API of Troupe, such as `http://troupe:3904`: the target
+    #[arg(long, value_name = "URL")]
+    k2v: String,
+    /// `s3_region` of Garage's configuration; Troupe needs the same, so that applications keep working
+    #[arg(long, value_name = "REGION", default_value = "garage")]
+    pub(super) garage_region: String,
+    #[command(flatten)]
+    pub(super) options: Options,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// Names every item that would stay different.
+    DryRun,
+    /// Names them, except for Troupe's own writes.
+    Plan,
+    Copy,
+}
+
+pub(super) struct ItemsImport<'a> {
+    args: &'a ItemsArgs,
+    key: &'a TemporaryKey<'a>,
+    limits: ItemLimits,
+    /// The ids of the buckets that Troupe had before this import.
+    existing: BTreeSet<String>,
+    started: Instant,
+}
+
+pub(super) struct ItemsReport {
+    pass: Pass,
+    buckets: BTreeMap<String, k2v_copy::Report>,
+    /// The buckets that no key of Garage may read.
+    pub(super) unreadable: Vec<String>,
+}
+
+impl<'a> ItemsImport<'a> {
+    /// Checks that each address leads to the right kind of server. If they were swapped, Garage would be the target.
+    pub(super) async fn connect(
+        args: &'a ItemsArgs,
+        troupe: &Client,
+        key: &'a TemporaryKey<'a>,
+    ) -> Result<Self, CliError> {
+        let started = Instant::now();
+        let limits_at =
+            async |url| K2vClient::new(&args.garage_region, url, "none", "none")?.item_limits().await;
+        let of_garage = limits_at(&args.garage_k2v).await.map_err(ImportError::GarageK2v)?;
+        let of_troupe = limits_at(&args.k2v).await.map_err(ImportError::TroupeK2v)?;
+        let (None, Some(limits)) = (of_garage, of_troupe) else { return Err(ImportError::Endpoints.into()) };
+        let buckets: Vec<ListBucketsResponseItem> = troupe.get("ListBuckets", &[]).await?;
+        Ok(ItemsImport {
+            args,
+            key,
+            limits,
+            existing: buckets.into_iter().map(|bucket| bucket.id).collect(),
+            started,
+        })
+    }
+
+    pub(super) async fn run(
+        &self,
+        garage: &GarageState,
+        ids: &BTreeSet<String>,
+        pass: Pass,
+    ) -> Result<ItemsReport, CliError> {
+        let mut report = ItemsReport { pass, buckets: BTreeMap::new(), unreadable: Vec::new() };
+        for (id, bucket) in garage.buckets.iter().filter(|(id, _)| ids.contains(*id)) {
+            let name = self.name(id, &bucket.aliases);
+            let Some(reader) = reader(garage, id) else {
+                report.unreadable.push(name.clone());
+                continue;
+            };
+            let source = self.open(&self.args.garage_k2v, reader, id).map_err(ImportError::GarageK2v)?;
+            report.buckets.insert(name.clone(), self.copy(&source, name, pass).await?);
+        }
+        Ok(report)
+    }
+
+    async fn copy(&self, source: &Bucket, name: &str, pass: Pass) -> Result<k2v_copy::Report, CliError> {
+        let (id, (from, to)) = (source.name(), self.locations(name));
+        // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe say.
+        let is_new = !self.existing.contains(id);
+        let options =
+            Options { add_missing: self.args.options.add_missing || is_new, ..self.args.options.clone() };
+        let copier = Copier {
+            source,
+            from,
+            to,
+            limits: Some(self.limits),
+            prefix: "",
+            options: &options,
+            started: self.started,
+        };
+        let mut shown = Instant::now();
+        let mut progress = |progress: Progress<'_>| match progress {
+            Progress::Found(finding)
+                if pass == Pass::DryRun || pass == Pass::Plan && finding.difference != Difference::Newer =>
+            {
+                eprintln!("{name}: {finding}");
+            }
+            Progress::Compared(items) if shown.elapsed() >= IMPORT_PROGRESS_INTERVAL => {
+                shown = Instant::now();
+                eprintln!("{name}: {items} items compared");
+            }
+            Progress::Found(_) | Progress::Compared(_) => {}
+        };
+        let report = match pass {
+            Pass::Copy => copier.run(&self.target(id).await?, &mut progress).await,
+            Pass::DryRun | Pass::Plan if is_new => copier.plan(None, &mut progress).await,
+            Pass::DryRun | Pass::Plan => copier.plan(Some(&self.target(id).await?), &mut progress).await,
+        };
+        Ok(report.map_err(|error| ImportError::Copy(name.to_owned(), Box::new(error)))?)
+    }
+
+    /// The name under which a bucket has records already, or else its first. `k2v-cli copy` finds them by that name.
+    fn name<'n>(&self, id: &'n String, aliases: &'n [String]) -> &'n String {
+        let recorded = aliases.iter().chain([id]).find(|name| {
+            let (from, to) = self.locations(name);
+            from.folder(to, &self.args.options).is_some_and(|folder| folder.exists())
+        });
+        recorded.or(aliases.first()).unwrap_or(id)
+    }
+
+    fn locations(&self, name: &str) -> (Location, Location) {
+        (Location::new(&self.args.garage_k2v, name), Location::new(&self.args.k2v, name))
+    }
+
+    /// Troupe's bucket, once the grant has reached the node that serves it.
+    async fn target(&self, id: &str) -> Result<Bucket, CliError> {
+        let bucket =
+            self.open(&self.args.k2v, self.key.allow(id).await?, id).map_err(ImportError::TroupeK2v)?;
+        let mut checks = 1;
+        loop {
+            match bucket.read_index(&KeyRange::all().limit(1)).await {
+                Ok(_) => return Ok(bucket),
+                Err(Error::AccessDenied(_)) if checks < GRANT_CHECKS_MAX => checks += 1,
+                Err(error) => return Err(ImportError::TroupeK2v(error).into()),
+            }
+            tokio::time::sleep(IMPORT_CHECK_INTERVAL).await;
+        }
+    }
+
+    fn open(&self, url: &str, (key, secret): (&str, &str), id: &str) -> Result<Bucket, Error> {
+        Ok(K2vClient::builder(&self.args.garage_region, url, key, secret)
+            .retry(retry_policy())
+            .build()?
+            .bucket(id))
+    }
+}
+
+/// The id and the secret of the key of Garage that may read a bucket for the longest time.
+fn reader<'g>(garage: &'g GarageState, bucket: &str) -> Option<(&'g str, &'g str)> {
+    let keys = garage.keys.iter().filter_map(|(id, key)| Some((id, key.as_ref()?)));
+    let readers = keys.filter(|(_, key)| key.grants.get(bucket).is_some_and(|grant| grant.read));
+    let (id, key) = readers.max_by_key(|(_, key)| key.expires_ms.unwrap_or(u64::MAX))?;
+    key.expires_ms.is_none_or(|ms| ms > wall_now().0).then_some((id, &key.secret))
+}
+
+impl ItemsReport {
+    /// The items that were copied, or in a plan would be.
+    pub(super) fn total(&self) -> u64 {
+        self.buckets.values().map(|bucket| bucket.copied).sum()
+    }
+
+    /// The items that the last walk through each bucket had to write.
+    pub(super) fn rest(&self) -> u64 {
+        self.buckets.values().map(|bucket| bucket.rest).sum()
+    }
+
+    /// The items that stay different in one of these ways.
+    pub(super) fn count(&self, is_counted: impl Fn(Difference) -> bool) -> u64 {
+        let differences = self.buckets.values().flat_map(|bucket| &bucket.differences);
+        differences.filter(|(kind, _)| is_counted(**kind)).map(|(_, count)| count).sum()
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let buckets = self.buckets.iter().map(|(name, bucket)| {
+            let differences: Vec<_> = bucket.advice().collect();
+            (name, json!({ "copied": bucket.copied, "equal": bucket.equal, "rest": bucket.rest, "differences": differences }))
+        });
+        json!({ "buckets": buckets.collect::<Value>(), "unreadable": self.unreadable })
+    }
+}
+
+impl fmt::Display for ItemsReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rows = self.buckets.iter().map(|(name, bucket)| {
+            let different: u64 = bucket.differences.values().sum();
+            vec![name.clone(), bucket.copied.to_string(), bucket.equal.to_string(), different.to_string()]
+        });
+        let copied = if self.pass == Pass::Copy { "Copied" } else { "To copy" };
+        let table = table(&["Bucket", copied, "Equal", "Left different"], rows);
+        write!(f, "Items, from Garage (the source) to Troupe (the target):\n{table}")?;
+        for (name, bucket) in &self.buckets {
+            let examples = bucket
+                .examples
+                .iter()
+                .filter(|found| self.pass == Pass::Copy && found.difference != Difference::Newer);
+            examples
+                .map(ToString::to_string)
+                .chain(bucket.advice())
+                .try_for_each(|line| write!(f, "\n{name}: {line}"))?;
+        }
+        self.unreadable.iter().try_for_each(|name| {
+            write!(f, "\n{name}: no valid key of Garage may read its items: run `garage bucket allow --read {name} --key KEY`")
+        })
+    }
+}

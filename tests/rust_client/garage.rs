@@ -1,0 +1,59 @@
+//! The page "Coming from Garage", with the real Garage: there and back.
+
+use crate::program::Program;
+use troupe_harness::admin::{OWNER, READ, WRITE};
+use troupe_harness::{Garage, Node, program};
+
+const PAGE: &str = include_str!("../../docs/how-to/migrate.md");
+
+#[test]
+fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
+    let Some(garage) = Garage::start() else { return };
+    let (node, key) = (Node::dev(), garage.create_key("app"));
+    garage.allow(&garage.create_bucket("mail"), &key, &[READ, WRITE, OWNER]);
+    let page = PAGE
+        .replace(
+            "troupe garage",
+            &format!("'{}' -c '{}' garage", program().display(), node.cli.file.display()),
+        )
+        .replace("garage.token", garage.home.write("token", Garage::TOKEN).to_str().unwrap())
+        .replace("garage:3900", &garage.s3_addr.to_string())
+        .replace("garage:3903", &garage.admin_addr.to_string())
+        .replace("garage:3904", &garage.k2v_addr.to_string())
+        .replace("troupe:3904", &node.addr.to_string());
+    let blocks: Vec<_> = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    let [names, plan, first, last, back] = blocks[..] else { panic!("{blocks:?}") };
+    let user = Program::nowhere()
+        .with("AWS_REGION", "garage")
+        .with("AWS_ACCESS_KEY_ID", &key.key_id)
+        .with("AWS_SECRET_ACCESS_KEY", &key.secret);
+    let [old, new] = [garage.k2v_addr, node.addr]
+        .map(|addr| user.with("K2V_ENDPOINT", &format!("http://{addr}")).with("K2V_BUCKET", "mail"));
+    let check = |block: &str, code, part: &str| {
+        let ran = user.shell(&[names, block].concat());
+        assert!(ran.code == code && ran.printed().contains(part), "{block}: {}", ran.printed());
+    };
+    let content = |side: &Program| ["p", "q", "r"].map(|pk| side.ok(&format!("ls {pk} -o table")).text());
+
+    for change in ["put p a 1", "put p b 1", "put p b 2 --blind", "put q a 1"] {
+        old.ok(change);
+    }
+    check(plan, 0, "Nothing was imported");
+    check(first, 0, "mail");
+    old.ok("put p a 2");
+    check(last, 0, "Switch the applications to Troupe now");
+    assert_eq!(content(&new), content(&old));
+
+    for change in ["put p a 3", "put p b 3 --blind", "rm q a", "put r a 1"] {
+        new.ok(change);
+    }
+    check(back, 0, "4 items copied; 4 items compared, all the same");
+    assert_eq!(content(&old), content(&new));
+
+    // Garage takes neither an expiry nor so long a key.
+    for change in ["put s a 1 --ttl 1h", &format!("put s {} 1", "k".repeat(600)), "put s z 1"] {
+        new.ok(change);
+    }
+    check(&format!("{} --skip-errors", back.trim_end()), 1, "2 refused by the target");
+    assert_eq!(old.ok("get s z").text(), "1");
+}
