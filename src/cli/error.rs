@@ -213,7 +213,9 @@ pub(super) enum ReplaceError {
 pub(super) enum ImportError {
     #[error("--garage-k2v must name the K2V port of Garage, and --k2v that of Troupe: check both")]
     Endpoints,
-    #[error("--garage-k2v: {0}")]
+    #[error(
+        "--garage-k2v: {0}. It must name `api_bind_addr` of Garage's section [k2v_api], and --garage-region its region"
+    )]
     GarageK2v(k2v_client::Error),
     #[error("--k2v: {0}. It must name the K2V port of this cluster, whose region must be Garage's")]
     TroupeK2v(k2v_client::Error),

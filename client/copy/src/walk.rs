@@ -87,7 +87,7 @@ impl<'a> Walk<'a> {
                 // Deleting a refused item at the source settles it.
                 Err(_) if !source.is_live() && !target.is_live() => self.report.equal += 1,
                 Err(reason) => {
-                    self.found(finding(&triple.key, Difference::Refused(Side::Target), Some(reason)))
+                    self.found(finding(&triple.key, Difference::Refused(Side::Target), Some(reason)));
                 }
             },
         }

@@ -69,7 +69,7 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
         return Ok(report(&changes, &plan, Some(ImportError::NotBegun), ""));
     }
     if !changes.changes.is_empty() || plan.total() > 0 {
-        eprintln!("{changes}\n{plan}");
+        eprintln!("The plan:\n{changes}\n{plan}\n");
         confirm(args.yes, "Import this?")?;
         key.renew().await?;
     }

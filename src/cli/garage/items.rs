@@ -93,6 +93,7 @@ impl<'a> ItemsImport<'a> {
                 continue;
             };
             let source = self.open(&self.args.garage_k2v, reader, id).map_err(ImportError::GarageK2v)?;
+            source.read_index(&KeyRange::all().limit(1)).await.map_err(ImportError::GarageK2v)?;
             report.buckets.insert(name.clone(), self.copy(&source, name, pass).await?);
         }
         Ok(report)

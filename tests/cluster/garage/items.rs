@@ -183,7 +183,15 @@ fn a_bucket_without_a_name_or_a_writer_is_moved() {
     moving.import("--yes", 0, &[SWITCH]);
     assert!(new.read("p", "a").holds(&[Some("a")]));
     new.put("p", "b", None, "x").expect(403);
+}
+
+#[test]
+fn a_wrong_port_is_refused_with_advice() {
+    let Some(moving) = Move::start() else { return };
     assert_eq!(run(moving.garage.import(&moving.node.cli, moving.garage.k2v_addr, "--yes")).code, 2);
+    let ports = format!("--garage-k2v http://{} --k2v http://{}", moving.garage.s3_addr, moving.node.addr);
+    let ran = run(moving.garage.command(&moving.node.cli, &format!("import {ports}")));
+    assert!(ran.code == 1 && ran.err.contains("[k2v_api]"), "{ran:?}");
 }
 
 #[test]
