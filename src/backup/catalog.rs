@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use troupe_base::ids::{BucketId, PartitionKey};
-use troupe_control::{AccessKey, Bucket, ControlSnapshot, CorsRule, Permissions, Quotas};
+use troupe_control::{AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Permissions, Quotas};
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
@@ -19,6 +19,8 @@ pub(crate) struct BucketEntry {
     pub(crate) grants: Vec<GrantEntry>,
     pub(crate) quotas: Quotas,
     pub(crate) cors_rules: Vec<CorsRule>,
+    /// Whether a Garage manages it.
+    pub(crate) is_imported: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub(crate) struct KeyEntry {
     pub(crate) secret: Option<String>,
     pub(crate) expires_ms: Option<u64>,
     pub(crate) may_create_buckets: bool,
+    /// Whether a Garage manages it, and so can revoke it.
+    pub(crate) is_imported: bool,
 }
 
 impl Catalog {
@@ -46,6 +50,7 @@ impl Catalog {
             secret: with_secrets.then(|| key.secret.reveal().to_owned()),
             expires_ms: key.expires_ms,
             may_create_buckets: key.may_create_buckets,
+            is_imported: control.imported.contains(&Imported::Key(key.id)),
         };
         Catalog {
             buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),
@@ -79,7 +84,15 @@ impl BucketEntry {
     /// A bucket that has nothing but a name.
     pub(crate) fn new(id: BucketId, alias: String) -> BucketEntry {
         let (local_aliases, grants, quotas, cors_rules) = Default::default();
-        BucketEntry { id, aliases: vec![alias], local_aliases, grants, quotas, cors_rules }
+        BucketEntry {
+            id,
+            aliases: vec![alias],
+            local_aliases,
+            grants,
+            quotas,
+            cors_rules,
+            is_imported: false,
+        }
     }
 
     /// Its first global alias, or else its id.
@@ -108,6 +121,7 @@ impl BucketEntry {
             grants: grants.collect(),
             quotas: bucket.quotas,
             cors_rules: bucket.cors_rules.clone(),
+            is_imported: control.imported.contains(&Imported::Bucket(bucket.id)),
         }
     }
 }

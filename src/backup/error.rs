@@ -48,8 +48,8 @@ pub enum BackupError {
          folder or prefix"
     )]
     OtherCluster(String),
-    #[error("the object {0} has a newer format: use a newer version of `troupe`")]
-    NewerFormat(String),
+    #[error("the object {0} has another format: use the version of `troupe` that wrote it")]
+    OtherFormat(String),
     #[error("the object {0} is missing: `troupe backup verify` shows which backups are affected")]
     Missing(String),
     #[error("the object {0} is damaged: `troupe backup verify` shows which backups are affected")]

@@ -3,7 +3,7 @@
 use crate::catalog::{BucketEntry, KeyEntry};
 use crate::error::BackupError;
 use troupe_base::ids::BucketId;
-use troupe_control::{Command, Control, ControlError, NameError, Permissions, Quotas};
+use troupe_control::{Command, Control, ControlError, ImportChange, NameError, Permissions, Quotas};
 
 /// Returns whether the bucket exists now.
 pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
@@ -15,13 +15,18 @@ pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<boo
 
 /// Returns whether the key exists now.
 pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
-    let command = Command::CreateKey {
-        id: key.id.parse()?,
-        secret: key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?,
-        name: key.name.parse()?,
-        expires_ms: key.expires_ms,
-        may_create_buckets: key.may_create_buckets,
+    let (id, name) = (key.id.parse()?, key.name.parse()?);
+    let secret = key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?;
+    let KeyEntry { expires_ms, may_create_buckets, .. } = *key;
+    let snapshot = control.snapshot();
+    // An import would update a key that exists, which a follower may have revoked meanwhile.
+    let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
+        let changes = vec![ImportChange::Key { id, secret, name, expires_ms, may_create_buckets }];
+        Command::Import { revision: snapshot.import_revision, changes }
+    } else {
+        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets }
     };
+    drop(snapshot);
     match control.change(command).await {
         Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
         created => Ok(created.map(|()| true)?),
@@ -79,6 +84,12 @@ fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, Bac
             commands.push(Command::AddGlobalAlias { id, alias });
         }
     }
+    if wanted.is_imported {
+        commands.push(Command::Import {
+            revision: control.import_revision,
+            changes: vec![ImportChange::Bucket(id)],
+        });
+    }
     Ok(commands)
 }
 
@@ -89,6 +100,7 @@ impl From<ControlError> for BackupError {
             | ControlError::Undecided { .. }
             | ControlError::Unconfirmed { .. }
             | ControlError::Busy
+            | ControlError::ImportOutdated
             | ControlError::Stopped => BackupError::Unavailable(error.to_string()),
             _ => BackupError::Refused(error.to_string()),
         }

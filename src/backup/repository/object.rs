@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Read};
 
 const MAGIC: &[u8] = b"troupe";
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// The fastest regular level: a continuous backup shares its processor with clients.
 const ZSTD_LEVEL: i32 = 1;
@@ -47,7 +47,7 @@ pub(crate) fn unpack(name: Name, object: &[u8], keys: Option<&PrivateKeys>) -> R
                 Err(age::DecryptError::NoMatchingKeys) => return Err(BackupError::WrongIdentity),
                 Err(_) => return Err(damaged()),
             },
-            _ => return Err(BackupError::NewerFormat(name.to_string())),
+            _ => return Err(BackupError::OtherFormat(name.to_string())),
         };
     let mut content = Vec::new();
     match zstd::Decoder::new(compressed)

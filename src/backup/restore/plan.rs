@@ -182,7 +182,12 @@ impl<'a> Restore<'a> {
                 self.report.buckets[at].items = self.write(part, id, false).await?;
                 // A bucket that is in use keeps its permissions: one that was revoked must not return with the items.
                 if part.target.is_new() || self.options.bucket.is_none() {
-                    let settings = BucketEntry { id, ..part.target.settings.clone() };
+                    let original = part.target.settings.clone();
+                    let settings = BucketEntry {
+                        id,
+                        is_imported: original.is_imported && id == original.id,
+                        ..original
+                    };
                     for alias in self.cluster.ask::<Vec<String>>(Request::Configure(settings)).await? {
                         self.report.warnings.push(format!(
                             "The bucket {id} did not get the name `{alias}`, which another bucket has."

@@ -46,7 +46,7 @@ impl Target {
         if let Some((name, _)) = into.zip(named) {
             return Err(BackupError::NameTaken(name.to_owned()));
         }
-        // The last name of a bucket cannot be removed, so one without any has never had one.
+        // Only an imported bucket can lose its last name, so another one without any has never had one.
         let is_nameless =
             |bucket: &&BucketEntry| bucket.aliases.is_empty() && bucket.local_aliases.is_empty();
         let made = || {
@@ -57,7 +57,9 @@ impl Target {
         };
         target.state = match named.or(original).or_else(made) {
             None => TargetState::Absent,
-            Some(bucket) if is_nameless(&bucket) && !is_nameless(&&target.settings) => {
+            Some(bucket)
+                if !bucket.is_imported && is_nameless(&bucket) && !is_nameless(&&target.settings) =>
+            {
                 TargetState::Unfinished {
                     id: bucket.id,
                     is_private: bucket.grants.is_empty() && bucket.id != source.id,

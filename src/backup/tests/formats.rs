@@ -44,9 +44,10 @@ fn what_is_stored_has_fixed_bytes() {
         secret: Some("s".into()),
         expires_ms: None,
         may_create_buckets: true,
+        is_imported: true,
     }];
     let golden = format!(
-        "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 01016b016e0101730001"
+        "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101"
     );
     assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
 
@@ -56,7 +57,7 @@ fn what_is_stored_has_fixed_bytes() {
         Name::Manifest(manifest).to_string(),
         "manifests/1970-01-01T01/3600001-000000000000000a-1-2-3"
     );
-    let object = hex::decode("74726f757065010028b52ffd2001090000766e1d6d0b8ef0105f585fc19afcedce10cc8384d184737c38a45cefc03da19474").unwrap();
+    let object = hex::decode("74726f757065020028b52ffd200109000076db0e186c31cb308dc00bd3721c6f010d368d12238dd84fd394dab2d3141728b2").unwrap();
     assert_eq!(unpack(Name::Repository, &object, None).unwrap(), b"v");
 }
 

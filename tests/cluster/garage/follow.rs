@@ -2,7 +2,9 @@
 
 use serde_json::json;
 use std::net::SocketAddr;
-use troupe_harness::{Client, Cluster, Credentials, Garage, Home, run, wait_for_status, wait_for_text};
+use troupe_harness::{
+    BUCKET, Client, Cluster, Credentials, Garage, Home, run, wait_for_status, wait_for_text,
+};
 
 pub(super) fn following(nodes: usize, garage: SocketAddr, token: &str) -> Cluster {
     let url = format!("http://{garage}");
@@ -53,6 +55,30 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
     wait_for_write(&cluster.client(1), 204);
     let log = wait_for_text("revoke key", || cluster.node(1).log() + &cluster.node(2).log());
     assert!(!log.contains(&key.secret) && !log.contains(token.trim()));
+}
+
+#[test]
+fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
+    let Some(garage) = Garage::start() else { return };
+    let ((bucket, key), gone, home) = (bucket_and_key(&garage), garage.create_key("gone"), Home::new());
+    let repository = home.path().join("backups").display().to_string();
+    garage.allow(&bucket, &gone, &["read", "write"]);
+    let old = following(1, garage.admin_addr, Garage::TOKEN);
+    [&key, &gone].iter().for_each(|key| wait_for_write(&old.client(0).with_key(key).in_bucket("mail"), 204));
+    // Garage does not know this grant, so only the revocation of the key ends it.
+    old.admin(0).allow(&old.admin(0).bucket_id(BUCKET), &gone, &["read"]);
+    old.command(0, &["backup", "create", &repository, "--plain-secrets"]);
+    garage.admin("DeleteKey", &[("id", &gone.key_id)], Some(&json!({})));
+    garage.run("bucket delete --yes mail");
+
+    let new = Cluster::start(1);
+    new.command(0, &["backup", "restore", &repository, "--yes"]);
+    let (of_bucket, of_key) = (new.client(0).with_key(&key).in_bucket("mail"), new.client(0).with_key(&gone));
+    wait_for_read(&of_bucket, 200);
+    wait_for_read(&of_key, 404);
+    let _follower = home.start(garage.command(&new.members[0].cli, "follow"));
+    wait_for_read(&of_bucket, 403);
+    wait_for_read(&of_key, 403);
 }
 
 #[test]
