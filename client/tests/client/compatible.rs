@@ -151,6 +151,6 @@ fn tokens_and_values_convert_and_serialise() {
 #[tokio::test]
 async fn a_program_can_take_its_connector_from_the_re_exports() {
     use k2v_client::hyper_util::client::legacy::connect::HttpConnector;
-    let _ = k2v_client::hyper_rustls::HttpsConnectorBuilder::new();
+    let _ = k2v_client::hyper_rustls::HttpsConnectorBuilder::new().with_native_roots();
     check_connector(HttpConnector::new()).await;
 }
