@@ -12,6 +12,12 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 1_000;
 /// How many writes go into one request.
 pub(crate) const REQUEST_WRITES_MAX: usize = 1_000;
 
+/// How many small partitions are read in one request.
+pub(crate) const REQUEST_PARTITIONS_MAX: usize = 100;
+
+/// A partition with this many items has requests of its own.
+pub(crate) const SMALL_PARTITION_ITEMS: u64 = 100;
+
 /// Bytes of values in a request or a page, unless a single item is larger. Even in base64 this is far below the 64 MiB
 /// that servers accept.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;

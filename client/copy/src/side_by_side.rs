@@ -1,16 +1,20 @@
 //! Lists two buckets and their records side by side, in key order.
 //!
 //! An index omits a partition whose items are all deleted, and Garage's may lag. So a partition is read on both sides if
-//! either index or a record names it, and no item counts as absent because of an index.
+//! either index or a record names it, and no item counts as absent because of an index. Small partitions that follow each
+//! other are read in one request.
+
+use std::collections::BTreeMap;
 
 use futures_util::future::{join, try_join};
-use futures_util::{Stream, TryStreamExt};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use k2v_client::limits::PAGE_SIZE;
-use k2v_client::{Bucket, Entry, Error, Item, Items, PartitionCounts, Partitions};
+use k2v_client::{BatchRead, Bucket, Entry, Error, Item, KeyRange, PartitionCounts, Partitions};
 
 use crate::decision::{Difference, Record};
 use crate::error::{CopyError, Side};
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::{REQUEST_BYTES_MAX, REQUEST_PARTITIONS_MAX, SMALL_PARTITION_ITEMS};
 use crate::refusal::{EMPTY_KEY, is_refusal};
 use crate::report::Finding;
 use crate::state::{Key, Records, State};
@@ -38,7 +42,16 @@ struct Cursor<'a> {
     side: Side,
     bucket: Option<&'a Bucket>,
     partitions: Lookahead<Partitions, PartitionCounts>,
-    items: Lookahead<Items, Entry>,
+    /// The next partitions of both indexes.
+    upcoming: BTreeMap<String, Upcoming>,
+    items: Lookahead<BoxStream<'static, Result<Entry, Error>>, Entry>,
+}
+
+enum Upcoming {
+    /// It has these items.
+    Read(Vec<Entry>),
+    /// It is to be read in pages of so many items.
+    Paged(u64),
 }
 
 struct Lookahead<S, T> {
@@ -79,10 +92,11 @@ impl<'a> SideBySide<'a> {
                 while self.records.next_if(|key| key.0 == pk).map_err(self.state.failed())?.is_some() {}
                 triple?;
             }
-            let (source, target) =
-                try_join(self.source.peek_partition(), self.target.peek_partition()).await?;
+            if self.source.upcoming.is_empty() {
+                self.read_ahead().await?;
+            }
             let recorded = self.records.peek().map(|(pk, _)| pk).filter(|pk| pk.starts_with(self.prefix));
-            let Some(pk) = [source, target, recorded].into_iter().flatten().min().cloned() else {
+            let Some(pk) = self.source.upcoming.keys().take(1).chain(recorded).min().cloned() else {
                 return Ok(None);
             };
             self.source.enter(&pk);
@@ -92,6 +106,21 @@ impl<'a> SideBySide<'a> {
             }
             self.partition = Some(pk);
         }
+    }
+
+    /// Takes partitions from the indexes up to the first large one, so that the small ones do not grow stale behind it.
+    async fn read_ahead(&mut self) -> Result<(), CopyError> {
+        let mut small = Vec::new();
+        while small.len() < REQUEST_PARTITIONS_MAX {
+            let (source, target) =
+                try_join(self.source.peek_partition(), self.target.peek_partition()).await?;
+            let Some(pk) = source.into_iter().chain(target).min().cloned() else { break };
+            if [self.source.announce(&pk), self.target.announce(&pk)].contains(&false) {
+                break;
+            }
+            small.push(BatchRead::range(pk, KeyRange::all().limit(SMALL_PARTITION_ITEMS)).tombstones());
+        }
+        try_join(self.source.read_small(&small), self.target.read_small(&small)).await.map(drop)
     }
 
     async fn next_in(&mut self, pk: &str) -> Result<Option<Triple>, CopyError> {
@@ -110,20 +139,49 @@ impl<'a> Cursor<'a> {
         let partitions = bucket
             .map(Bucket::partitions)
             .map(|all| if prefix.is_empty() { all } else { all.prefix(prefix) });
-        Self { side, bucket, partitions: Lookahead::new(partitions), items: Lookahead::new(None) }
+        Self {
+            side,
+            bucket,
+            partitions: Lookahead::new(partitions),
+            upcoming: BTreeMap::new(),
+            items: Lookahead::new(None),
+        }
     }
 
     async fn peek_partition(&mut self) -> Result<Option<&String>, CopyError> {
         Ok(self.partitions.peek().await.map_err(self.side.failed())?.map(|next| &next.partition_key))
     }
 
-    /// Garage bounds a page only by its number of items, so that number follows their mean size.
-    fn enter(&mut self, pk: &str) {
+    /// Makes a partition upcoming, and returns whether it is small on this side.
+    fn announce(&mut self, pk: &str) -> bool {
         let counts = self.partitions.next.take_if(|next| next.partition_key == pk);
-        let item_bytes = counts.map_or(0, |counts| counts.bytes / counts.entries.max(1));
-        let page_size = (REQUEST_BYTES_MAX as u64 / item_bytes.max(1)).clamp(1, PAGE_SIZE);
-        self.items =
-            Lookahead::new(self.bucket.map(|bucket| bucket.items(pk).tombstones().page_size(page_size)));
+        let (items, bytes) = counts.map_or((0, 0), |counts| (counts.entries, counts.bytes));
+        // Garage bounds a page only by its number of items, so that number follows their mean size.
+        let page_size = REQUEST_BYTES_MAX as u64 / (bytes / items.max(1)).max(1);
+        self.upcoming.insert(pk.into(), Upcoming::Paged(page_size.clamp(1, PAGE_SIZE)));
+        items < SMALL_PARTITION_ITEMS && bytes < (REQUEST_BYTES_MAX / REQUEST_PARTITIONS_MAX) as u64
+    }
+
+    /// Partitions that do not come whole, or beside a refused one, stay paged.
+    async fn read_small(&mut self, queries: &[BatchRead]) -> Result<(), CopyError> {
+        let Some(bucket) = self.bucket.filter(|_| queries.len() > 1) else { return Ok(()) };
+        let pages = match bucket.read_batch(queries).await {
+            Err(error) if is_refusal(&error) => Vec::new(),
+            pages => pages.map_err(self.side.failed())?,
+        };
+        for (query, page) in queries.iter().zip(pages).filter(|(_, page)| page.next_start.is_none()) {
+            self.upcoming.insert(query.partition_key.clone(), Upcoming::Read(page.items));
+        }
+        Ok(())
+    }
+
+    fn enter(&mut self, pk: &str) {
+        self.items = Lookahead::new(match self.upcoming.remove(pk).unwrap_or(Upcoming::Paged(PAGE_SIZE)) {
+            Upcoming::Read(items) => Some(stream::iter(items).map(Ok).boxed()),
+            Upcoming::Paged(size) => {
+                self.bucket.map(|bucket| bucket.items(pk).tombstones().page_size(size).boxed())
+            }
+        });
     }
 
     async fn peek_item(&mut self, pk: &str) -> Result<Option<&String>, CopyError> {
