@@ -11,9 +11,10 @@ use super::unused;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
-use actix_web::http::header::HeaderMap;
+use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use troupe_base::clock::{WallMs, wall_now};
+use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
 
 impl Admin {
@@ -32,10 +33,11 @@ impl Admin {
 
 async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Admin>) -> HttpResponse {
     let result = dispatch(&request, payload, &admin).await;
-    let response = match result {
+    let mut response = match result {
         Ok(response) => response,
         Err(error) => error.response(&admin.identity.region, request.path()),
     };
+    response.headers_mut().insert(HeaderName::from_static(TROUPE_HEADER), HeaderValue::from_static("1"));
     log::debug!("admin: {} {} {}", request.method(), request.path(), response.status().as_u16());
     response
 }

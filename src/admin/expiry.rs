@@ -4,6 +4,7 @@ use super::Admin;
 use super::limits::EXPIRING_KEYS_MAX;
 use troupe_base::clock::WallMs;
 use troupe_control::{ControlSnapshot, FreeText};
+use troupe_garage::IMPORT_KEY_NAME;
 use troupe_gateway::metrics::Exposition;
 
 /// An access key or an admin token with an expiration.
@@ -39,7 +40,8 @@ pub(super) fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringK
         let expires_ms = expires_ms.filter(|ms| *ms > now.0)?;
         Some(ExpiringKey { expires_ms, command, id: id.to_string(), name: name.to_string() })
     };
-    let keys = control.keys().into_iter().map(|key| expiring("key", &key.id, &key.name, key.expires_ms));
+    let keys = control.keys().into_iter().filter(|key| !key.name.as_str().starts_with(IMPORT_KEY_NAME));
+    let keys = keys.map(|key| expiring("key", &key.id, &key.name, key.expires_ms));
     let tokens =
         control.admin_tokens().map(|token| expiring("admin-token", &token.id, &token.name, token.expires_ms));
     let mut all: Vec<_> = keys.chain(tokens).flatten().collect();

@@ -9,18 +9,15 @@ pub(super) fn key_id(id: &str) -> Result<KeyId, AdminError> {
     id.parse().map_err(|_| AdminError::NoKeyFound(id.to_owned()))
 }
 
-/// Finds a bucket by global alias, full id, local alias or id prefix.
+/// Finds a bucket by global alias, full id, local alias or id prefix. Tenants of a followed Garage choose local aliases, so one
+/// must not outrank an id.
 pub(super) fn bucket<'s>(snapshot: &'s ControlSnapshot, search: &str) -> Result<&'s Bucket, AdminError> {
     if let Some(bucket) = snapshot.resolve_global(search) {
         return Ok(bucket);
     }
-    let buckets = snapshot.buckets();
+    let mut found = snapshot.buckets();
     let is_called = |bucket: &Bucket| bucket.local_aliases.iter().any(|(_, alias)| alias.as_str() == search);
-    let called: Vec<_> = buckets.iter().copied().filter(|bucket| is_called(bucket)).collect();
-    let found = match called.is_empty() {
-        false => called,
-        true => buckets.into_iter().filter(|bucket| has_id_prefix(&bucket.id.to_string(), search)).collect(),
-    };
+    found.retain(|bucket| is_called(bucket) || has_id_prefix(&bucket.id.to_string(), search));
     match found[..] {
         [] => Err(AdminError::NoBucketFound(search.to_owned())),
         [bucket] => Ok(bucket),

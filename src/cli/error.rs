@@ -225,6 +225,17 @@ pub(super) enum ImportError {
     NotBegun,
     #[error("a part of what Garage has cannot be imported: follow the advice above, and repeat the import")]
     Refused,
+    #[error(
+        "everything is verified except for what is refused above: switch to Troupe if you can do without that"
+    )]
+    Skipped,
+    #[error("this Garage has no bucket, so nothing was imported: check --garage-admin")]
+    NoBuckets,
+    #[error(
+        "nothing was imported, because it would delete items in Troupe that Garage has deleted since the switch ({0}). If \
+         applications deleted them, give --delete. If you have cleaned up Garage, give --no-items"
+    )]
+    LateDeletions(u64),
     #[error("items that need your decision: {0}. Follow the advice above; --dry-run lists all of them")]
     Differs(u64),
     #[error(

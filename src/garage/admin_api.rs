@@ -91,6 +91,12 @@ impl GarageAdmin {
         }
     }
 
+    /// Whether Garage answers that there is no bucket of this id.
+    pub async fn has_deleted(&self, bucket: &str) -> bool {
+        let answer = self.get::<BucketInfo>("GetBucketInfo", &[("id", bucket)]).await;
+        matches!(answer, Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket")
+    }
+
     /// `None` if the answer lacks the field, as before Garage 2.3, or if the bucket was deleted meanwhile.
     pub(crate) async fn cors_rules(&self, bucket: &str) -> Result<Option<Vec<CorsRule>>, GarageError> {
         const CALL: &str = "GetBucketInfo";

@@ -7,6 +7,9 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 use std::error::Error;
 
+/// A header of all answers of Troupe's admin API, which would otherwise pass for Garage's.
+pub const TROUPE_HEADER: &str = "x-troupe-admin";
+
 pub(crate) struct Endpoint {
     base: Url,
     client: Client,
@@ -63,10 +66,15 @@ impl Endpoint {
             None => self.client.get(url),
         };
         let mut response = request.headers(headers).send().await.map_err(unreachable)?;
+        if response.headers().contains_key(TROUPE_HEADER) {
+            return Err(GarageError::Setting(
+                "an address that should be Garage's is the admin port of a Troupe: correct it",
+            ));
+        }
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
             if body.len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(GarageError::Malformed(call));
+                return Err(GarageError::TooLong(call));
             }
             body.extend_from_slice(&chunk);
         }

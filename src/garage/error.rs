@@ -9,9 +9,11 @@ pub enum GarageError {
     #[error("Garage answered {call} with status {status} {code:?}: {}", advice(call, *.status))]
     Refused { call: &'static str, status: u16, code: String },
     #[error(
-        "Garage's answer to {0} is incomplete, too long or of another API: check the port, and that Garage is 2.0 or newer"
+        "Garage's answer to {0} is incomplete or of another API: check the port, and that Garage is 2.0 or newer"
     )]
     Malformed(&'static str),
+    #[error("Garage's answer to {0} is too long")]
+    TooLong(&'static str),
     #[error("{0}")]
     Troupe(String),
     #[error(transparent)]

@@ -30,9 +30,10 @@ mod tests;
 
 pub use admin_api::GarageAdmin;
 pub use cors::GarageS3;
+pub use endpoint::TROUPE_HEADER;
 pub use error::GarageError;
 pub use follower::GarageFollower;
 pub use report::SyncReport;
 pub use service::{AUDIT_MODULE, FollowerStatus, GarageService, SYNC_CALL, TroupeAccess};
-pub use settings::SettingsImport;
+pub use settings::{IMPORT_KEY_NAME, SettingsImport};
 pub use state::{GarageBucket, GarageKey, GarageState};

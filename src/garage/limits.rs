@@ -29,6 +29,9 @@ pub(crate) const NEW_KEYS_AHEAD_MAX: usize = 16;
 /// Bytes of an answer of Garage, and of a request to a node: about 100,000 keys. A longer one is an error.
 pub const BODY_BYTES_MAX: usize = 32 << 20;
 
+/// Bytes of one bucket's CORS rules, as in S3. Garage takes more, which are refused for that bucket alone.
+pub(crate) const CORS_BYTES_MAX: usize = 64 << 10;
+
 /// Changes in one decree, which keeps it under a megabyte.
 pub(crate) const DECREE_CHANGES_MAX: usize = 1000;
 

@@ -198,7 +198,9 @@ impl Planner<'_> {
                 match text.parse::<Alias>() {
                     Ok(alias) => _ = wanted.insert((key, alias), id),
                     Err(error) => {
-                        self.plan.refusals.push(format!("the name {text:?}: {error}. Replace it in Garage"));
+                        self.plan.refusals.push(format!(
+                            "the name {text:?} of the bucket {id}: {error}. Replace it in Garage"
+                        ));
                     }
                 }
             }

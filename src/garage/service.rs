@@ -76,7 +76,8 @@ impl GarageService {
     /// `None` if no follower uses this node.
     pub fn follower(&self) -> Option<FollowerStatus> {
         let (arrived, status) = self.follower.get()?;
-        Some(FollowerStatus { age: status.age.saturating_add(arrived.elapsed()), ..status })
+        let problem = status.problem.map(|problem| problem.replace(char::is_control, " "));
+        Some(FollowerStatus { age: status.age.saturating_add(arrived.elapsed()), problem })
     }
 
     /// Answers a request. The caller's `token` is checked again with each decree.

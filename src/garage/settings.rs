@@ -3,7 +3,7 @@
 use crate::admin_api::GarageAdmin;
 use crate::cors::GarageS3;
 use crate::error::GarageError;
-use crate::limits::{CALLS_MAX, IMPORT_PASSES_MAX};
+use crate::limits::{CALLS_MAX, CORS_BYTES_MAX, IMPORT_PASSES_MAX};
 use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
 use crate::state::GarageState;
@@ -11,6 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use troupe_base::clock::wall_now;
 use troupe_control::{CorsRule, KeyId};
+
+/// How the name of the key begins that an import creates for itself. That key is meant to expire.
+pub const IMPORT_KEY_NAME: &str = "troupe garage import from";
 
 /// Imports keys, buckets, aliases, grants and CORS rules. Unlike a follower, it fails if any call fails.
 pub struct SettingsImport<'a> {
@@ -25,29 +28,35 @@ pub struct SettingsImport<'a> {
 impl SettingsImport<'_> {
     /// Reads Garage, and changes nothing.
     pub async fn plan(&self) -> Result<(GarageState, SyncReport), GarageError> {
-        let state = self.read().await?;
-        let mut report: SyncReport = Request::Plan(state.clone()).send(self.troupe).await?;
-        report.notes.extend(self.unread_rules(&state));
+        let (state, refusals) = self.read().await?;
+        let report = self.compare(&state, refusals).await?;
         Ok((state, report))
     }
 
-    /// Reads Garage and applies the difference, until a new reading shows none.
+    /// Reads Garage and applies the difference, until Troupe agrees with that reading.
     pub async fn apply(&self) -> Result<(GarageState, SyncReport), GarageError> {
         let mut changes = Vec::new();
         for _ in 0..IMPORT_PASSES_MAX {
-            let state = self.read().await?;
+            let (state, refusals) = self.read().await?;
             let applied: Option<SyncReport> = Request::Apply(state.clone()).send(self.troupe).await?;
-            let Some(mut report) = applied else { continue };
-            if report.changes.is_empty() {
-                report.notes.extend(self.unread_rules(&state));
-                return Ok((state, SyncReport { changes, ..report }));
+            changes.extend(applied.into_iter().flat_map(|applied| applied.changes));
+            let rest = self.compare(&state, refusals).await?;
+            if rest.changes.is_empty() {
+                return Ok((state, SyncReport { changes, ..rest }));
             }
-            changes.append(&mut report.changes);
         }
         Err(GarageError::Overtaken)
     }
 
-    async fn read(&self) -> Result<GarageState, GarageError> {
+    async fn compare(&self, state: &GarageState, refusals: Vec<String>) -> Result<SyncReport, GarageError> {
+        let mut report: SyncReport = Request::Plan(state.clone()).send(self.troupe).await?;
+        report.notes.extend(self.unread_rules(state));
+        report.refusals.extend(refusals);
+        Ok(report)
+    }
+
+    /// Also returns what it refuses. No bucket's owner can make it fail for the others.
+    async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
         let Baseline { revision, mut keys, .. } = Request::Baseline.send(self.troupe).await?;
         keys.extend(self.garage.keys().await?.into_keys());
         let keys =
@@ -57,10 +66,20 @@ impl SettingsImport<'_> {
         let state = GarageState { revision, keys, ..GarageState::default() };
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
-            self.cors_rules(id, owners.get(id.as_str())).await.map(|rules| bucket.cors_rules = rules)
+            let is_small = |rules: &Option<_>| serde_json::to_vec(rules).is_ok_and(|json| json.len() <= CORS_BYTES_MAX);
+            match self.cors_rules(id, owners.get(id.as_str())).await {
+                Ok(rules) if is_small(&rules) => bucket.cors_rules = rules,
+                Ok(_) | Err(GarageError::TooLong(_)) => {
+                    let name = bucket.aliases.first().unwrap_or(id);
+                    return Ok(Some(format!("bucket {name:?}: its CORS rules exceed {CORS_BYTES_MAX} bytes: shorten them in Garage")));
+                }
+                Err(_) if self.garage.has_deleted(id).await => {}
+                Err(error) => return Err(error),
+            }
+            Ok(None)
         });
-        reads.buffer_unordered(CALLS_MAX).try_collect::<()>().await?;
-        Ok(GarageState { buckets, ..state })
+        let refusals: Vec<_> = reads.buffer_unordered(CALLS_MAX).try_collect().await?;
+        Ok((GarageState { buckets, ..state }, refusals.into_iter().flatten().collect()))
     }
 
     async fn cors_rules(

@@ -81,7 +81,8 @@ impl Copier<'_> {
         for _ in 0..WALKS_MAX {
             let triples = SideBySide::new(self.source, Some(target), &state, self.prefix)?;
             let walk = Walk::new(self, &state, Some(target), progress).run(triples).await?;
-            report = Report { copied: report.copied + walk.rest, ..walk };
+            report =
+                Report { copied: report.copied + walk.rest, deleted: report.deleted + walk.deleted, ..walk };
             if report.rest == 0 {
                 break;
             }

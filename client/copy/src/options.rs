@@ -5,7 +5,7 @@ use std::path::PathBuf;
 /// What a copy may do beyond the safe default.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Options {
-    /// Also delete copied items of which the source has no tombstone any more
+    /// Also delete copied items of which the source has no tombstone any more; an import after the switch needs it for every deletion
     #[arg(long)]
     pub delete: bool,
     /// Write items that the target lacks, even if it may have deleted them

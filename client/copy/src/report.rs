@@ -26,11 +26,13 @@ pub struct Finding {
     pub(crate) reason: Option<String>,
 }
 
-/// The result of a copy or of a plan. Except for `copied`, it describes the last walk.
+/// The result of a copy or of a plan. Except for `copied` and `deleted`, it describes the last walk.
 #[derive(Debug, Default)]
 pub struct Report {
     /// Items that were written, or in a plan would be.
     pub copied: u64,
+    /// Those of them that deleted an item of the target.
+    pub deleted: u64,
     /// Items that the last walk still had to write. Unless it is 0, the source still changes.
     pub rest: u64,
     /// Items that were equal already.
@@ -67,7 +69,7 @@ impl Report {
 impl Difference {
     fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Newer => ("written only at the target", "kept; --overwrite --delete would undo that"),
+            Self::Newer => ("written only at the target", "kept"),
             Self::Conflict => (
                 "written on both sides",
                 "kept; write the right value to both, or let the source win everywhere with --overwrite",
@@ -81,7 +83,7 @@ impl Difference {
                 ("refused by the source", "such a partition is copied only up to the error")
             }
             Self::Refused(Side::Target) => {
-                ("refused by the target", "change its settings, or change or delete such items at the source")
+                ("refused by the target", "change the named setting, or the item at the source")
             }
         }
     }

@@ -81,9 +81,17 @@ impl<'a> Walk<'a> {
                 self.report.equal += u64::from(source.is_present() || target.is_present());
                 record = Record::equal(source, target);
             }
-            Decision::Keep(difference) => self.found(finding(&triple.key, difference, None)),
+            Decision::Keep(difference) => {
+                let is_unrecorded = difference == Difference::Conflict && record == Record::default();
+                let reason =
+                    is_unrecorded.then(|| "no earlier copy between these bucket names has it".into());
+                self.found(finding(&triple.key, difference, reason));
+            }
             Decision::Write => match self.stage(&triple, target) {
-                Ok(()) => return self.batch.rows.push((triple.key, record.intend(source, target, now_s))),
+                Ok(()) => {
+                    self.report.deleted += u64::from(target.is_live() && !source.is_live());
+                    return self.batch.rows.push((triple.key, record.intend(source, target, now_s)));
+                }
                 // Deleting a refused item at the source settles it.
                 Err(_) if !source.is_live() && !target.is_live() => self.report.equal += 1,
                 Err(reason) => {

@@ -24,6 +24,9 @@ pub(in crate::cli) struct ImportArgs {
     garage_s3: Option<String>,
     #[command(flatten)]
     items: ItemsArgs,
+    /// Import only keys, buckets, aliases, grants and CORS rules
+    #[arg(long)]
+    no_items: bool,
     /// Print the plan, and import nothing
     #[arg(long)]
     dry_run: bool,
@@ -32,6 +35,7 @@ pub(in crate::cli) struct ImportArgs {
     yes: bool,
 }
 
+const ONLY_PLANNED: &str = "This was the plan. Nothing was imported.";
 const SWITCH: &str = "Verified: Troupe has every write of Garage. Switch the applications to Troupe now.\n\
     If one could still write to Garage during this import, import once more after the switch.";
 
@@ -51,19 +55,25 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
     let garage = args.garage.connect()?;
     let s3 = args.garage_s3.as_ref().map(|url| GarageS3::new(url, &args.items.garage_region)).transpose()?;
     let settings = SettingsImport { garage: &garage, s3: s3.as_ref(), troupe: client };
-    let items = ItemsImport::connect(&args.items, client, key).await?;
-
     let (state, changes) = settings.plan().await?;
+    if state.buckets.is_empty() {
+        return Err(ImportError::NoBuckets.into());
+    }
+    if args.no_items {
+        return import_settings(&settings, changes, args).await;
+    }
+    let items = ItemsImport::connect(&args.items, &garage, client, key).await?;
     let is_indexed = await_index(&garage).await?;
     let plan =
         items.run(&state, &changes.buckets, if args.dry_run { Pass::DryRun } else { Pass::Plan }).await?;
+    if let deletions @ 1.. = items.late_deletions(&plan)
+        && !args.items.options.delete
+    {
+        return Ok(report(&changes, &plan, Some(ImportError::LateDeletions(deletions)), ""));
+    }
     if args.dry_run {
-        return Ok(report(
-            &changes,
-            &plan,
-            obstacle(&changes, &plan),
-            "This was the plan. Nothing was imported.",
-        ));
+        let failure = has_refusals(&changes, &plan).then_some(ImportError::Refused).or(undecided(&plan));
+        return Ok(report(&changes, &plan, failure, ONLY_PLANNED));
     }
     if !args.items.options.skip_errors && has_refusals(&changes, &plan) {
         return Ok(report(&changes, &plan, Some(ImportError::NotBegun), ""));
@@ -78,10 +88,32 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
     let copied = items.run(&state, &changes.buckets, Pass::Copy).await?;
     key.delete_abandoned().await?;
     let written_meanwhile = copied.total().saturating_sub(plan.total()).max(copied.rest());
-    let failure = obstacle(&changes, &copied)
+    let failure = undecided(&copied)
         .or((written_meanwhile > 0).then_some(ImportError::StillWritten(written_meanwhile)))
         .or((!is_indexed).then_some(ImportError::IndexLags));
+    // Writes in Troupe show that applications have switched already.
+    if failure.is_none() || copied.count(|kind| matches!(kind, Difference::Newer | Difference::Conflict)) > 0
+    {
+        items.mark_switch(&copied)?;
+    }
+    let failure = failure.or(has_refusals(&changes, &copied).then_some(ImportError::Skipped));
     Ok(report(&changes, &copied, failure, SWITCH))
+}
+
+async fn import_settings(
+    settings: &SettingsImport<'_>,
+    mut changes: SyncReport,
+    args: &ImportArgs,
+) -> Result<Report, CliError> {
+    let is_applied = !args.dry_run && (changes.refusals.is_empty() || args.items.options.skip_errors);
+    if is_applied && !changes.changes.is_empty() {
+        eprintln!("The plan:\n{changes}\n");
+        confirm(args.yes, "Import this?")?;
+        changes = settings.apply().await?.1;
+    }
+    let text = if is_applied { changes.to_string() } else { format!("{changes}\n{ONLY_PLANNED}") };
+    Ok(Report::new(&changes, text)
+        .failing((!changes.refusals.is_empty()).then(|| ImportError::Refused.into())))
 }
 
 /// Waits for a moment at which Garage's index lists every partition. Returns whether one came.
@@ -101,12 +133,10 @@ fn has_refusals(settings: &SyncReport, items: &ItemsReport) -> bool {
         || items.count(|kind| matches!(kind, Difference::Refused(_))) > 0
 }
 
-/// What another import would not solve. Troupe's own writes are no obstacle: they are expected after the switch.
-fn obstacle(settings: &SyncReport, items: &ItemsReport) -> Option<ImportError> {
-    if has_refusals(settings, items) {
-        return Some(ImportError::Refused);
-    }
-    Some(items.count(|kind| kind != Difference::Newer)).filter(|count| *count > 0).map(ImportError::Differs)
+/// The items that need the operator. Troupe's own writes do not: they are expected after the switch.
+fn undecided(items: &ItemsReport) -> Option<ImportError> {
+    let count = items.count(|kind| !matches!(kind, Difference::Newer | Difference::Refused(_)));
+    (count > 0).then_some(ImportError::Differs(count))
 }
 
 fn report(settings: &SyncReport, items: &ItemsReport, failure: Option<ImportError>, success: &str) -> Report {

@@ -7,14 +7,18 @@ use crate::cli::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_PROGRES
 use crate::cli::table::table;
 use clap::Args;
 use k2v_client::{Bucket, Error, ItemLimits, K2vClient, KeyRange};
-use k2v_copy::{Copier, Difference, Location, Options, Progress, retry_policy};
+use k2v_copy::{Copier, CopyError, Difference, Location, Options, Progress, retry_policy};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::path::PathBuf;
 use tokio::time::Instant;
 use troupe_admin::model::ListBucketsResponseItem;
 use troupe_base::clock::wall_now;
-use troupe_garage::GarageState;
+use troupe_garage::{GarageAdmin, GarageState};
+
+/// A file beside the records of a bucket: an import has said that applications may switch.
+const SWITCHED: &str = "switched";
 
 #[derive(Debug, Args)]
 pub(super) struct ItemsArgs {
@@ -42,6 +46,7 @@ pub(super) enum Pass {
 
 pub(super) struct ItemsImport<'a> {
     args: &'a ItemsArgs,
+    garage: &'a GarageAdmin,
     key: &'a TemporaryKey<'a>,
     limits: ItemLimits,
     /// The ids of the buckets that Troupe had before this import.
@@ -60,6 +65,7 @@ impl<'a> ItemsImport<'a> {
     /// Checks that each address leads to the right kind of server. If they were swapped, Garage would be the target.
     pub(super) async fn connect(
         args: &'a ItemsArgs,
+        garage: &'a GarageAdmin,
         troupe: &Client,
         key: &'a TemporaryKey<'a>,
     ) -> Result<Self, CliError> {
@@ -72,6 +78,7 @@ impl<'a> ItemsImport<'a> {
         let buckets: Vec<ListBucketsResponseItem> = troupe.get("ListBuckets", &[]).await?;
         Ok(ItemsImport {
             args,
+            garage,
             key,
             limits,
             existing: buckets.into_iter().map(|bucket| bucket.id).collect(),
@@ -89,17 +96,40 @@ impl<'a> ItemsImport<'a> {
         for (id, bucket) in garage.buckets.iter().filter(|(id, _)| ids.contains(*id)) {
             let name = self.name(id, &bucket.aliases);
             let Some(reader) = reader(garage, id) else {
-                report.unreadable.push(name.clone());
+                report.unreadable.extend((!self.garage.has_deleted(id).await).then(|| name.clone()));
                 continue;
             };
             let source = self.open(&self.args.garage_k2v, reader, id).map_err(ImportError::GarageK2v)?;
-            source.read_index(&KeyRange::all().limit(1)).await.map_err(ImportError::GarageK2v)?;
-            report.buckets.insert(name.clone(), self.copy(&source, name, pass).await?);
+            match self.copy(&source, name, pass).await {
+                Err(_) if self.garage.has_deleted(id).await => {
+                    eprintln!("{name}: Garage has deleted it meanwhile")
+                }
+                copied => _ = report.buckets.insert(name.clone(), copied?),
+            }
         }
         Ok(report)
     }
 
+    /// Records that the applications may switch.
+    pub(super) fn mark_switch(&self, copied: &ItemsReport) -> Result<(), ImportError> {
+        for (name, folder) in copied.buckets.keys().filter_map(|name| Some((name, self.folder(name)?))) {
+            let marked = std::fs::File::create(folder.join(SWITCHED)).and_then(|file| file.sync_all());
+            marked.map_err(|error| {
+                ImportError::Copy(name.clone(), Box::new(CopyError::State(folder, error)))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The planned deletions that Garage has had since the switch. They may be an operator's clean-up of Garage.
+    pub(super) fn late_deletions(&self, plan: &ItemsReport) -> u64 {
+        let has_switched =
+            |name: &str| self.folder(name).is_some_and(|folder| folder.join(SWITCHED).exists());
+        plan.buckets.iter().filter(|(name, _)| has_switched(name)).map(|(_, bucket)| bucket.deleted).sum()
+    }
+
     async fn copy(&self, source: &Bucket, name: &str, pass: Pass) -> Result<k2v_copy::Report, CliError> {
+        source.read_index(&KeyRange::all().limit(1)).await.map_err(ImportError::GarageK2v)?;
         let (id, (from, to)) = (source.name(), self.locations(name));
         // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe say.
         let is_new = !self.existing.contains(id);
@@ -123,7 +153,8 @@ impl<'a> ItemsImport<'a> {
             }
             Progress::Compared(items) if shown.elapsed() >= IMPORT_PROGRESS_INTERVAL => {
                 shown = Instant::now();
-                eprintln!("{name}: {items} items compared");
+                let purpose = if pass == Pass::Copy { "in this round of the copy" } else { "for the plan" };
+                eprintln!("{name}: {items} items compared {purpose}");
             }
             Progress::Found(_) | Progress::Compared(_) => {}
         };
@@ -137,11 +168,14 @@ impl<'a> ItemsImport<'a> {
 
     /// The name under which a bucket has records already, or else its first. `k2v-cli copy` finds them by that name.
     fn name<'n>(&self, id: &'n String, aliases: &'n [String]) -> &'n String {
-        let recorded = aliases.iter().chain([id]).find(|name| {
-            let (from, to) = self.locations(name);
-            from.folder(to, &self.args.options).is_some_and(|folder| folder.exists())
-        });
+        let recorded =
+            aliases.iter().chain([id]).find(|name| self.folder(name).is_some_and(|folder| folder.exists()));
         recorded.or(aliases.first()).unwrap_or(id)
+    }
+
+    fn folder(&self, name: &str) -> Option<PathBuf> {
+        let (from, to) = self.locations(name);
+        from.folder(to, &self.args.options)
     }
 
     fn locations(&self, name: &str) -> (Location, Location) {
@@ -199,7 +233,7 @@ impl ItemsReport {
     pub(super) fn to_json(&self) -> Value {
         let buckets = self.buckets.iter().map(|(name, bucket)| {
             let differences: Vec<_> = bucket.advice().collect();
-            (name, json!({ "copied": bucket.copied, "equal": bucket.equal, "rest": bucket.rest, "differences": differences }))
+            (name, json!({ "copied": bucket.copied, "deleted": bucket.deleted, "equal": bucket.equal, "rest": bucket.rest, "differences": differences }))
         });
         json!({ "buckets": buckets.collect::<Value>(), "unreadable": self.unreadable })
     }
@@ -209,10 +243,13 @@ impl fmt::Display for ItemsReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rows = self.buckets.iter().map(|(name, bucket)| {
             let different: u64 = bucket.differences.values().sum();
-            vec![name.clone(), bucket.copied.to_string(), bucket.equal.to_string(), different.to_string()]
+            let counts =
+                [bucket.copied.saturating_sub(bucket.deleted), bucket.deleted, bucket.equal, different];
+            [name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
         });
-        let copied = if self.pass == Pass::Copy { "Copied" } else { "To copy" };
-        let table = table(&["Bucket", copied, "Equal", "Left different"], rows);
+        let (copied, deleted) =
+            if self.pass == Pass::Copy { ("Copied", "Deleted") } else { ("To copy", "To delete") };
+        let table = table(&["Bucket", copied, deleted, "Equal", "Left different"], rows);
         write!(f, "Items, from Garage (the source) to Troupe (the target):\n{table}")?;
         for (name, bucket) in &self.buckets {
             let examples = bucket

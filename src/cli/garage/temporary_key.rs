@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use tokio::sync::OnceCell;
 use troupe_admin::model::{GetKeyInfoResponse, ListKeysResponseItem};
+use troupe_garage::IMPORT_KEY_NAME;
 
 pub(super) struct TemporaryKey<'a> {
     troupe: &'a Client,
@@ -19,11 +20,7 @@ pub(super) struct TemporaryKey<'a> {
 
 impl<'a> TemporaryKey<'a> {
     pub(super) fn new(troupe: &'a Client, garage_url: &str) -> Self {
-        TemporaryKey {
-            troupe,
-            name: format!("troupe garage import from {garage_url:.80}"),
-            key: OnceCell::new(),
-        }
+        TemporaryKey { troupe, name: format!("{IMPORT_KEY_NAME} {garage_url:.80}"), key: OnceCell::new() }
     }
 
     /// Returns the id and the secret.

@@ -97,7 +97,7 @@ fn every_write_during_the_move_arrives_and_none_after_the_switch_is_undone() {
     assert!(new.read("emptied", "a").holds(&[Some("a")]));
     replace(&old, "emptied", "a", None);
     old.fill("last", &["a"]);
-    moving.import("--yes", 0, &[SWITCH]);
+    moving.import(if during.is_success() { "--yes --delete" } else { "--yes" }, 0, &[SWITCH]);
     for pk in ["p", "w0", "w1", "emptied", "last"] {
         moving.check_equal(pk);
     }
@@ -114,6 +114,34 @@ fn every_write_during_the_move_arrives_and_none_after_the_switch_is_undone() {
     {
         assert!(new.read("p", sk).holds(&[value]), "{sk}");
     }
+}
+
+#[test]
+fn cleaning_up_garage_after_the_switch_deletes_nothing_in_troupe_unless_that_is_asked_for() {
+    let Some(moving) = Move::start() else { return };
+    let [old, new] = moving.clients();
+    old.fill("p", &["a"]);
+    moving.import("--yes", 0, &[SWITCH]);
+    replace(&old, "p", "a", None);
+    moving.garage.run("bucket alias mail post");
+    moving.import("--yes --skip-errors", 1, &["To delete", "since the switch (1)"]);
+    moving.import("--yes --no-items", 0, &["`post`"]);
+    assert!(new.in_bucket("post").read("p", "a").holds(&[Some("a")]));
+    moving.import("--yes --delete", 0, &[SWITCH]);
+    assert!(new.read("p", "a").holds(&[None]));
+}
+
+#[test]
+fn small_partitions_arrive_beside_large_ones_and_behind_many_tombstones() {
+    let Some(moving) = Move::start() else { return };
+    let [old, new] = moving.clients();
+    let small = (0..250).map(|n| json!({ "pk": format!("p{n:03}"), "sk": "z", "v": "" }));
+    let large = (0..150).map(|n| json!({ "pk": "p120", "sk": n.to_string(), "v": "" }));
+    let deleted = (0..150).map(|n| json!({ "pk": "p010", "sk": n.to_string(), "v": null }));
+    old.insert_batch(&small.chain(large).chain(deleted).collect()).expect(204);
+    moving.import("--yes", 0, &[SWITCH]);
+    assert!((0..250).all(|n| new.read(&format!("p{n:03}"), "z").holds(&[Some("")])));
+    moving.check_equal("p120");
 }
 
 #[test]
@@ -159,7 +187,7 @@ fn the_plan_names_every_refusal_and_its_settings_admit_the_items() {
         moving.import(options, 1, &refusals);
         new.get("p", "z").expect(403);
     }
-    moving.import("--yes --skip-errors", 1, &refusals);
+    moving.import("--yes --skip-errors", 1, &[&refusals[..], &["everything is verified except"]].concat());
     assert_eq!(new.list(&json!({ "partitionKey": "p" })).len(), 1);
 
     moving.garage.allow(&locked, &moving.key, &[READ]);

@@ -4,7 +4,7 @@ use super::lies::FakeGarage;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use troupe_garage::{GarageAdmin, GarageError, SYNC_CALL, SettingsImport, TroupeAccess};
-use troupe_harness::{BUCKET, Cluster, Connection, Garage, Ran, Request, Signing, run};
+use troupe_harness::{BUCKET, Cluster, Connection, Garage, Node, Ran, Request, Signing, run};
 
 fn import(garage: &Garage, cluster: &Cluster, flags: &str) -> Ran {
     run(garage.import(&cluster.members[0].cli, cluster.client(0).addr, flags))
@@ -82,6 +82,34 @@ impl TroupeAccess for FirstNode<'_> {
         let request = Request::new("POST", &format!("/troupe/v1/{SYNC_CALL}"), "").with_body(request);
         Box::pin(async { Ok(self.0.admin(0).try_call(request).unwrap().expect(200).body) })
     }
+}
+
+#[tokio::test]
+async fn the_admin_port_of_a_troupe_is_not_taken_for_that_of_a_garage() {
+    let (cluster, other) = (Cluster::start(1), Node::dev());
+    let garage = GarageAdmin::new(&format!("http://{}", other.admin_addr()), "token").unwrap();
+    let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(&cluster) };
+    assert!(import.apply().await.is_err_and(|error| error.to_string().contains("admin port of a Troupe")));
+}
+
+#[tokio::test]
+async fn huge_cors_rules_are_refused_for_their_bucket_alone() {
+    let (cluster, bucket) = (Cluster::start(1), "a".repeat(64));
+    let fake = FakeGarage::start(&bucket, 0..1);
+    fake.answer(&bucket, 200, json!({ "corsRules": [{ "AllowedOrigin": ["a".repeat(100_000)] }] }));
+    let garage = GarageAdmin::new(&format!("http://{}", fake.addr), "token").unwrap();
+    let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(&cluster) };
+    assert!(import.apply().await.unwrap().1.refusals[0].contains(r#""mail": its CORS rules exceed"#));
+    assert_eq!(bucket_info(&cluster, &bucket)["globalAliases"], json!(["mail"]));
+}
+
+#[test]
+fn a_local_alias_does_not_capture_the_id_of_another_bucket() {
+    let cluster = Cluster::start(1);
+    let prefix = &cluster.admin(0).bucket_id(BUCKET)[..16];
+    cluster.command(0, &["bucket", "create", "other"]);
+    cluster.command(0, &["bucket", "alias", "--local", &cluster.credentials.key_id, "other", prefix]);
+    assert!(!cluster.try_command(0, &["bucket", "info", prefix]).is_success());
 }
 
 #[tokio::test]

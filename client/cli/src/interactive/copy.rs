@@ -168,6 +168,11 @@ impl Copy {
             let compared = count(report.compared(), "item");
             session.out.line(&format!("{copied} copied; {compared} compared, {equal} the same"))?;
         }
+        if report.deleted > 0 {
+            session
+                .terminal
+                .remark(&format!("That includes {} at the target.", count(report.deleted, "deletion")));
+        }
         report.advice().try_for_each(|line| session.out.line(&line))
     }
 
