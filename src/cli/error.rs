@@ -236,6 +236,11 @@ pub(super) enum ImportError {
          applications deleted them, give --delete. If you have cleaned up Garage, give --no-items"
     )]
     LateDeletions(u64),
+    #[error(
+        "nothing was imported, because it would give keys access that you may have revoked in Troupe since the switch. \
+         Revoke it in Garage too, or accept the changes above with an import with --no-items. Then repeat this one"
+    )]
+    LateGrants,
     #[error("items that need your decision: {0}. Follow the advice above; --dry-run lists all of them")]
     Differs(u64),
     #[error(

@@ -20,6 +20,11 @@ pub enum GarageError {
     Control(#[from] troupe_control::ControlError),
     #[error("the command and the node do not understand each other: use the same version of both")]
     Protocol,
+    #[error(
+        "this Garage has none of the keys and buckets that were imported earlier, and the import would revoke them: check \
+         the address. A cluster imports one Garage; `k2v-cli copy` brings the buckets of another"
+    )]
+    OtherGarage,
     #[error("keys or buckets kept changing while they were read: try again")]
     Overtaken,
 }

@@ -10,9 +10,12 @@ use troupe_control::{ControlSnapshot, ImportChange, Imported, Permissions};
 
 /// What an import of keys and buckets will do, or has done.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct SyncReport {
     /// The changes, in their order.
     pub changes: Vec<String>,
+    /// Whether a key that Troupe has gains time, or a permission on a bucket that Troupe has.
+    pub widens_access: bool,
     /// What cannot be imported, and what to do about it.
     pub refusals: Vec<String>,
     /// What else the operator should know.
@@ -28,6 +31,16 @@ impl SyncReport {
         });
         SyncReport {
             changes: plan.decrees().flatten().map(|change| describe(change, garage)).collect(),
+            widens_access: plan.others.iter().any(|change| match change {
+                ImportChange::Allow(key, id, _) => {
+                    troupe.key_by_id(*key).is_some() && troupe.bucket(*id).is_some()
+                }
+                ImportChange::Key { id, expires_ms, .. } => troupe
+                    .key_by_id(*id)
+                    .and_then(|key| key.expires_ms)
+                    .is_some_and(|held| held < expires_ms.unwrap_or(u64::MAX)),
+                _ => false,
+            }),
             refusals: plan.refusals.clone(),
             notes: unlisted
                 .map(|bucket| {

@@ -57,12 +57,18 @@ impl SettingsImport<'_> {
 
     /// Also returns what it refuses. No bucket's owner can make it fail for the others.
     async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
-        let Baseline { revision, mut keys, .. } = Request::Baseline.send(self.troupe).await?;
-        keys.extend(self.garage.keys().await?.into_keys());
+        let Baseline { revision, mut keys, buckets: imported, .. } =
+            Request::Baseline.send(self.troupe).await?;
+        let listed = self.garage.keys().await?;
+        let shares_keys = listed.keys().any(|id| keys.contains(id));
+        keys.extend(listed.into_keys());
         let keys =
             stream::iter(keys).map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
         let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
         let mut buckets = self.garage.buckets().await?;
+        if !shares_keys && !imported.is_empty() && !buckets.keys().any(|id| imported.contains(id)) {
+            return Err(GarageError::OtherGarage);
+        }
         let state = GarageState { revision, keys, ..GarageState::default() };
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {

@@ -50,6 +50,8 @@ pub struct Copier<'a> {
     pub limits: Option<ItemLimits>,
     /// Only partitions whose key begins with this are copied.
     pub prefix: &'a str,
+    /// Whether the target was made for this source. Its gaps may then be deletes even if the two share no key.
+    pub is_dedicated: bool,
     /// What the user allows.
     pub options: &'a Options,
     /// When the command began. The copy is to include all writes before that.
@@ -117,7 +119,7 @@ impl Copier<'_> {
             return Ok(());
         }
         let mut triples = SideBySide::new(self.source, Some(target), state, self.prefix)?;
-        let (mut shares_keys, mut absent) = (false, 0);
+        let (mut shares_keys, mut has_records, mut absent) = (false, false, 0);
         while let Some(triple) = triples.next().await.transpose() {
             let (source, target, record) = match triple {
                 Err(CopyError::Refused(_)) => continue,
@@ -127,9 +129,10 @@ impl Copier<'_> {
                 return Ok(());
             }
             shares_keys |= source.is_present() && target.is_present() && record == Record::default();
+            has_records |= record != Record::default();
             absent += u64::from(source.is_live() && !target.is_present());
         }
-        if shares_keys && absent > 0 {
+        if (shares_keys || self.is_dedicated && !has_records) && absent > 0 {
             return Err(CopyError::Unrecorded { absent, folder: state.folder().into() });
         }
         Ok(())

@@ -23,6 +23,8 @@ pub enum Difference {
     GoneFromTarget,
     /// The same at the source.
     GoneFromSource,
+    /// This side has a version that it had replaced already. It was restored from an older state.
+    SetBack(Side),
     /// A server does not read or write it.
     Refused(Side),
 }
@@ -57,6 +59,8 @@ pub(crate) struct Observation {
 pub(crate) struct Record {
     base: Option<Base>,
     intent: Option<Intent>,
+    /// The versions of the common state before `base`.
+    replaced: [Option<Digest>; 2],
 }
 
 /// The last state that both buckets had.
@@ -95,6 +99,15 @@ pub(crate) fn decide(
         let is_allowed = options.add_missing || options.overwrite;
         return write_if(is_allowed || !record.may_be_collected(now_s), Difference::GoneFromTarget);
     }
+    for (side, seen) in [(Side::Source, source), (Side::Target, target)] {
+        if !options.overwrite
+            && seen.is_present()
+            && record.replaced.contains(&seen.version)
+            && !record.is_base(seen)
+        {
+            return Decision::Keep(Difference::SetBack(side));
+        }
+    }
     if options.overwrite || record.is_base(target) {
         return write_if(source.is_present() || options.delete, Difference::GoneFromSource);
     }
@@ -104,9 +117,9 @@ pub(crate) fn decide(
 
 impl Record {
     /// The record of two equal items. It is empty, and so removed, once both have collected their tombstones.
-    pub(crate) fn equal(source: Observation, target: Observation) -> Self {
+    pub(crate) fn equal(self, source: Observation, target: Observation) -> Self {
         let base = Base { content: source.content, versions: [source.version, target.version] };
-        Self { base: (source.is_present() || target.is_present()).then_some(base), intent: None }
+        if source.is_present() || target.is_present() { self.with_base(base) } else { Self::default() }
     }
 
     /// The record before a write is sent.
@@ -122,7 +135,7 @@ impl Record {
             Some(intent)
                 if seen.is_present() && (intent.bucket, intent.content) == (seen.bucket, seen.content) =>
             {
-                intent.applied(seen.version)
+                self.with_base(intent.applied(seen.version))
             }
             Some(_) | None => self,
         }
@@ -131,7 +144,7 @@ impl Record {
     /// The record after the write was acknowledged and read back. A client may have changed the item in between.
     pub(crate) fn acknowledge(self, read_back: Observation) -> Self {
         let record = self.observe(read_back);
-        record.intent.map_or(record, |intent| intent.applied(None))
+        record.intent.map_or(record, |intent| record.with_base(intent.applied(None)))
     }
 
     /// The record after the write was refused.
@@ -144,6 +157,12 @@ impl Record {
         seen.is_present() && self.base.is_some_and(|base| base.versions.contains(&seen.version))
     }
 
+    fn with_base(self, base: Base) -> Self {
+        let replaced =
+            self.base.filter(|old| old.content != base.content).map_or(self.replaced, |old| old.versions);
+        Self { base: Some(base), intent: None, replaced }
+    }
+
     /// Whether an absent item may have held a value, whose tombstone was collected since.
     fn may_be_collected(self, now_s: u64) -> bool {
         self.base.is_some_and(|base| base.content.is_some())
@@ -152,11 +171,8 @@ impl Record {
 }
 
 impl Intent {
-    fn applied(self, version: Option<Digest>) -> Record {
-        Record {
-            base: Some(Base { content: self.content, versions: [self.source_version, version] }),
-            intent: None,
-        }
+    fn applied(self, version: Option<Digest>) -> Base {
+        Base { content: self.content, versions: [self.source_version, version] }
     }
 }
 

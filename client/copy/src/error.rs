@@ -25,7 +25,7 @@ pub enum CopyError {
     Refused(Finding),
     /// The target looks like a copy, but the records know nothing of it.
     #[error(
-        "the target has some of the source's items and lacks {absent}, and {} has no record of a copy between them. \
+        "the target has items, but lacks {absent} of the source's, and {} has no record of a copy between them. \
          The target may have deleted those items, so no item was written. Give the endpoints, bucket names and --state \
          of the earlier copy, or write the items with --add-missing",
         folder.display()

@@ -79,7 +79,7 @@ impl<'a> Walk<'a> {
         match decide(source, target, record, self.copier.options, now_s) {
             Decision::Equal => {
                 self.report.equal += u64::from(source.is_present() || target.is_present());
-                record = Record::equal(source, target);
+                record = record.equal(source, target);
             }
             Decision::Keep(difference) => {
                 let is_unrecorded = difference == Difference::Conflict && record == Record::default();

@@ -66,10 +66,13 @@ async fn import(client: &Client, key: &TemporaryKey<'_>, args: &ImportArgs) -> R
     let is_indexed = await_index(&garage).await?;
     let plan =
         items.run(&state, &changes.buckets, if args.dry_run { Pass::DryRun } else { Pass::Plan }).await?;
-    if let deletions @ 1.. = items.late_deletions(&plan)
-        && !args.items.options.delete
-    {
-        return Ok(report(&changes, &plan, Some(ImportError::LateDeletions(deletions)), ""));
+    let undone = match items.late_deletions(&plan) {
+        Some(deletions @ 1..) if !args.items.options.delete => Some(ImportError::LateDeletions(deletions)),
+        Some(_) if changes.widens_access => Some(ImportError::LateGrants),
+        Some(_) | None => None,
+    };
+    if undone.is_some() {
+        return Ok(report(&changes, &plan, undone, ""));
     }
     if args.dry_run {
         let failure = has_refusals(&changes, &plan).then_some(ImportError::Refused).or(undecided(&plan));

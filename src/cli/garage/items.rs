@@ -121,11 +121,12 @@ impl<'a> ItemsImport<'a> {
         Ok(())
     }
 
-    /// The planned deletions that Garage has had since the switch. They may be an operator's clean-up of Garage.
-    pub(super) fn late_deletions(&self, plan: &ItemsReport) -> u64 {
+    /// The planned deletions in buckets that have switched; `None` if none has. They may be an operator's clean-up of Garage.
+    pub(super) fn late_deletions(&self, plan: &ItemsReport) -> Option<u64> {
         let has_switched =
             |name: &str| self.folder(name).is_some_and(|folder| folder.join(SWITCHED).exists());
-        plan.buckets.iter().filter(|(name, _)| has_switched(name)).map(|(_, bucket)| bucket.deleted).sum()
+        let switched = plan.buckets.iter().filter(|(name, _)| has_switched(name));
+        switched.map(|(_, bucket)| bucket.deleted).reduce(u64::saturating_add)
     }
 
     async fn copy(&self, source: &Bucket, name: &str, pass: Pass) -> Result<k2v_copy::Report, CliError> {
@@ -141,6 +142,7 @@ impl<'a> ItemsImport<'a> {
             to,
             limits: Some(self.limits),
             prefix: "",
+            is_dedicated: true,
             options: &options,
             started: self.started,
         };

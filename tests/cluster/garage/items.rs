@@ -132,6 +132,32 @@ fn cleaning_up_garage_after_the_switch_deletes_nothing_in_troupe_unless_that_is_
 }
 
 #[test]
+fn an_import_after_the_switch_undoes_no_denial_and_none_from_another_garage_revokes() {
+    let (Some(moving), Some(other)) = (Move::start(), Garage::start()) else { return };
+    let [_, new] = moving.clients();
+    moving.import("--yes", 0, &[SWITCH]);
+    assert!(moving.node.cli.try_run(&["bucket", "deny", "mail", "--write", "--key", "app"]).is_success());
+    moving.import("--yes", 1, &["you may have revoked"]);
+    new.put("p", "a", None, "").expect(403);
+    other.create_bucket("mail");
+    let moving = Move { garage: other, ..moving };
+    moving.import("--yes", 1, &["imports one Garage"]);
+    new.get("p", "a").expect(404);
+}
+
+#[test]
+fn an_import_without_records_does_not_fill_a_bucket_that_is_in_use() {
+    let Some(moving) = Move::start() else { return };
+    let [old, new] = moving.clients();
+    old.fill("jobs", &["done"]);
+    moving.import("--yes --no-items", 0, &[]);
+    new.fill("jobs", &["new"]);
+    moving.import("--yes", 1, &["no record of a copy"]);
+    new.get("jobs", "done").expect(404);
+    moving.import("--yes --add-missing", 0, &[SWITCH]);
+}
+
+#[test]
 fn small_partitions_arrive_beside_large_ones_and_behind_many_tombstones() {
     let Some(moving) = Move::start() else { return };
     let [old, new] = moving.clients();

@@ -80,6 +80,7 @@ impl Copy {
             to,
             limits: target.client().item_limits().await.map_err(Side::Target.failed())?,
             prefix: self.prefix.as_deref().unwrap_or_default(),
+            is_dedicated: false,
             options: &self.options,
             started: Instant::now(),
         };

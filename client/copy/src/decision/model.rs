@@ -67,7 +67,7 @@ impl World {
         match decide(source, target, self.record, &options, self.now_s) {
             Decision::Equal if source.content != target.content => return Err("a difference is hidden"),
             Decision::Equal => {
-                (self.record, self.open_write) = (Record::equal(source, target), None);
+                (self.record, self.open_write) = (self.record.equal(source, target), None);
                 (self.has_own_write, self.has_shared_value, self.is_tracked) =
                     ([false; 2], source.is_live(), true);
             }
@@ -151,4 +151,25 @@ fn no_write_of_the_target_is_undone_and_every_other_change_arrives() {
             );
         }
     }
+}
+
+#[test]
+fn a_bucket_that_was_set_back_is_not_taken_for_the_newer_one() {
+    let seen = |bucket, value| Observation {
+        bucket: Digest(bucket),
+        content: Some(Digest(value)),
+        version: Some(Digest(10 * bucket + value)),
+    };
+    let first = Record::default().equal(seen(1, 1), seen(2, 1));
+    let record =
+        first.intend(seen(1, 2), seen(2, 1), 0).acknowledge(seen(2, 2)).equal(seen(1, 2), seen(2, 2));
+    let (current, restored, options) = (seen(1, 2), seen(2, 1), &Options::default());
+    assert_eq!(
+        decide(current, restored, record, options, 0),
+        Decision::Keep(Difference::SetBack(Side::Target))
+    );
+    assert_eq!(
+        decide(restored, current, record, options, 0),
+        Decision::Keep(Difference::SetBack(Side::Source))
+    );
 }
