@@ -67,11 +67,13 @@ use troupe_admin::deletion::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
+use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
 use troupe_control::incarnation::actor::OpenedIncarnation;
 use troupe_control::membership::About;
+use troupe_gateway::budget::memory_warning;
 use troupe_gateway::edge::ConnectionLimits;
 use troupe_gateway::http::server::{self, K2vParts, K2vServer, K2vStop};
 use troupe_gateway::metrics::{CallMetrics, Top};
@@ -165,7 +167,10 @@ impl Node {
         let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lane.store));
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
-        for warning in config_mismatches(control.snapshot().layout.version(), configured) {
+        for warning in config_mismatches(control.snapshot().layout.version(), configured)
+            .into_iter()
+            .chain(memory_warning(memory_limit_bytes()))
+        {
             log::warn!("{warning}");
         }
         let time_saver = TimeSaver::start(dir.clone(), clock);

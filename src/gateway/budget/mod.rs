@@ -17,6 +17,17 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
+/// A warning if a process that may use `limit_bytes` cannot hold what its budgets admit.
+pub fn memory_warning(limit_bytes: u64) -> Option<String> {
+    let (limit_mib, budgets_mib) = (limit_bytes >> 20, (REQUESTS_BYTES_MAX + ANSWERS_BYTES_MAX) as u64 >> 20);
+    (limit_mib < budgets_mib).then(|| {
+        format!(
+            "this node may use {limit_mib} MiB of memory, but admits {budgets_mib} MiB of requests and responses: many large \
+             ones at once can get it killed. Give it 1 GiB"
+        )
+    })
+}
+
 /// The budgets of a node. Clones refer to the same budgets.
 #[derive(Debug, Clone)]
 pub(crate) struct Budgets {

@@ -71,3 +71,9 @@ async fn owners_are_served_round_robin_regardless_of_their_waiters() {
     open.pop().unwrap().settle(0);
     assert!(other.now_or_never().is_some_and(|share| share.is_ok()));
 }
+
+#[test]
+fn less_memory_than_the_budgets_is_a_warning_and_a_gigabyte_is_none() {
+    assert!(memory_warning(128 << 20).unwrap().contains("128 MiB"));
+    assert_eq!(memory_warning(1_000_000_000), None);
+}
