@@ -102,7 +102,7 @@ impl<'a> ItemsImport<'a> {
             let source = self.open(&self.args.garage_k2v, reader, id).map_err(ImportError::GarageK2v)?;
             match self.copy(&source, name, pass).await {
                 Err(_) if self.garage.has_deleted(id).await => {
-                    eprintln!("{name}: Garage has deleted it meanwhile")
+                    eprintln!("{name}: Garage has deleted it meanwhile");
                 }
                 copied => _ = report.buckets.insert(name.clone(), copied?),
             }
