@@ -4,6 +4,7 @@
 dist() {
     cargo build --profile dist --locked
     provide libfaketime || skip "the test of wrong clocks" "apt cannot install libfaketime"
+    provide_conda garage || skip "backups to an S3 server, and the move from Garage" "Garage cannot be installed from conda-forge"
     TROUPE_TEST_PROGRAM=$built/dist/troupe TROUPE_TEST_CLUSTER_CUT_OFFS=1 \
         cargo test --workspace --no-fail-fast --test blackbox --test cluster
 }
