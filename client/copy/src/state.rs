@@ -171,7 +171,7 @@ mod tests {
 
     const GOLDEN: &str = concat!(
         r#"[["p","a"],{"base":{"content":340282366920938463463374607431768211455,"versions":[2,null]},"#,
-        r#""intent":{"bucket":3,"content":null,"source_version":4,"at_s":5}}]"#
+        r#""intent":{"bucket":3,"content":null,"source_version":4,"at_s":5},"replaced":[6,null]}]"#
     );
 
     fn row(sk: &str) -> Row {
