@@ -1,9 +1,11 @@
+use crate::queues::simulate;
 use crate::world::{Cluster, PATIENCE, partition, texts, with_cluster};
 use futures_util::FutureExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::ids::{ItemKey, NodeId, SortKey};
 use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_base::mutation::Mutation;
 use troupe_causality::{Context, SeenMarker};
 use troupe_replication::poll::shell::{QuorumSubscription, WakeReason};
 use troupe_replication::range_poll::shell::{RangeChange, RangeChanges};
@@ -80,6 +82,21 @@ fn a_poller_subscribes_at_a_replica_that_it_read() {
         cluster.write_only_at(other, "key", Context::empty(), "v").await;
         assert_eq!(tokio::time::timeout(PATIENCE, watch.wait()).await, Ok(WakeReason::Signalled));
     });
+}
+
+#[test]
+fn a_poller_that_waits_only_at_unread_replicas_sleeps_through_a_write() {
+    for mutation in [None, Some(Mutation::PollWaitsAtUnreadReplicas)] {
+        let is_woken = simulate(3, mutation, async |cluster| {
+            let (mut watch, other, readers) = subscribe_and_read_elsewhere(&cluster).await;
+            cluster.nodes[3].replicas.subscribe_at_readers(&mut watch, &item("key"), &readers).await;
+            // The confirmation of a subscription is a signal too.
+            let _ = tokio::time::timeout(Duration::from_secs(1), watch.wait()).await;
+            cluster.write_only_at(other, "key", Context::empty(), "v").await;
+            tokio::time::timeout(Duration::from_secs(1), watch.wait()).await == Ok(WakeReason::Signalled)
+        });
+        assert_eq!(is_woken, mutation.is_none());
+    }
 }
 
 #[test]

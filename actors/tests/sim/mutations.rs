@@ -59,8 +59,8 @@ pub(crate) const OF_A_NODE: &[(Mutation, &[&str])] = &[
 /// Those of them that take more than a few runs to catch, each with a seed that catches it. The search begins at that
 /// seed.
 pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
-    (Mutation::UnknownDotOfMineTaken, 21),
-    (Mutation::WitnessAlwaysTrue, 21),
+    (Mutation::UnknownDotOfMineTaken, 46),
+    (Mutation::WitnessAlwaysTrue, 90),
     (Mutation::EndEpochSkipped, 33),
     (Mutation::WatermarkIgnored, 47),
     (Mutation::WatermarkNotAhead, 33),
@@ -72,23 +72,21 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
     (Mutation::PublishBeforePersist, 10),
     (Mutation::RefusedChangeMade, 11),
     (Mutation::CountersOutsideTheTransaction, 17),
-    (Mutation::AcknowledgedBeforeTheSync, 30),
+    (Mutation::AcknowledgedBeforeTheSync, 71),
 ];
 
 /// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, 4_679),
-    (Mutation::RecoveringReplicaVotes, 440),
+    (Mutation::RecoveringReplicaVotes, 456),
     (Mutation::ChangesReturnedBeforeTheRepair, 224),
     (Mutation::FewerReplicasReadWithoutComparing, 336),
     (Mutation::FilterBeforeMerge, 393),
     (Mutation::LaterCommitIgnored, 545),
-    (Mutation::LayoutAckBeforeOlderWritesEnded, 3_725),
-    (Mutation::LostNodeVotes, 369),
-    (Mutation::PollWaitsAtUnreadReplicas, 6_846_187_685_030_100_854),
-    (Mutation::StrippedByAClockNotStored, 369),
+    (Mutation::LostNodeVotes, 376),
+    (Mutation::StrippedByAClockNotStored, 397),
     (Mutation::UndecidedNodeVotes, 1_870),
-    (Mutation::UnknownTombstoneDropped, 419),
+    (Mutation::UnknownTombstoneDropped, 422),
 ];
 
 /// The same for a cluster with conditional writes.
@@ -98,16 +96,16 @@ pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] =
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::MissingRowsVouchedFor, 139),
-    (Mutation::OwnClockLeftOutOfMerges, 21),
-    (Mutation::RepairedOnAReadQuorum, 52),
-    (Mutation::TokenOfAnotherItemAccepted, 10),
+    (Mutation::MissingRowsVouchedFor, 160),
+    (Mutation::OwnClockLeftOutOfMerges, 23),
+    (Mutation::RepairedOnAReadQuorum, 59),
+    (Mutation::TokenOfAnotherItemAccepted, 12),
 ];
 
 /// The shape of the runs that the seed of a rare mutation belongs to.
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     match mutation {
-        Mutation::FewerReplicasReadWithoutComparing | Mutation::PollWaitsAtUnreadReplicas => Shape::whole(),
+        Mutation::FewerReplicasReadWithoutComparing => Shape::whole(),
         Mutation::RegisterCoveredByOneRound => Shape { without: vec![Part::PollQuorums], ..Shape::whole() },
         _ => Shape::of_kept_runs(),
     }
@@ -134,8 +132,9 @@ const REMEMBERED: &[&str] = &[
 
 /// Mutations that a cluster catches, each with the invariants of which it must break one. `AnsweredWithoutTheRepair`,
 /// `ClosedOverWhatIsUnderWay`, `ClocklessRowsTakenForEqual`, `DecreeWithoutMajority`, `DroppedWithoutTheClock`,
-/// `IncompleteReplicaClosesWriters`, `NewIncarnationNotAnnounced`, `ReceivingReplicaCoordinates` and
-/// `ReceivedUnderTheSameWriter` are too rare for it. Other tests cover them.
+/// `IncompleteReplicaClosesWriters`, `LayoutAckBeforeOlderWritesEnded`, `NewIncarnationNotAnnounced`,
+/// `PollWaitsAtUnreadReplicas`, `ReceivingReplicaCoordinates` and `ReceivedUnderTheSameWriter` are too rare for it.
+/// Other tests cover them.
 pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
     (
         Mutation::WriterIdReusedAfterDataLoss,
@@ -164,7 +163,6 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         Mutation::MissingRowsVouchedFor,
         &[of_a_cluster::context::TRUE, of_a_cluster::held::EXACT, counters::EXACT],
     ),
-    (Mutation::LayoutAckBeforeOlderWritesEnded, REMEMBERED),
     (Mutation::ShardDroppedBeforeRetirement, REMEMBERED),
     (Mutation::ShardDroppedBeforeTheVersionRetired, REMEMBERED),
     (Mutation::ClockOfWhatWasMinted, &[of_a_cluster::context::TRUE]),
@@ -179,7 +177,6 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
         ],
     ),
     (Mutation::MarkerOfAnotherReplica, FOLLOWED),
-    (Mutation::PollWaitsAtUnreadReplicas, FOLLOWED),
     (Mutation::ChangesReturnedBeforeTheRepair, FOLLOWED),
     (
         Mutation::UnknownTombstoneDropped,
@@ -219,9 +216,9 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 88),
-    (Mutation::AcceptedBelowThePromise, 172),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 118),
+    (Mutation::AcceptedBelowThePromise, 173),
     (Mutation::RefusedWithoutTheRepair, 73),
-    (Mutation::OpenProposalIgnored, 139),
-    (Mutation::ProposalKnownByItsBallot, 124),
+    (Mutation::OpenProposalIgnored, 178),
+    (Mutation::ProposalKnownByItsBallot, 202),
 ];
