@@ -26,7 +26,7 @@ const HEAD_BYTES_MAX: usize = 64;
 #[derive(PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Effect<A> {
-    /// Serve a request, then call [`LinkProtocol::served`] with its size. The peer waits at most `deadline`.
+    /// Serve a request, then call `LinkProtocol::served` with its size. The peer waits at most `deadline`.
     Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
     /// Deliver a one-way message.
     Tell { subsystem: Subsystem, body: Bytes },
