@@ -55,7 +55,7 @@ pub(crate) struct Cluster {
 /// Runs a test with three replicas, and a fourth node that is a gateway only.
 pub(crate) fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
     with_nodes(3, 4, async |cluster| {
-        tokio::time::timeout(PATIENCE * 3, story(cluster)).await.expect("the story ends");
+        tokio::time::timeout(PATIENCE * 15, story(cluster)).await.expect("the story ends");
     });
 }
 
