@@ -1,6 +1,5 @@
 //! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
 
-use super::change::import::ImportChange;
 use super::cors::{CorsError, CorsRule};
 use super::entities::Quotas;
 use super::key_id::KeyId;
@@ -444,4 +443,34 @@ impl From<PersistError> for ControlError {
             }
         }
     }
+}
+
+/// A part of a [`Command::Import`]. None deletes a key or a bucket, so a later one can undo it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ImportChange {
+    /// Creates or updates a key, and marks it. A key that exists must have this secret.
+    Key {
+        /// The key's public id.
+        id: KeyId,
+        /// The key's secret.
+        secret: SecretKey,
+        /// The display name.
+        name: FreeText,
+        /// The expiration time, in milliseconds since 1970.
+        expires_ms: Option<u64>,
+        /// Whether it may create buckets.
+        may_create_buckets: bool,
+    },
+    /// Sets the expiration time of a key, in milliseconds since 1970.
+    Expire(KeyId, u64),
+    /// Creates a bucket unless it exists, and marks it.
+    Bucket(BucketId),
+    /// Replaces the CORS rules of a bucket.
+    Cors(BucketId, Vec<CorsRule>),
+    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its last name.
+    Alias(Option<KeyId>, Alias, Option<BucketId>),
+    /// Like [`Command::Allow`].
+    Allow(KeyId, BucketId, Permissions),
+    /// Like [`Command::Deny`].
+    Deny(KeyId, BucketId, Permissions),
 }

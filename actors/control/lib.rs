@@ -55,8 +55,7 @@ mod tests;
 mod trusted;
 
 pub use actor::{Control, OnCluster};
-pub use change::import::ImportChange;
-pub use command::{Command, ControlError};
+pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{

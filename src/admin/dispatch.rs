@@ -7,7 +7,7 @@ use super::error::{AdminError, AdminResult};
 use super::handlers;
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
-use super::unused;
+use super::undeclared;
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
@@ -51,7 +51,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let (_, caller) = check()?;
     let query = web::Query::<Vec<(String, String)>>::from_query(request.query_string())
         .map_err(|e| AdminError::Query(e.to_string()))?;
-    unused::check_request(endpoint, &query, &body)?;
+    undeclared::check_request(endpoint, &query, &body)?;
     let call =
         AdminCall::new(request, endpoint.name, query.0.into_iter().collect(), body, caller, wall_now());
     execute(admin, endpoint, &call, || check().map(drop)).await

@@ -36,6 +36,7 @@ mod state;
 mod tests;
 pub mod tickets;
 mod top;
+mod undeclared;
 mod unused;
 
 pub(crate) use access::Login;

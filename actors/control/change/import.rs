@@ -1,45 +1,10 @@
 //! Keys and buckets that another server manages. An import changes only those that are marked as imported.
 
 use super::{access_key, bucket};
-use crate::command::ControlError;
-use crate::cors::CorsRule;
+use crate::command::{ControlError, ImportChange};
 use crate::entities::Imported;
-use crate::key_id::KeyId;
 use crate::merge::{Latest, Merge, Stamp};
-use crate::names::{Alias, FreeText, SecretKey};
-use crate::snapshot::Permissions;
 use crate::state::ControlState;
-use troupe_base::ids::BucketId;
-
-/// A part of a [`Command::Import`](crate::Command::Import). None deletes a key or a bucket, so a later one can undo it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ImportChange {
-    /// Creates or updates a key, and marks it. A key that exists must have this secret.
-    Key {
-        /// The key's public id.
-        id: KeyId,
-        /// The key's secret.
-        secret: SecretKey,
-        /// The display name.
-        name: FreeText,
-        /// The expiration time, in milliseconds since 1970.
-        expires_ms: Option<u64>,
-        /// Whether it may create buckets.
-        may_create_buckets: bool,
-    },
-    /// Sets the expiration time of a key, in milliseconds since 1970.
-    Expire(KeyId, u64),
-    /// Creates a bucket unless it exists, and marks it.
-    Bucket(BucketId),
-    /// Replaces the CORS rules of a bucket.
-    Cors(BucketId, Vec<CorsRule>),
-    /// Adds, moves or removes an alias, which is local if a key is given. A bucket may lose its last name.
-    Alias(Option<KeyId>, Alias, Option<BucketId>),
-    /// Like [`Command::Allow`](crate::Command::Allow).
-    Allow(KeyId, BucketId, Permissions),
-    /// Like [`Command::Deny`](crate::Command::Deny).
-    Deny(KeyId, BucketId, Permissions),
-}
 
 pub(super) fn import(
     state: &ControlState,

@@ -1,18 +1,16 @@
-//! A copy between two buckets: its plan, and its walks.
+//! A copy between two buckets: its settings, and the checks before it begins.
 
 use std::path::PathBuf;
 
 use k2v_client::{Bucket, ItemLimits, KeyRange, RepeatWrites, RetryPolicy};
 use tokio::time::{Instant, sleep_until};
 
-use crate::decision::{Digest, Observation, Record};
-use crate::error::{CopyError, Side};
-use crate::limits::{ATTEMPTS_MAX, INDEX_LAG, WALKS_MAX};
+use crate::decision::{Digest, Observation, Record, Side};
+use crate::error::CopyError;
+use crate::limits::{ATTEMPTS_MAX, INDEX_LAG};
 use crate::options::Options;
-use crate::report::{Progress, Report};
 use crate::side_by_side::{SideBySide, Triple};
 use crate::state::State;
-use crate::walk::Walk;
 
 /// The policy that a copy's clients need. They wait out a restart, but never repeat a write that may have been applied:
 /// it would revive a value that a client has deleted in between.
@@ -59,39 +57,6 @@ pub struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if it does not exist yet.
-    pub async fn plan(
-        &self,
-        target: Option<&Bucket>,
-        progress: &mut dyn FnMut(Progress<'_>),
-    ) -> Result<Report, CopyError> {
-        let state = self.prepare(target).await?;
-        let triples = SideBySide::new(self.source, target, &state, self.prefix)?;
-        let report = Walk::new(self, &state, None, progress).run(triples).await?;
-        Ok(Report { copied: report.rest, ..report })
-    }
-
-    /// Walks through both buckets until a walk writes nothing, which verifies the copy, or until it is clear that the
-    /// source keeps changing. The future may be dropped at any time.
-    pub async fn run(
-        &self,
-        target: &Bucket,
-        progress: &mut dyn FnMut(Progress<'_>),
-    ) -> Result<Report, CopyError> {
-        let state = self.prepare(Some(target)).await?;
-        let mut report = Report::default();
-        for _ in 0..WALKS_MAX {
-            let triples = SideBySide::new(self.source, Some(target), &state, self.prefix)?;
-            let walk = Walk::new(self, &state, Some(target), progress).run(triples).await?;
-            report =
-                Report { copied: report.copied + walk.rest, deleted: report.deleted + walk.deleted, ..walk };
-            if report.rest == 0 {
-                break;
-            }
-        }
-        Ok(report)
-    }
-
     /// The arguments of a decision.
     pub(crate) fn observe(&self, triple: &Triple) -> (Observation, Observation, Record) {
         let source = Observation::new(self.from.0, triple.source.as_ref());
@@ -99,7 +64,7 @@ impl Copier<'_> {
         (source, target, triple.record.observe(source).observe(target))
     }
 
-    async fn prepare(&self, target: Option<&Bucket>) -> Result<State, CopyError> {
+    pub(crate) async fn prepare(&self, target: Option<&Bucket>) -> Result<State, CopyError> {
         let state = State::open(self.from.folder(self.to, self.options).ok_or(CopyError::NoStateFolder)?)?;
         let is_troupe = self.source.client().item_limits().await.map_err(Side::Source.failed())?.is_some();
         if !is_troupe {

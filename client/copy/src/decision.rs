@@ -7,7 +7,6 @@ use k2v_client::Item;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::error::Side;
 use crate::limits::TOMBSTONE_LIFE_S;
 use crate::options::Options;
 use crate::value_set::ValueSet;
@@ -206,4 +205,13 @@ impl Digest {
         }
         Self(hash.finalize().iter().take(16).fold(0, |half, byte| half << 8 | u128::from(*byte)))
     }
+}
+
+/// One of the two buckets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Side {
+    /// The bucket that is only read.
+    Source,
+    /// The bucket that is written.
+    Target,
 }

@@ -3,16 +3,8 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use crate::decision::Side;
 use crate::report::Finding;
-
-/// One of the two buckets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
-    /// The bucket that is only read.
-    Source,
-    /// The bucket that is written.
-    Target,
-}
 
 /// A copy that stopped. What it has written is recorded, so the next one resumes.
 #[derive(Debug, thiserror::Error)]

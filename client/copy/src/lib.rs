@@ -25,8 +25,8 @@ mod walk;
 mod writer;
 
 pub use copier::{Copier, Location, retry_policy};
-pub use decision::Difference;
-pub use error::{CopyError, Side};
+pub use decision::{Difference, Side};
+pub use error::CopyError;
 pub use options::Options;
 pub use reader::read_all;
 pub use report::{Finding, Progress, Report};

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::decision::Difference;
-use crate::error::Side;
+use crate::decision::{Difference, Side};
 use crate::limits::{EXAMPLES_MAX, KEY_CHARS_MAX};
 
 /// An event of a running copy.

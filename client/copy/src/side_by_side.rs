@@ -12,8 +12,8 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use k2v_client::limits::PAGE_SIZE;
 use k2v_client::{BatchRead, Bucket, Entry, Error, Item, KeyRange, PartitionCounts, Partitions};
 
-use crate::decision::{Difference, Record};
-use crate::error::{CopyError, Side};
+use crate::decision::{Difference, Record, Side};
+use crate::error::CopyError;
 use crate::limits::{REQUEST_BYTES_MAX, REQUEST_PARTITIONS_MAX, SMALL_PARTITION_ITEMS};
 use crate::refusal::{EMPTY_KEY, is_refusal};
 use crate::report::Finding;

@@ -6,9 +6,9 @@ use std::time::UNIX_EPOCH;
 use k2v_client::{BatchInsert, BatchRead, Bucket, Error, Value};
 
 use crate::copier::Copier;
-use crate::decision::{Decision, Difference, Observation, Record, decide};
-use crate::error::{CopyError, Side};
-use crate::limits::{BATCH_ITEMS_MAX, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX};
+use crate::decision::{Decision, Difference, Observation, Record, Side, decide};
+use crate::error::CopyError;
+use crate::limits::{BATCH_ITEMS_MAX, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX, WALKS_MAX};
 use crate::reader::read_all;
 use crate::refusal::foresee;
 use crate::report::{Finding, Progress, Report};
@@ -17,7 +17,42 @@ use crate::state::{Key, Row, State};
 use crate::value_set::ValueSet;
 use crate::writer::{Change, OnRefusal, WriteFailure, Writer};
 
-pub(crate) struct Walk<'a> {
+impl Copier<'_> {
+    /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if it does not exist yet.
+    pub async fn plan(
+        &self,
+        target: Option<&Bucket>,
+        progress: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<Report, CopyError> {
+        let state = self.prepare(target).await?;
+        let triples = SideBySide::new(self.source, target, &state, self.prefix)?;
+        let report = Walk::new(self, &state, None, progress).run(triples).await?;
+        Ok(Report { copied: report.rest, ..report })
+    }
+
+    /// Walks through both buckets until a walk writes nothing, which verifies the copy, or until it is clear that the
+    /// source keeps changing. The future may be dropped at any time.
+    pub async fn run(
+        &self,
+        target: &Bucket,
+        progress: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<Report, CopyError> {
+        let state = self.prepare(Some(target)).await?;
+        let mut report = Report::default();
+        for _ in 0..WALKS_MAX {
+            let triples = SideBySide::new(self.source, Some(target), &state, self.prefix)?;
+            let walk = Walk::new(self, &state, Some(target), progress).run(triples).await?;
+            report =
+                Report { copied: report.copied + walk.rest, deleted: report.deleted + walk.deleted, ..walk };
+            if report.rest == 0 {
+                break;
+            }
+        }
+        Ok(report)
+    }
+}
+
+struct Walk<'a> {
     copier: &'a Copier<'a>,
     state: &'a State,
     /// The bucket to write to. `None` in a plan.
@@ -46,7 +81,7 @@ struct Transfer {
 }
 
 impl<'a> Walk<'a> {
-    pub(crate) fn new(
+    fn new(
         copier: &'a Copier<'a>,
         state: &'a State,
         target: Option<&'a Bucket>,
@@ -55,7 +90,7 @@ impl<'a> Walk<'a> {
         Self { copier, state, target, progress, report: Report::default(), batch: Batch::default() }
     }
 
-    pub(crate) async fn run(mut self, mut triples: SideBySide<'_>) -> Result<Report, CopyError> {
+    async fn run(mut self, mut triples: SideBySide<'_>) -> Result<Report, CopyError> {
         while let Some(triple) = triples.next().await.transpose() {
             match triple {
                 Err(CopyError::Refused(finding)) => self.found(finding),

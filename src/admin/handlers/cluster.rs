@@ -1,4 +1,4 @@
-use super::layout::shard_bytes;
+use super::layout_statistics::shard_bytes;
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};

@@ -1,4 +1,5 @@
-use super::{down_nodes, layout_statistics};
+use super::down_nodes;
+use super::layout_statistics::{self, shard_bytes};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -315,15 +316,6 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
         }),
     };
     Some(NodeRoleChange { id: node.to_string(), action })
-}
-
-/// The size that a shard can reach before the first node is full, if all shards grow equally.
-pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
-    let of_node = |(node, role): (&NodeId, &NodeRole)| {
-        let shards = version.assignment.shards_on(*node) as u64;
-        role.capacity_bytes?.checked_div(shards)
-    };
-    version.roles.iter().filter_map(of_node).min().unwrap_or(0)
 }
 
 /// The number of copies and the failures that reads and writes tolerate, before and after the change.
