@@ -11,8 +11,9 @@ A suite finds the cluster in the variables of `from_env`, and a control server i
         refuse       answers the first write with 503 and `x-troupe-applied: no`
         lose         passes the first write on, and closes the connection instead of answering
         bad-gateway  passes the first write on, and answers 502
-        repeat       loses the node's answer to the first write, and then does what nginx does by default: it sends a
-                     PUT or DELETE again and passes the second answer on, and answers a POST with 502
+        lose-all     does what `lose` does, to every write
+        lose-deny    does what `lose` does, and answers every later write with 403
+        repeat       sends every write to the node twice, and passes the second answer on
         compress     compresses JSON answers if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
         limit        answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
     POST /cut/PORT         breaks the event streams that are open through the endpoint with this port
@@ -137,6 +138,7 @@ class Handler(BaseHTTPRequestHandler):
 
 
 OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
+NEXT_FAULT = {"lose-all": "lose-all", "lose-deny": "deny", "deny": "deny", "repeat": "repeat"}
 
 
 class FaultyProxy(Handler):
@@ -144,6 +146,8 @@ class FaultyProxy(Handler):
         body, fault = self.body(), self.fault()
         if fault == "refuse":
             return self.answer(503, [*OPEN_TO_PAGES, ("x-troupe-applied", "no")])
+        if fault == "deny":
+            return self.answer(403, OPEN_TO_PAGES)
         if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
             return self.answer(414, OPEN_TO_PAGES)
         if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):
@@ -153,12 +157,12 @@ class FaultyProxy(Handler):
             if response.headers.get_content_type() == "text/event-stream":
                 return self.stream(response)
             content = response.read()
-            if fault == "repeat" and self.command != "POST":
-                response, fault = self.forward(node, body), None
+            if fault == "repeat":
+                response = self.forward(node, body)
                 content = response.read()
-        if fault == "lose":
+        if fault in ("lose", "lose-all", "lose-deny"):
             self.close_connection = True
-        elif fault in ("bad-gateway", "repeat"):
+        elif fault == "bad-gateway":
             self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
         elif fault == "compress":
             self.answer_compressed(response, content)
@@ -174,7 +178,7 @@ class FaultyProxy(Handler):
         keywords = parse_qs(urlsplit(self.path).query, keep_blank_values=True).keys()
         if self.command in ("GET", "OPTIONS") or keywords & {"search", "watch", "poll_range"}:
             return None
-        fault, self.server.fault = self.server.fault, None
+        fault, self.server.fault = self.server.fault, NEXT_FAULT.get(self.server.fault)
         return fault
 
     def forward(self, node: http.client.HTTPConnection, body: bytes) -> http.client.HTTPResponse:
