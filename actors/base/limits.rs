@@ -832,9 +832,16 @@ pub const PEER_ENVIRONMENTS_MAX: usize = 1024;
 
 // Expiry.
 
-/// The latest time of expiry, in Unix seconds: the end of the year 9999. A later one gets 400. It is most likely in
-/// milliseconds by mistake.
-pub const EXPIRY_UNIX_S_MAX: u64 = 253_402_300_799;
+/// The latest time of expiry, in Unix milliseconds: the end of the year 9999. A later one gets 400. Most likely the
+/// client has sent milliseconds for seconds.
+pub const EXPIRY_UNIX_MS_MAX: u64 = 253_402_300_799_999;
+
+/// Time from one pass over the due values to the next. Range polls and watches learn of an expiry this late. A pass that
+/// finds any costs a commit.
+pub const EXPIRY_PASS_INTERVAL_MS: u64 = 100;
+
+/// Time after a pass that failed. The next one counts all due values again.
+pub const EXPIRY_RETRY_MS: u64 = 1000;
 
 /// Items whose expired values one step deletes. Clients' writes wait behind at most one step.
 pub const EXPIRY_STEP_ROWS: usize = 512;

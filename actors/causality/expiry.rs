@@ -5,40 +5,40 @@ use super::item::{Item, Value};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ExpiryTime, TtlStart};
-use troupe_base::limits::EXPIRY_UNIX_S_MAX;
+use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 
-/// The low bits of an encoded [`Expiry`], which hold its second.
-const SECOND_BITS: u32 = 38;
-const _: () = assert!(EXPIRY_UNIX_S_MAX < 1 << SECOND_BITS);
+/// The low bits of an encoded [`Expiry`], which hold its millisecond.
+const MOMENT_BITS: u32 = 48;
+const _: () = assert!(EXPIRY_UNIX_MS_MAX < 1 << MOMENT_BITS);
 
-/// The first second in which a value no longer exists, counted from the Unix epoch.
+/// The first millisecond in which a value no longer exists, counted from the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Expiry {
-    unix_seconds: u64,
+    unix_ms: u64,
     /// [`TtlStart::distrusted_ms`] when the value's time to live began. By the trusted clocks, the value has lived for
-    /// that time so much earlier. At most the milliseconds of `unix_seconds`.
+    /// that time so much earlier. At most `unix_ms`.
     distrusted_ms: u64,
 }
 
 impl Expiry {
-    /// `None` above [`EXPIRY_UNIX_S_MAX`].
-    pub fn at(unix_seconds: u64) -> Option<Expiry> {
-        (unix_seconds <= EXPIRY_UNIX_S_MAX).then_some(Expiry { unix_seconds, distrusted_ms: 0 })
+    /// `None` above [`EXPIRY_UNIX_MS_MAX`].
+    pub fn at_ms(unix_ms: u64) -> Option<Expiry> {
+        (unix_ms <= EXPIRY_UNIX_MS_MAX).then_some(Expiry { unix_ms, distrusted_ms: 0 })
     }
 
-    /// The first whole second that is at least `ttl_s` seconds after `start`. `None` above [`EXPIRY_UNIX_S_MAX`].
-    pub fn after(start: TtlStart, ttl_s: u64) -> Option<Expiry> {
-        let expiry = Expiry::at(start.at.0.div_ceil(1000).checked_add(ttl_s)?)?;
+    /// The moment `ttl_ms` after `start`. `None` above [`EXPIRY_UNIX_MS_MAX`].
+    pub fn after(start: TtlStart, ttl_ms: u64) -> Option<Expiry> {
+        let expiry = Expiry::at_ms(start.at.0.checked_add(ttl_ms)?)?;
         Some(Expiry { distrusted_ms: start.distrusted_ms.min(start.at.0), ..expiry })
     }
 
-    /// Seconds since the Unix epoch.
-    pub fn unix_seconds(self) -> u64 {
-        self.unix_seconds
+    /// Milliseconds since the Unix epoch.
+    pub fn unix_ms(self) -> u64 {
+        self.unix_ms
     }
 
-    /// The second alone, as the schedule of deletions keeps it.
+    /// The moment alone, as the schedule of deletions keeps it.
     #[must_use]
     pub fn scheduled(self) -> Expiry {
         Expiry { distrusted_ms: 0, ..self }
@@ -46,7 +46,7 @@ impl Expiry {
 
     /// The moment at which the value ends.
     pub fn moment(self) -> WallMs {
-        WallMs(self.unix_seconds * 1000)
+        WallMs(self.unix_ms)
     }
 
     /// How long the value is still shown; zero if it is hidden.
@@ -69,15 +69,15 @@ impl Expiry {
 
 impl Serialize for Expiry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (u128::from(self.distrusted_ms) << SECOND_BITS | u128::from(self.unix_seconds)).serialize(serializer)
+        (u128::from(self.distrusted_ms) << MOMENT_BITS | u128::from(self.unix_ms)).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Expiry {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Expiry, D::Error> {
         let both = u128::deserialize(deserializer)?;
-        let expiry = u64::try_from(both % (1 << SECOND_BITS)).ok().and_then(Expiry::at);
-        match (expiry, u64::try_from(both >> SECOND_BITS)) {
+        let expiry = u64::try_from(both % (1 << MOMENT_BITS)).ok().and_then(Expiry::at_ms);
+        match (expiry, u64::try_from(both >> MOMENT_BITS)) {
             (Some(expiry), Ok(distrusted_ms)) if distrusted_ms <= expiry.moment().0 => {
                 Ok(Expiry { distrusted_ms, ..expiry })
             }
@@ -155,7 +155,7 @@ mod tests {
     fn item(values: &[(&'static str, Option<u64>)]) -> Item<'static> {
         let mut item = Item::empty();
         for (time, (text, expiry)) in (1..).zip(values) {
-            let value = Value::until(text.as_bytes().into(), expiry.and_then(Expiry::at));
+            let value = Value::until(text.as_bytes().into(), expiry.and_then(Expiry::at_ms));
             item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
         }
         item
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_write_discards_what_has_certainly_expired_and_no_merge_brings_it_back() {
-        let old = at(item(&[("a", Some(5)), ("b", None), ("c", Some(7)), ("d", Some(9))]), 5000);
+        let old = at(item(&[("a", Some(5000)), ("b", None), ("c", Some(7000)), ("d", Some(9000))]), 5000);
         let mut new = old.clone();
         new.discard_expired(time([7000, 9000, 9000]));
         let left: Vec<_> = new.siblings().map(|(_, value)| value.bytes()).collect();
@@ -195,7 +195,7 @@ mod tests {
             &Context::empty(),
             Value::Bytes(b"new"[..].into()),
         );
-        let mut merged = item(&[("old", Some(7))]);
+        let mut merged = item(&[("old", Some(7000))]);
         merged.merge(&written);
         assert_eq!(merged.values().len(), 2);
         let merged = at(merged, 7000);
@@ -204,8 +204,8 @@ mod tests {
 
     #[test]
     fn a_time_to_live_that_began_after_a_jump_ends_when_both_times_have_advanced_by_it() {
-        let lease = Expiry::after(start(67_000, 60_000), 2).unwrap();
-        assert_eq!(lease.unix_seconds(), 69);
+        let lease = Expiry::after(start(67_000, 60_000), 2000).unwrap();
+        assert_eq!(lease.unix_ms(), 69_000);
         assert_eq!(lease.left_ms(time([7000, 7000, 67_000])), 2000);
         assert_eq!(lease.left_ms(time([9000, 9000, 69_000])), 0);
         assert_eq!(lease.left_ms(time([8000, 8000, 900_000])), 1000, "a second jump does not end it");
@@ -213,8 +213,8 @@ mod tests {
     }
 
     #[test]
-    fn a_value_ends_with_the_first_millisecond_of_its_second() {
-        let value = item(&[("a", Some(7))]);
+    fn a_value_ends_at_its_millisecond() {
+        let value = item(&[("a", Some(7000))]);
         assert_eq!(at(value.clone(), 6999), value);
         let expired = at(value.clone(), 7000);
         assert!(expired.is_tombstone());
@@ -223,16 +223,15 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_is_never_cut_short() {
-        assert_eq!(Expiry::after(start(7000, 0), 1), Expiry::at(8));
-        assert_eq!(Expiry::after(start(7001, 0), 1), Expiry::at(9));
-        assert_eq!(Expiry::after(start(7001, 0), EXPIRY_UNIX_S_MAX), None);
+    fn a_time_to_live_is_not_rounded() {
+        assert_eq!(Expiry::after(start(7001, 0), 250), Expiry::at_ms(7251));
+        assert_eq!(Expiry::after(start(7001, 0), EXPIRY_UNIX_MS_MAX), None);
         assert_eq!(Expiry::after(start(7001, 0), u64::MAX), None);
     }
 
     #[test]
     fn a_value_merged_with_its_own_tombstone_is_the_tombstone() {
-        let value = item(&[("a", Some(7)), ("b", Some(9))]);
+        let value = item(&[("a", Some(7000)), ("b", Some(9000))]);
         let expired = at(value.clone(), 7000);
         for (mut ours, theirs) in [(value.clone(), &expired), (expired.clone(), &value)] {
             ours.merge(theirs);
@@ -242,26 +241,26 @@ mod tests {
 
     #[test]
     fn expiring_changes_the_hash_of_reads_and_not_that_of_digests() {
-        let value = item(&[("a", Some(7))]);
+        let value = item(&[("a", Some(7000))]);
         let expired = at(value.clone(), 7000);
         assert_eq!(value.written_hash(), expired.written_hash());
-        assert_ne!(value.written_hash(), item(&[("a", Some(8))]).written_hash());
+        assert_ne!(value.written_hash(), item(&[("a", Some(8000))]).written_hash());
         assert_ne!(value.state_hash(), expired.state_hash());
     }
 
     #[test]
     fn equal_values_show_once_with_the_later_expiry() {
         let shown = |values| item(values).values().iter().map(|value| value.expiry()).collect::<Vec<_>>();
-        assert_eq!(shown(&[("a", Some(7)), ("b", None), ("a", Some(9))]), [Expiry::at(9), None]);
-        assert_eq!(shown(&[("a", Some(9)), ("a", Some(7))]), [Expiry::at(9)]);
-        assert_eq!(shown(&[("a", Some(9)), ("a", None), ("a", Some(10))]), [None]);
+        assert_eq!(shown(&[("a", Some(7000)), ("b", None), ("a", Some(9000))]), [Expiry::at_ms(9000), None]);
+        assert_eq!(shown(&[("a", Some(9000)), ("a", Some(7000))]), [Expiry::at_ms(9000)]);
+        assert_eq!(shown(&[("a", Some(9000)), ("a", None), ("a", Some(10_000))]), [None]);
     }
 
     #[test]
     fn a_token_tells_a_poll_of_each_expiry_once_and_overwrites_as_before() {
         let (tokens, partition) = (TokenKey::new(&[1; 32]), PartitionHash([3; 16]));
-        let states =
-            [0, 7000, 9000].map(|now_ms| at(item(&[("a", Some(9)), ("b", Some(7)), ("c", None)]), now_ms));
+        let states = [0, 7000, 9000]
+            .map(|now_ms| at(item(&[("a", Some(9000)), ("b", Some(7000)), ("c", None)]), now_ms));
         for (read_at, read) in states.iter().enumerate() {
             let seen = tokens.open_seen(partition, "s", &tokens.seal_item(partition, "s", read)).unwrap();
             assert_eq!(seen.context, read.token_context());
@@ -273,14 +272,14 @@ mod tests {
 
     #[test]
     fn the_encoding_of_expiring_and_expired_values_never_changes() {
-        let both = at(item(&[("a", Some(7)), ("b", Some(300))]), 7000);
-        assert_eq!(hex::encode(both.encode()), "010100000000000000000201030702020162ac02");
+        let both = at(item(&[("a", Some(7000)), ("b", Some(300_000))]), 7000);
+        assert_eq!(hex::encode(both.encode()), "01010000000000000000020103d83602020162e0a712");
         assert_eq!(Item::decode(&both.encode()), Some(both));
-        let after_a_jump = Expiry::after(start(5000, 3), 2).unwrap();
+        let after_a_jump = Expiry::after(start(5000, 3), 2000).unwrap();
         let encoded = postcard::to_allocvec(&after_a_jump).unwrap();
-        assert_eq!(hex::encode(&encoded), "878080808018");
+        assert_eq!(hex::encode(&encoded), "d8b680808080c001");
         assert_eq!(postcard::from_bytes(&encoded), Ok(after_a_jump));
-        for wrong in [u128::from(EXPIRY_UNIX_S_MAX + 1), 7001 << SECOND_BITS | 7] {
+        for wrong in [u128::from(EXPIRY_UNIX_MS_MAX + 1), 7001 << MOMENT_BITS | 7000] {
             assert!(postcard::from_bytes::<Expiry>(&postcard::to_allocvec(&wrong).unwrap()).is_err());
         }
     }

@@ -28,7 +28,7 @@ impl Item<'_> {
         self.hash_with(self.siblings(), |value| match value {
             Value::Bytes(_) => 0,
             Value::Tombstone => 1,
-            Value::Expiring(_, expiry) | Value::Expired(expiry) => 2 + expiry.unix_seconds(),
+            Value::Expiring(_, expiry) | Value::Expired(expiry) => 2 + expiry.unix_ms(),
         })
     }
 

@@ -88,7 +88,7 @@ pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     expiring(new) > expiring(old)
 }
 
-/// For each second in which values of the item expire, the change of its counters.
+/// For each moment at which values of the item expire, the change of its counters.
 fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     // The values and bytes that end. Of equal values only the last to expire counts.
     let times = item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::scheduled);
@@ -116,7 +116,7 @@ pub(super) fn scan_due<'v>(
     visit: &mut dyn FnMut(ScheduleRow<'v>) -> ControlFlow<()>,
 ) -> Result<(), StoreError> {
     let low = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.raw()));
-    let high = Bound::Excluded((now.0 / 1000 + 1).to_be_bytes().to_vec());
+    let high = Bound::Excluded(now.0.saturating_add(1).to_be_bytes().to_vec());
     for row in view.range(Keyspace::Expiries, (low, high), false)? {
         let (key, row) = row?;
         // Reads go by the items, so a damaged row here hides nothing and fails no request.
@@ -148,7 +148,7 @@ mod tests {
             let mut item = Item::empty();
             for (time, value) in (1..).zip(values) {
                 let value = value.map_or(Value::Tombstone, |(text, at)| {
-                    Value::until(text.into_bytes().into(), at.and_then(Expiry::at))
+                    Value::until(text.into_bytes().into(), at.and_then(Expiry::at_ms))
                 });
                 item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
             }
@@ -158,7 +158,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_rows_that_are_due_take_the_counters_to_those_of_the_expired_item(mut item in item(), now in 0..6000_u64) {
+        fn the_rows_that_are_due_take_the_counters_to_those_of_the_expired_item(mut item in item(), now in 0..6_u64) {
             let due = rows_of(&item).into_iter().filter(|(at, _)| at.is_due(WallMs(now)));
             let counted = due.map(|(_, delta)| delta).try_fold(PartitionCounters::of(&item), PartitionCounters::checked_add);
             item.expire(WallMs(now));
@@ -179,7 +179,7 @@ mod tests {
 
         /// A full disk accepts only writes that add nothing.
         #[test]
-        fn expiring_only_removes_rows(old in item(), now in 0..6000_u64) {
+        fn expiring_only_removes_rows(old in item(), now in 0..6_u64) {
             let mut new = old.clone();
             new.expire(WallMs(now));
             prop_assert!(changes(&old, &new).iter().all(|(_, delta)| delta.is_none()));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record  partition key ‖ sort key ‖ count ‖ value…           postcard; a deleted item has no value
-//! value   0 (a deletion beside other values) | 1 ‖ length ‖ bytes ‖ (0 | 1 ‖ Unix second of expiry)
+//! value   0 (a deletion beside other values) | 1 ‖ length ‖ bytes ‖ (0 | 1 ‖ Unix millisecond of expiry)
 //! ```
 
 use crate::limits::ITEM_BYTES_FIXED;
@@ -22,7 +22,7 @@ pub(crate) struct Record {
 pub(crate) struct RecordValue {
     #[serde(with = "serde_bytes")]
     pub(crate) bytes: Vec<u8>,
-    pub(crate) expires_s: Option<u64>,
+    pub(crate) expires_ms: Option<u64>,
 }
 
 impl Record {

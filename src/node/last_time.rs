@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use troupe_base::blocking;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
-use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_S_MAX};
+use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_MS_MAX};
 use troupe_base::whole_file;
 use troupe_replication::anti_entropy::expiries::ExpiryPass;
 use troupe_store::Store;
@@ -101,6 +101,6 @@ fn parse(text: &str) -> Option<SavedTime> {
 }
 
 fn may_hold_expiring_values(store: &dyn Store) -> bool {
-    let mut everything = ExpiryPass::new(WallMs(EXPIRY_UNIX_S_MAX * 1000));
+    let mut everything = ExpiryPass::new(WallMs(EXPIRY_UNIX_MS_MAX));
     !matches!(store.snapshot().and_then(|view| everything.next_page(&view)), Ok(None))
 }

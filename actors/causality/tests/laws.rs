@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::WriterId;
-use troupe_base::limits::{EXPIRY_UNIX_S_MAX, TOKEN_WRITERS_MAX};
+use troupe_base::limits::{EXPIRY_UNIX_MS_MAX, TOKEN_WRITERS_MAX};
 
 fn live(item: &Item<'_>) -> Events {
     item.siblings().map(|(dot, _)| dot).collect()
@@ -59,7 +59,7 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
     let writers = (0..TOKEN_WRITERS_MAX as u64).map(|n| WriterId(u64::MAX - n));
     let seen: Vec<_> = writers.rev().map(|writer| (writer, u64::MAX - 4)).collect();
     let context = Context::from_ascending(seen.clone()).unwrap();
-    let at = WallMs((EXPIRY_UNIX_S_MAX - 1) * 1000);
+    let at = WallMs(EXPIRY_UNIX_MS_MAX - 1);
     let expiry = Expiry::after(TtlStart { at, distrusted_ms: at.0 }, 1).unwrap();
     for &(writer, time) in &seen {
         for later in 1..=4 {

@@ -7,7 +7,7 @@ pub mod sole;
 
 use std::time::Duration;
 use troupe_base::clock::WallMs;
-use troupe_base::limits::EXPIRY_UNIX_S_MAX;
+use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Expiry, SeenMarker};
 
@@ -18,7 +18,7 @@ pub fn renewal_of(seen: &SeenMarker, now: WallMs, age_max: Duration) -> Option<E
     };
     let issued = seen.issued().filter(is_young)?;
     let due_ms = issued.0.saturating_add(u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX));
-    Expiry::at(due_ms.div_ceil(1000).min(EXPIRY_UNIX_S_MAX))
+    Expiry::at_ms(due_ms.min(EXPIRY_UNIX_MS_MAX))
 }
 
 /// What a poll of a range does after a page.

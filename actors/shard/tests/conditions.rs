@@ -144,7 +144,7 @@ proptest! {
 fn a_heartbeat_that_repeats_its_value_is_never_refused() {
     let limits = ShardLimits { concurrent_values_max: 2, ..ShardLimits::default() };
     let beat = |item: &Item<'static>, time, bytes: &'static [u8], until| {
-        let value = Value::until(bytes.into(), troupe_causality::Expiry::at(until));
+        let value = Value::until(bytes.into(), troupe_causality::Expiry::at_ms(until * 1000));
         let write = ItemWrite { value, ..item_write("k", &Context::empty(), b"") };
         let mut new = item.borrowed();
         write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { writer: WriterId(1), time })?;

@@ -1,10 +1,10 @@
-//! The schedule of expiries: one row for each item and each second in which values of it expire.
+//! The schedule of expiries: one row for each item and each moment at which values of it expire.
 //!
 //! ```text
-//! Unix seconds u64 BE ‖ hash[16] ‖ sort key  →  entries ‖ conflicts ‖ values ‖ bytes      (zigzag varints)
+//! Unix milliseconds u64 BE ‖ hash[16] ‖ sort key  →  entries ‖ conflicts ‖ values ‖ bytes      (zigzag varints)
 //! ```
 //!
-//! The row holds the change of the partition's counters in that second.
+//! The row holds the change of the partition's counters at that moment.
 
 use crate::counters::CountersDelta;
 use troupe_base::ids::PartitionHash;
@@ -14,14 +14,14 @@ pub(crate) const NAME: &str = "expiries";
 
 /// The key of a row.
 pub(crate) fn key(at: Expiry, partition: PartitionHash, sort_key: &str) -> Vec<u8> {
-    [&at.unix_seconds().to_be_bytes()[..], &partition.0, sort_key.as_bytes()].concat()
+    [&at.unix_ms().to_be_bytes()[..], &partition.0, sort_key.as_bytes()].concat()
 }
 
 /// The parts of a key; `None` if it is damaged.
 pub(crate) fn split_key(key: &[u8]) -> Option<(Expiry, PartitionHash, &str)> {
     let (at, item) = key.split_first_chunk()?;
     let (hash, sort_key) = item.split_first_chunk()?;
-    Some((Expiry::at(u64::from_be_bytes(*at))?, PartitionHash(*hash), str::from_utf8(sort_key).ok()?))
+    Some((Expiry::at_ms(u64::from_be_bytes(*at))?, PartitionHash(*hash), str::from_utf8(sort_key).ok()?))
 }
 
 /// The content of a row.
@@ -40,11 +40,11 @@ pub(crate) fn decode(row: &[u8]) -> Option<CountersDelta> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use troupe_base::limits::EXPIRY_UNIX_S_MAX;
+    use troupe_base::limits::EXPIRY_UNIX_MS_MAX;
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let key = key(Expiry::at(300).unwrap(), PartitionHash([7; 16]), "sk");
+        let key = key(Expiry::at_ms(300).unwrap(), PartitionHash([7; 16]), "sk");
         assert_eq!(hex::encode(key), "000000000000012c07070707070707070707070707070707736b");
         let delta = CountersDelta { entries: -1, conflicts: 0, values: -1, bytes: -100 };
         assert_eq!(hex::encode(encode(delta)), "010001c701");
@@ -53,9 +53,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_row_survives_a_round_trip(
-            at in 0..=EXPIRY_UNIX_S_MAX, hash: [u8; 16], sort_key: String, numbers: [i64; 4],
+            at in 0..=EXPIRY_UNIX_MS_MAX, hash: [u8; 16], sort_key: String, numbers: [i64; 4],
         ) {
-            let (at, hash) = (Expiry::at(at).unwrap(), PartitionHash(hash));
+            let (at, hash) = (Expiry::at_ms(at).unwrap(), PartitionHash(hash));
             let raw = key(at, hash, &sort_key);
             prop_assert_eq!(split_key(&raw), Some((at, hash, sort_key.as_str())));
             let [entries, conflicts, values, bytes] = numbers;

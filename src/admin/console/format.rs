@@ -39,9 +39,9 @@ pub(super) fn when(date: &str) -> Markup {
     html! { time datetime=(exact) title=(exact) { @if ahead > 0 { "in " (span) } @else { (span) " ago" } } }
 }
 
-/// Seconds since 1970 in RFC 3339.
-pub(super) fn date(seconds: u64) -> String {
-    let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+/// Milliseconds since 1970 in RFC 3339.
+pub(super) fn date(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms).ok().and_then(|unix_ms| Timestamp::from_millisecond(unix_ms).ok());
     time.unwrap_or(Timestamp::MAX).to_string()
 }
 

@@ -11,7 +11,7 @@ use troupe_causality::{Context, ETag, Expiry, Item, Value};
 use troupe_control::Control;
 use troupe_gateway::budget::Share;
 use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_open, checked_value};
-use troupe_gateway::http::k2v::{Listing, requested_expiry};
+use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry};
 use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
 use troupe_replication::Replicas;
 use troupe_replication::index::shell::IndexEntry;
@@ -53,7 +53,7 @@ pub(super) struct ItemView {
 pub(super) struct ValueView {
     /// `None` for a tombstone.
     pub(super) bytes: Option<Vec<u8>>,
-    /// In seconds since 1970.
+    /// In milliseconds since 1970.
     pub(super) expires: Option<u64>,
 }
 
@@ -145,7 +145,7 @@ impl ConsoleItems {
         let render = |item: &Item<'_>| {
             let view = |value: &Value<'_>| ValueView {
                 bytes: value.bytes().map(<[u8]>::to_vec),
-                expires: value.expiry().map(Expiry::unix_seconds),
+                expires: value.expiry().map(Expiry::unix_ms),
             };
             (item.values().into_iter().map(view).collect(), item.etag())
         };
@@ -163,7 +163,7 @@ impl ConsoleItems {
         value: ValueView,
     ) -> Result<(), ApiError> {
         self.admit(partition.bucket)?;
-        let expiry = requested_expiry(None, value.expires, Default::default)?;
+        let expiry = requested_expiry(None, value.expires.map(Seconds::from_ms), Default::default)?;
         let value = value
             .bytes
             .map_or(Ok(Value::Tombstone), |bytes| checked_value(bytes, expiry, self.value_bytes_max))?;

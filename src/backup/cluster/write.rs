@@ -99,10 +99,7 @@ pub(super) fn reader_of(selection: Selection) -> Result<ItemsReader, BackupError
 /// The values of an item's [`Record`].
 pub(super) fn values_of(item: &Item<'_>) -> Vec<Option<RecordValue>> {
     let value = |value: &Value<'_>| {
-        Some(RecordValue {
-            bytes: value.bytes()?.to_vec(),
-            expires_s: value.expiry().map(Expiry::unix_seconds),
-        })
+        Some(RecordValue { bytes: value.bytes()?.to_vec(), expires_ms: value.expiry().map(Expiry::unix_ms) })
     };
     let mut values =
         if item.is_tombstone() { Vec::new() } else { item.values().into_iter().map(value).collect() };
@@ -120,7 +117,7 @@ struct PartitionPlan<'p> {
 
 impl PartitionPlan<'_> {
     fn add(&mut self, record: &Record, present: &Item<'_>) {
-        let expiry = |value: &RecordValue| value.expires_s.and_then(Expiry::at);
+        let expiry = |value: &RecordValue| value.expires_ms.and_then(Expiry::at_ms);
         let mut wanted = record.values.clone();
         wanted.retain(|value| {
             value.as_ref().and_then(expiry).is_none_or(|expiry| expiry.left_ms(self.now) > 0)

@@ -11,7 +11,7 @@ use troupe_control::{CorsRule, Permissions, Quotas};
 #[test]
 fn what_is_stored_has_fixed_bytes() {
     let ((partition, sort_key), bucket) = (key(1, 2), "01".repeat(32));
-    let values = vec![None, Some(RecordValue { bytes: vec![7], expires_s: Some(9) })];
+    let values = vec![None, Some(RecordValue { bytes: vec![7], expires_ms: Some(9) })];
     assert_eq!(
         hex::encode(encode(&Record { partition: partition.clone(), sort_key, values })),
         "047030303105733030303202000101070109"
@@ -57,8 +57,10 @@ fn what_is_stored_has_fixed_bytes() {
         Name::Manifest(manifest).to_string(),
         "manifests/1970-01-01T01/3600001-000000000000000a-1-2-3"
     );
-    let object = hex::decode("74726f757065020028b52ffd200109000076db0e186c31cb308dc00bd3721c6f010d368d12238dd84fd394dab2d3141728b2").unwrap();
+    let object = hex::decode("74726f757065030028b52ffd200109000076bbb15eef37ec122ea6f4fa4e36f25208679464cc8875f88b1dda303567c3dfa1").unwrap();
     assert_eq!(unpack(Name::Repository, &object, None).unwrap(), b"v");
+    let with_seconds = hex::decode("74726f757065020028b52ffd200109000076db0e186c31cb308dc00bd3721c6f010d368d12238dd84fd394dab2d3141728b2").unwrap();
+    assert!(matches!(unpack(Name::Repository, &with_seconds, None), Err(BackupError::OtherFormat(_))));
 }
 
 #[test]

@@ -188,7 +188,7 @@ impl Model {
         let rows = self.rows.borrow();
         let mut asked = rows.iter().filter(|(key, _)| key.0 == *partition && is_asked(&key.1)).map(
             |(key, (bytes, digest))| {
-                let values = vec![Some(RecordValue { bytes: bytes.clone(), expires_s: None })];
+                let values = vec![Some(RecordValue { bytes: bytes.clone(), expires_ms: None })];
                 (Record { partition: partition.clone(), sort_key: key.1.clone(), values }, *digest)
             },
         );

@@ -1,4 +1,4 @@
-//! The shell: runs a pass at the start of each second, and keeps the cluster's clock up to date.
+//! The shell: runs a pass several times a second, and keeps the cluster's clock up to date.
 
 use super::{DuePage, ExpiryPass};
 use actix::ArbiterHandle;
@@ -8,7 +8,7 @@ use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
 use troupe_base::job::{self, Progress};
-use troupe_base::limits::{EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS};
+use troupe_base::limits::{EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
 use troupe_store::Store;
@@ -16,7 +16,7 @@ use troupe_store::Store;
 /// Counters of the deletion of expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ExpiryProgress {
-    /// Rows of the schedule that were handled since the start: one for each item and second of expiry.
+    /// Rows of the schedule that were handled since the start: one for each item and time of expiry.
     pub expired: u64,
     /// Rows that a shard or the store refused since the start. The next pass tries them again.
     pub failures: u64,
@@ -51,7 +51,8 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
         let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
         // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
         let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
-        let age = monotonic_now().saturating_duration_since(counted_since);
+        let began = monotonic_now();
+        let age = began.saturating_duration_since(counted_since);
         if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
             shards.store().digests().buckets().unhide_all();
             (counts, counted_since) = new_counts();
@@ -61,12 +62,14 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
         }
         is_failing = failure.is_some();
-        if !is_failing {
-            progress.lock().lag_ms = 0;
+        if is_failing {
+            return Some(Duration::from_millis(EXPIRY_RETRY_MS));
         }
-        let after_ms = shards.time().read().deletes_upto.0;
-        let is_behind = !is_failing && after_ms / 1000 != upto.0 / 1000;
-        Some(Duration::from_millis(if is_behind { 0 } else { 1000 - after_ms % 1000 }))
+        progress.lock().lag_ms = 0;
+        Some(
+            (began + Duration::from_millis(EXPIRY_PASS_INTERVAL_MS))
+                .saturating_duration_since(monotonic_now()),
+        )
     })
     .await;
 }

@@ -102,7 +102,7 @@ fn a_newer_format_is_refused_and_left_alone() {
     let newer = environment::encode_format(environment::FORMAT + 1);
     let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
     assert!(matches!(error, OpenError::NewerFormat { found: 8, supported: 7, .. }), "{error}");
-    assert!(error.to_string().contains("format 8"), "{error}");
+    assert!(error.to_string().contains("format 9"), "{error}");
 }
 
 #[test]

@@ -41,7 +41,7 @@ const MUTATIONS: [(Mutation, &str); 12] = [
 ];
 
 #[test]
-fn values_expire_at_their_second_under_wrong_clocks() {
+fn values_expire_on_time_under_wrong_clocks() {
     for seed in 0..tried(SEEDS[0], SEEDS[1]) {
         assert_eq!(World::new(seed).run(), Ok(()), "seed {seed}");
     }

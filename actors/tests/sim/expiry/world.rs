@@ -89,7 +89,7 @@ struct Written {
     expiry: Option<Expiry>,
     /// [`TtlStart::distrusted_ms`] of the write.
     distrusted_ms: u64,
-    /// The true time at which its time to live is over, rounded up.
+    /// The true time at which its time to live is over.
     over_ms: u64,
     /// The number of faults before it.
     faults: u64,
@@ -321,8 +321,8 @@ impl World {
             }
             context = read.token_context();
         }
-        let ttl_s = Some(self.random.between(1, 6)).filter(|_| self.random.percent(85));
-        self.write(item, context, time.ttl_start, ttl_s)
+        let ttl_ms = Some(self.random.between(1, 7000)).filter(|_| self.random.percent(85));
+        self.write(item, context, time.ttl_start, ttl_ms)
     }
 
     /// Whether most of the clocks that a node goes by may be wrong. A node by itself goes by the clock that it started with.
@@ -369,14 +369,14 @@ impl World {
         item: usize,
         context: Context,
         start: TtlStart,
-        ttl_s: Option<u64>,
+        ttl_ms: Option<u64>,
     ) -> Result<(), Broken> {
         let (number, at) = (self.written.len(), self.random.below(self.replicas.len()));
-        let expiry = ttl_s.and_then(|ttl_s| Expiry::after(start, ttl_s));
-        let ends_ms = self.true_ms() + ttl_s.unwrap_or(0) * 1000;
+        let expiry = ttl_ms.and_then(|ttl_ms| Expiry::after(start, ttl_ms));
+        let ends_ms = self.true_ms() + ttl_ms.unwrap_or(0);
         // A peer's clock is known only as well as its messages are fast.
         if expiry.is_some_and(|expiry| expiry.moment().0 < ends_ms - EARLY_MS_MAX - DELAY_MS_MAX) {
-            return Err((NEVER_EARLY, format!("{ttl_s:?} s from {start:?} end at {expiry:?}")));
+            return Err((NEVER_EARLY, format!("{ttl_ms:?} ms from {start:?} end at {expiry:?}")));
         }
         let (time, stored) = (self.replicas[at].time(self.elapsed_ms()), self.replicas[at].item(item));
         let is_sure = self.knows_the_time(at) && time.start_gap_ms.is_none();
@@ -390,7 +390,7 @@ impl World {
             item,
             expiry,
             distrusted_ms: start.distrusted_ms,
-            over_ms: ends_ms + 1000,
+            over_ms: ends_ms,
             faults: self.faults,
             supersedes,
             is_acknowledged: false,

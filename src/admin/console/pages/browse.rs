@@ -29,7 +29,7 @@ struct ItemSummary {
     beginning: Option<Vec<u8>>,
     siblings: usize,
     bytes: usize,
-    /// When its first value expires, in seconds since 1970.
+    /// When its first value expires, in milliseconds since 1970.
     expires: Option<u64>,
 }
 
@@ -116,7 +116,7 @@ async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Ma
                 td { a.key href=(query.url("/item", &["bucket", "pk"], &[("sk", key)])) { (cell(key)) } }
                 td.preview {
                     @if item.siblings > 1 { (badge(Tone::Warning, &format!("{} siblings", item.siblings))) " " }
-                    @if let Some(seconds) = item.expires { span.badge.neutral { "expires " (when(&date(seconds))) } " " }
+                    @if let Some(unix_ms) = item.expires { span.badge.neutral { "expires " (when(&date(unix_ms))) } " " }
                     @if let Some(bytes) = &item.beginning { (preview(bytes)) } @else { (badge(Tone::Bad, "deleted")) }
                 }
                 td.num.wide { (size(item.bytes as u64)) }
@@ -138,7 +138,7 @@ fn summarise(item: &Item<'_>) -> ItemSummary {
         beginning: live().next().map(|bytes| bytes[..bytes.len().min(CELL_BYTES_MAX + 4)].to_vec()),
         siblings: values.len(),
         bytes: live().map(<[u8]>::len).sum(),
-        expires: values.iter().filter_map(|value| Some(value.expiry()?.unix_seconds())).min(),
+        expires: values.iter().filter_map(|value| Some(value.expiry()?.unix_ms())).min(),
     }
 }
 

@@ -179,7 +179,7 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
         section.card.value {
             div.heading {
                 h2 { (title) " " small { (size(bytes.len() as u64)) ", " (format.name()) } }
-                @if let Some(seconds) = value.expires { span.badge.neutral { "expires " (when(&date(seconds))) } }
+                @if let Some(unix_ms) = value.expires { span.badge.neutral { "expires " (when(&date(unix_ms))) } }
             }
             pre class=(format.name()) tabindex="0" { "\n" (content) }
             div.buttons {
@@ -264,7 +264,7 @@ pub(super) async fn save(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
         // A browser sends every line end as CR LF.
         _ => form.text("value").replace("\r\n", "\n").into_bytes(),
     };
-    let expires = form.expiry()?.map(|date| u64::try_from(date.as_second()).unwrap_or(0));
+    let expires = form.expiry()?.map(|date| u64::try_from(date.as_millisecond()).unwrap_or(0));
     write(visit, form, ValueView { bytes: Some(bytes), expires }, "The value is saved.").await
 }
 

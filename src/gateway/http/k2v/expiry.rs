@@ -1,5 +1,6 @@
 //! How a write asks for an expiry, and how a read shows it.
 
+use super::seconds::Seconds;
 use crate::http::error::ApiError;
 use crate::http::query::Query;
 use actix_web::http::header::{HeaderName, HeaderValue};
@@ -9,20 +10,20 @@ use troupe_causality::{Expiry, Item, Value};
 /// The expiries of an item's values.
 pub(crate) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("x-troupe-expires");
 
-const TTL_RULE: &str = "must be a whole number of seconds, at least 1, that ends before the year 10000";
-const EXPIRES_RULE: &str =
-    "must be a whole number of seconds since 1970 (not milliseconds), before the year 10000";
+const TTL_RULE: &str =
+    "must be a number of seconds above 0, such as 60 or 0.25, that ends before the year 10000";
+const EXPIRES_RULE: &str = "must be a number of seconds since 1970 (not milliseconds), before the year 10000";
 
 /// The expiry that `ttl` or `expires` asks for. `ttl_start` is called only for a `ttl`.
 pub fn requested_expiry(
-    ttl: Option<u64>,
-    expires: Option<u64>,
+    ttl: Option<Seconds>,
+    expires: Option<Seconds>,
     ttl_start: impl FnOnce() -> TtlStart,
 ) -> Result<Option<Expiry>, ApiError> {
-    let (expiry, name, rule) = match (ttl, expires) {
+    let (expiry, name, rule) = match (ttl.map(Seconds::ms), expires.map(Seconds::ms)) {
         (None, None) => return Ok(None),
         (Some(ttl), None) => (Expiry::after(ttl_start(), ttl).filter(|_| ttl > 0), "ttl", TTL_RULE),
-        (None, Some(expires)) => (Expiry::at(expires), "expires", EXPIRES_RULE),
+        (None, Some(expires)) => (Expiry::at_ms(expires), "expires", EXPIRES_RULE),
         (Some(_), Some(_)) => (None, "ttl", "cannot be combined with 'expires': send one of them"),
     };
     expiry.map(Some).ok_or(ApiError::Parameter { name, rule })
@@ -34,9 +35,7 @@ pub(super) fn expiry_of_query(
     ttl_start: impl FnOnce() -> TtlStart,
 ) -> Result<Option<Expiry>, ApiError> {
     let seconds = |text: Option<&str>, name, rule| {
-        let Some(text) = text else { return Ok(None) };
-        let number = text.parse::<u64>().ok().filter(|_| !text.starts_with('+'));
-        number.map(Some).ok_or(ApiError::Parameter { name, rule })
+        text.map(|text| Seconds::parse(text).ok_or(ApiError::Parameter { name, rule })).transpose()
     };
     let ttl = seconds(query.ttl.as_deref(), "ttl", TTL_RULE)?;
     requested_expiry(ttl, seconds(query.expires.as_deref(), "expires", EXPIRES_RULE)?, ttl_start)
@@ -58,8 +57,9 @@ pub(super) fn push_expiries(out: &mut Vec<u8>, item: &Item<'_>) {
 fn listed(item: &Item<'_>, never: &str) -> Option<String> {
     item.next_expiry()?;
     let expiries: Vec<Option<Expiry>> = item.values().into_iter().map(Value::expiry).collect();
-    let text =
-        |expiry: &Option<Expiry>| expiry.map_or_else(|| never.to_owned(), |at| at.unix_seconds().to_string());
+    let text = |expiry: &Option<Expiry>| {
+        expiry.map_or_else(|| never.to_owned(), |at| Seconds::from_ms(at.unix_ms()).to_string())
+    };
     expiries.iter().any(Option::is_some).then(|| expiries.iter().map(text).collect::<Vec<_>>().join(","))
 }
 
@@ -75,17 +75,24 @@ mod tests {
             at: WallMs(100_500),
             distrusted_ms: 0,
         });
-        expiry.map(|expiry| expiry.map(Expiry::unix_seconds)).map_err(|error| error.to_string())
+        expiry.map(|expiry| expiry.map(Expiry::unix_ms)).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn a_write_names_a_time_to_live_or_a_second() {
+    fn a_write_names_a_time_to_live_or_a_moment() {
         assert_eq!(asked(""), Ok(None));
-        assert_eq!(asked("ttl=10"), Ok(Some(111)));
+        assert_eq!(asked("ttl=10"), Ok(Some(110_500)));
+        assert_eq!(asked("ttl=0.25"), Ok(Some(100_750)));
         assert_eq!(asked("expires=0"), Ok(Some(0)));
-        for query in
-            ["ttl=0", "ttl=", "ttl=-1", "ttl=%2B1", "ttl=1.5", "ttl=18446744073709551615", "ttl=1&expires=1"]
-        {
+        for query in [
+            "ttl=0",
+            "ttl=",
+            "ttl=-1",
+            "ttl=%2B1",
+            "ttl=0.000",
+            "ttl=18446744073709551615",
+            "ttl=1&expires=1",
+        ] {
             assert!(asked(query).unwrap_err().contains("'ttl'"), "{query}");
         }
         assert!(asked("expires=1798761600000").unwrap_err().contains("not milliseconds"));
@@ -96,13 +103,13 @@ mod tests {
         let header = |values: &[(&'static str, Option<u64>)]| {
             let mut item = Item::empty();
             for (time, (text, at)) in (1..).zip(values) {
-                let value = Value::until(text.as_bytes().into(), at.and_then(Expiry::at));
+                let value = Value::until(text.as_bytes().into(), at.and_then(Expiry::at_ms));
                 item.write(Dot { writer: WriterId(7), time }, &Context::empty(), value);
             }
             expires_header(&item).map(|header| header.to_str().unwrap().to_owned())
         };
         assert_eq!(header(&[("a", None)]), None);
-        assert_eq!(header(&[("a", Some(7)), ("b", None), ("a", Some(9))]).as_deref(), Some("9,never"));
+        assert_eq!(header(&[("a", Some(7)), ("b", None), ("a", Some(9025))]).as_deref(), Some("9.025,never"));
         assert_eq!(header(&[("a", Some(7)), ("a", None)]), None);
     }
 }

@@ -6,6 +6,7 @@ use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
 use super::request::{Nullable, Text, parse_list};
 use super::rules::checked_value;
+use super::seconds::Seconds;
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
@@ -111,9 +112,9 @@ pub(super) struct InsertItem<'b> {
     #[serde(borrow, default, rename = "if")]
     condition: Option<Text<'b>>,
     /// The value expires after this many seconds. Not in a deletion.
-    ttl: Option<u64>,
-    /// The value expires at this Unix second. Not with `ttl`, and not in a deletion.
-    expires: Option<u64>,
+    ttl: Option<Seconds>,
+    /// The value expires at this Unix time. Not with `ttl`, and not in a deletion.
+    expires: Option<Seconds>,
 }
 
 /// Reads and validates the whole body. Times to live count from `ttl_start`.

@@ -23,6 +23,7 @@ mod read_index;
 mod read_item;
 mod request;
 pub mod rules;
+mod seconds;
 mod service;
 mod take;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use listing::Listing;
 pub use poll_range::parse_poll_range;
 pub use read_batch::parse_read_batch;
 pub use read_index::parse_read_index;
+pub use seconds::Seconds;
 pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
 pub use watch::{BucketEventId, WatchQuery};

@@ -96,7 +96,7 @@ fn answer(items: &[(SortKey, Item<'_>)]) -> Vec<u8> {
         if values.iter().any(|value| value.expiry().is_some()) {
             out.extend_from_slice(br#","expires":"#);
             push_list(out, &values, |out, value| {
-                push_optional_number(out, value.expiry().map(Expiry::unix_seconds));
+                push_optional_number(out, value.expiry().map(Expiry::unix_ms));
             });
         }
         out.push(b'}');
