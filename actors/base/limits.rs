@@ -147,15 +147,59 @@ pub const PAGE_ITEMS_MAX: usize = 1000;
 /// that exceeds it is the last one.
 pub const PAGE_SIBLINGS_MAX: usize = 8000;
 
-/// Items that one take may ask for. It deletes them in one conditional batch. Beyond it: 400.
+/// Items that one take may ask for. It deletes them in one transaction. Beyond it: 400.
 pub const TAKE_ITEMS_MAX: usize = CONDITIONAL_ITEMS_MAX;
 
 /// How often a take reads again after other writers have changed its items. Takes at one node do not compete, so this is
 /// reached only if writers keep replacing the head of the range. Beyond it: 503, not applied.
 pub const TAKE_ATTEMPTS_MAX: usize = 16;
 
-/// How long a take may look for items, in seconds, all attempts together. Beyond it: 503, not applied.
+/// How long a take may read its range without finding an item, in seconds. Beyond it: 503, not applied.
 pub const TAKE_SEARCH_TIMEOUT_S: u64 = 10;
+
+/// The shortest and the longest pause of a waiting take that no write wakes, in milliseconds. A job may be due by this
+/// node's clock and not yet by the leader's, and a clock may be set during a pause.
+pub const TAKE_PAUSE_MS: [u64; 2] = [10, 10_000];
+
+/// The longest delay or lease of a job, in milliseconds: ten years. A longer one is a date by mistake. Beyond it: 400.
+pub const JOB_DELAY_MS_MAX: u64 = 3650 * 86_400_000;
+
+/// Leases of one job that its bucket's quota does not refuse. Each leaves a tombstone. Later ones: `QuotaExceeded`.
+pub const JOB_FREE_ATTEMPTS: u32 = 16;
+
+/// If the cluster's time goes back by less than this many milliseconds, the time of jobs waits for it. Estimates of other
+/// clocks vary with the delay of their reports, which would otherwise hide and reorder new jobs.
+pub const JOB_TIME_SETBACK_MS_MAX: u64 = 5000;
+
+/// How long the outcome of a request is kept after the time in its id, in milliseconds: the ten minutes that are promised,
+/// and five for a client whose clock is slow. Later repetitions: 409 `RequestIdExpired`.
+pub const OUTCOME_KEPT_MS: u64 = 15 * 60_000;
+
+/// How far the time in a request id may be ahead, in milliseconds. Its outcome is kept that much longer. Beyond it: 400.
+pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
+
+/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. One bucket gets at most half, which is 60,000
+/// small requests a second. Beyond it: 503 for new requests with an id, nothing applied.
+pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
+
+/// A bucket with a quota of bytes gets as many for outcomes, and at least this many. Beyond it: the same 503.
+pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 256 << 20;
+
+/// What an outcome and each of its results count towards [`OUTCOME_BYTES_MAX`], beside keys and values.
+pub const OUTCOME_PART_BYTES: usize = 64;
+
+/// Seconds between two purges of old outcomes.
+pub const OUTCOME_PURGE_INTERVAL_S: u64 = 60;
+
+/// Outcomes that one commit purges.
+pub const OUTCOME_PURGE_ROWS: usize = 4096;
+
+/// Spans of time by which a shard remembers its purged request ids. Further spans are joined.
+pub const FORGOTTEN_SPANS_MAX: usize = 16;
+
+/// Times of a register for each millisecond of its leader's clock. No shard uses that many, so its dots do not run ahead of
+/// the clock, and are not minted again after a restore.
+pub const REGISTER_TIMES_PER_MS: u64 = 1000;
 
 /// Partitions that one source contributes to a page of ReadIndex.
 pub const INDEX_PAGE_ROWS_MAX: usize = 500;
@@ -167,7 +211,7 @@ pub const REPLICATION_BATCH_ITEMS_MAX: usize = 200_000;
 /// Pairs of one seen marker: 8 bytes of seal, 16 bytes for each. A message with more is refused.
 pub const MARKER_PAIRS_MAX: usize = (MARKER_BYTES_MAX - 8) / 16;
 
-/// Writes of a request with conditions, and items of a group of such requests. A replica reads them all before it
+/// Operations of a transaction, and items and requests of a group of transactions. A replica reads them all before it
 /// handles anything else of the shard. Beyond it: 400.
 pub const CONDITIONAL_ITEMS_MAX: usize = 1000;
 

@@ -254,10 +254,22 @@ mutations! {
     RegisterNotCopied,
     /// A shard clock covers the conditional writes that a single other replica knows to be finished.
     RegisterCoveredByOneRound,
-    /// A sole replica decides a write although a proposal is open.
-    SoleReplicaIgnoresTheProposal,
-    /// A sole replica decides a write, and still accepts what a leader had evaluated before it.
-    SoleReplicaKeepsItsPromise,
+    /// The refusal of a request with an id is not recorded, so a late copy of the request may take effect.
+    RefusalNotRecorded,
+    /// A leader looks for recorded outcomes only at its own replica.
+    OutcomeReadAtTheLeaderOnly,
+    /// Two copies of a request in one group are both evaluated.
+    IdEvaluatedTwiceInAGroup,
+    /// A recorded outcome is answered while its proposal is open.
+    OutcomeAnsweredWhileOpen,
+    /// A replica becomes complete without the outcomes of the others.
+    OutcomesNotCopied,
+    /// A request whose outcome is purged is evaluated again.
+    PurgedIdEvaluatedAnew,
+    /// A leader ignores that another replica may have purged an outcome.
+    OnlyTheLeadersPurgeCounts,
+    /// A group that only reads is answered although the replies show a part of a newer leader's proposal.
+    NewerProposalReadInPart,
     /// A leader drops a proposal that its own replica refuses, although it has sent it to another one.
     SentProposalWithdrawn,
     /// A leader that finds its previous proposal open again takes it for the present one.
@@ -274,8 +286,8 @@ mutations! {
     AbandonedRequestEvaluated,
     /// A leader whose disk has stalled keeps its requests.
     StalledLeaderStays,
-    /// A take deletes its items whether or not they still have the values that it read.
-    TakeDeletesWithoutComparing,
+    /// A take does not check whether its candidates still have a value.
+    TakeTrustsItsCandidates,
     /// A commit leaves a deleted run as it is although it writes a value into it.
     ValueLeftInDeletedRun,
     /// A range read takes a tombstone that a replica omitted from its page for an item without a row.

@@ -213,6 +213,7 @@ fn measure_reads(dir: &Path) -> (f64, f64, f64) {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
+            | Write::Outcomes { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,

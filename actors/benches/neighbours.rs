@@ -54,7 +54,6 @@ async fn put(shards: &Shards, partition: &str, key: &str, bytes: usize) -> Resul
         sort_key: SortKey::new(key).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(vec![7; bytes].into()),
-        condition: None,
     };
     shards.write(write.partition.shard(), Arc::new(vec![write]), PLAN.clone()).await.map(drop)
 }

@@ -37,22 +37,25 @@ impl Calls {
         OutgoingCall { peers, to: Some(to), number: self.made.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Runs `work`, unless this node is stopping. If `call` is withdrawn first, `work` is dropped and `withdrawn` returned.
-    pub(crate) async fn serve<T>(
-        &self,
-        call: Option<(NodeId, u64)>,
-        work: impl Future<Output = T>,
-        withdrawn: impl FnOnce() -> T,
-    ) -> Result<T, Refusal> {
+    /// Runs `work`, unless this node is stopping.
+    pub(crate) async fn serve<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
         let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
-        let Some(call) = call else { return Ok(work.await) };
+        Ok(work.await)
+    }
+
+    /// Like [`Calls::serve`]. If `call` is withdrawn first, `work` is dropped and `None` returned.
+    pub(crate) async fn serve_unless_withdrawn<T>(
+        &self,
+        call: (NodeId, u64),
+        work: impl Future<Output = T>,
+    ) -> Result<Option<T>, Refusal> {
         let (sender, is_withdrawn) = oneshot::channel();
         self.served().insert(call, sender);
         let _served = ServedCall(self, call);
         tokio::select! {
             biased;
-            _ = is_withdrawn => Ok(withdrawn()),
-            outcome = work => Ok(outcome),
+            _ = is_withdrawn => Ok(None),
+            outcome = self.serve(work) => outcome.map(Some),
         }
     }
 

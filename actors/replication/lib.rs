@@ -6,13 +6,12 @@
 //! | folder | operation |
 //! |---|---|
 //! | [`write`](mod@write) | chooses the coordinator of a write |
-//! | [`conditional`] | decides conditional writes by Paxos |
+//! | [`transact`] | decides transactions, conditional writes and takes by Paxos |
 //! | [`item_read`] | reads one item at a quorum |
 //! | [`range_read`] | reads a range at a quorum, page by page |
 //! | [`index`] | lists a bucket's partitions with exact counters |
 //! | [`poll`] | subscribes to commits, for polls of items and of ranges |
 //! | [`range_poll`] | reads what changed in a range since a seen marker |
-//! | [`take`] | reads the first items of a range and deletes them on a condition |
 //! | `bucket_watch` | names the items that change in a whole bucket |
 //! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
 //! | [`anti_entropy`] | makes replicas equal again in the background |
@@ -28,7 +27,6 @@ pub mod anti_entropy;
 mod batch_gate;
 mod bucket_watch;
 mod calls;
-pub mod conditional;
 mod error;
 pub mod feed;
 pub mod index;
@@ -45,10 +43,10 @@ mod replicas;
 mod router;
 mod service;
 mod stats;
-pub mod take;
 #[cfg(test)]
 mod tests;
 mod totals;
+pub mod transact;
 pub mod write;
 
 pub use batch_gate::{BATCH_HOLD, RunningBatch};

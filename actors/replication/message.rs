@@ -14,9 +14,9 @@
 
 mod answer;
 mod range;
-mod take;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod write;
 
 pub use answer::{
@@ -24,15 +24,15 @@ pub use answer::{
     StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
 };
 pub use range::{WireQuery, WireRange, WireSelection};
-pub use take::{TakeAnswer, WireTake};
+pub use transaction::WireTransaction;
 pub use write::{RegisterAnswer, WireWrite, WriteAnswer, Written};
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
-    CHANGE_PAGE_BYTES_MAX, CONDITIONAL_ITEMS_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX,
-    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
+    CHANGE_PAGE_BYTES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX,
+    SHARD_COUNT,
 };
 use troupe_control::layout::ShardSet;
 use troupe_shard::{LogPosition, Register, RegisterRequest, Watched};
@@ -49,10 +49,6 @@ pub enum Message<'a> {
         writes: Vec<WireWrite<'a>>,
         /// Whether the answer is to carry receipts.
         wants_receipts: bool,
-        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
-        waits_for_disk: bool,
-        /// Names the request in [`Message::Withdraw`]. Only conditional writes have a number.
-        call: Option<u64>,
     },
     /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
     Check {
@@ -150,8 +146,18 @@ pub enum Message<'a> {
         /// The request.
         request: RegisterRequest,
     },
-    /// Run a take. The number names it in [`Message::Withdraw`]. Answered by a [`TakeAnswer`].
-    Take(u64, #[serde(borrow)] WireTake<'a>),
+    /// Decide a transaction as the leader of its shard. Answered by a [`crate::transact::RequestOutcome`].
+    Transact {
+        /// The newest layout version that the sender knows.
+        version: u64,
+        /// Names the request in [`Message::Withdraw`].
+        call: u64,
+        /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
+        waits_for_disk: bool,
+        /// The transaction.
+        #[serde(borrow)]
+        transaction: WireTransaction<'a>,
+    },
     /// Requests a page of a bucket's change log. Answered by a [`troupe_shard::LogPage`].
     ChangeLog {
         /// The bucket, whose log the sender has subscribed to.
@@ -305,7 +311,7 @@ impl<'a> Message<'a> {
             | Message::Settle { .. }
             | Message::Coordinate { .. }
             | Message::Check { .. }
-            | Message::Take(..)
+            | Message::Transact { .. }
             | Message::Withdraw { .. }
             | Message::PartitionsPage { .. }
             | Message::Subscribe { .. }
@@ -326,18 +332,13 @@ impl<'a> Message<'a> {
         };
         match self {
             Message::Coordinate { writes, .. } | Message::Check { writes, .. } => {
-                let is_conditional = writes.iter().any(WireWrite::has_condition);
-                let writes_max =
-                    if is_conditional { CONDITIONAL_ITEMS_MAX } else { REPLICATION_BATCH_ITEMS_MAX };
-                within((1..=writes_max).contains(&writes.len()), "writes")
+                within((1..=REPLICATION_BATCH_ITEMS_MAX).contains(&writes.len()), "writes")
             }
             Message::Register { shard, request, .. } => {
                 within(shard.index() < SHARD_COUNT && request.is_of(*shard), "one shard's items")
             }
             Message::Settle { shard, register, .. } => {
-                let items = register.open.as_ref().map_or(0, |open| open.items.len());
-                let is_of_shard = shard.index() < SHARD_COUNT && register.is_of(*shard);
-                within(is_of_shard && items <= CONDITIONAL_ITEMS_MAX, "one shard's items")
+                within(shard.index() < SHARD_COUNT && register.is_of(*shard), "one shard's items")
             }
             Message::ItemsPage { queries, bytes_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX).contains(&queries.len()), "queries")?;
@@ -360,7 +361,7 @@ impl<'a> Message<'a> {
             }
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
-            | Message::Take(..)
+            | Message::Transact { .. }
             | Message::Withdraw { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }

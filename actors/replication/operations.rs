@@ -2,9 +2,11 @@
 
 use super::batch_gate::BatchGate;
 use super::bucket_watch::shell::WatchedBuckets;
-use super::conditional::shell::LeaderQueues;
 use super::router::Router;
-use super::take::claims::Claims;
+use super::transact::route::TransactionRouter;
+use super::transact::shell::LeaderQueues;
+use super::transact::take::TakeQueues;
+use super::transact::waiter::WaiterLines;
 use super::write::shell::Writer;
 use std::sync::Arc;
 
@@ -12,18 +14,23 @@ use std::sync::Arc;
 pub(super) struct Operations {
     pub(super) router: Arc<Router>,
     pub(super) leader_queues: LeaderQueues,
-    pub(super) claims: Claims,
+    take_queues: TakeQueues,
+    pub(super) waiter_lines: WaiterLines,
     pub(super) watched_buckets: WatchedBuckets,
     pub(super) batch_gate: Arc<BatchGate>,
 }
 
 impl Operations {
     pub(super) fn new(router: Arc<Router>) -> Operations {
-        let (leader_queues, claims, watched_buckets, batch_gate) = Default::default();
-        Operations { router, leader_queues, claims, watched_buckets, batch_gate }
+        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate) = Default::default();
+        Operations { router, leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate }
     }
 
     pub(super) fn writer(&self) -> Writer<'_> {
-        Writer::new(&self.router, &self.leader_queues)
+        Writer::new(&self.router)
+    }
+
+    pub(super) fn transactions(&self) -> TransactionRouter<'_> {
+        TransactionRouter { router: &self.router, leaders: &self.leader_queues, takes: &self.take_queues }
     }
 }

@@ -2,7 +2,6 @@
 
 use super::batch_gate::RunningBatch;
 use super::bucket_watch::shell::{BucketWatch, LoggedChanges};
-use super::conditional::shell::finish_idle_proposals;
 use super::error::ReadError;
 use super::index::shell::IndexPages;
 use super::operations::Operations;
@@ -15,8 +14,9 @@ use super::repair::read_repair::RepairTime;
 use super::router::Router;
 use super::service::ReplicaService;
 use super::stats::ReplicaCounts;
-use super::take::{self, TakeQuery, Taken};
 use super::totals::{self, CollectedTotals};
+use super::transact::shell::finish_idle_proposals;
+use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
 use super::{item_read, range_read};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl Replicas {
     }
 
     /// Writes items of one shard in one transaction, at the nearest replica that can coordinate them. Returns a
-    /// receipt for each write, in their order. If one write has a condition that does not hold, none takes effect.
+    /// receipt for each write, in their order.
     ///
     /// # Errors
     /// [`WriteError`] says whether the write may have been stored.
@@ -89,15 +89,10 @@ impl Replicas {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        let is_conditional = writes.iter().any(|write| write.condition.is_some());
-        let outcome = self.operations.writer().write(layout, shard, writes).await;
-        if is_conditional {
-            self.router().counts().written_conditionally(outcome.as_ref().err());
-        }
-        outcome
+        self.operations.writer().write(layout, shard, writes).await
     }
 
-    /// Writes each part of a batch without conditions as [`Replicas::write`] does. Returns the outcomes in the order of the
+    /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order of the
     /// parts, with receipts only if `wants_receipts`.
     pub async fn write_all(
         &self,
@@ -116,12 +111,23 @@ impl Replicas {
         self.operations.writer().check_all(layout, parts).await
     }
 
-    /// Reads the first items of a range and deletes them, so that no other take returns the same values.
+    /// Has the leader of the partition's shard decide a transaction. Dropping the future withdraws it, unless it is proposed
+    /// already. A take has no results only if every item that it could get when it began has been deleted or moved.
     ///
     /// # Errors
-    /// [`WriteError`] says whether items may have been deleted.
-    pub async fn take(&self, query: &TakeQuery) -> Result<Taken, WriteError> {
-        take::shell::take(self.router(), self.operations.writer(), &self.operations.claims, query).await
+    /// [`WriteError`] says whether this copy of the request may have taken effect.
+    pub async fn transact(&self, transaction: Arc<Transaction>) -> RequestOutcome {
+        let outcome = self.operations.transactions().run(&transaction).await;
+        if transaction.operations().iter().any(|operation| operation.condition.is_some()) {
+            self.router().counts().written_conditionally(outcome.as_ref().err());
+        }
+        outcome
+    }
+
+    /// A way to wait for an item, for a take that has found none.
+    pub fn take_waiter(&self, partition: &Partition, kind: &TakeKind) -> TakeWaiter {
+        let Operations { router, leader_queues, waiter_lines, .. } = &*self.operations;
+        waiter_lines.waiter(Arc::clone(router), leader_queues.clone(), partition, kind)
     }
 
     /// Reads an item at a quorum and passes it to `render`, which may borrow from a snapshot. An item without siblings does
@@ -322,7 +328,7 @@ impl Replicas {
         damaged_row::replace(self.router(), partition, sort_key).await
     }
 
-    /// Sends other nodes' writes and takes to other replicas from now on, and waits for those that have begun here. A
+    /// Sends other nodes' writes and transactions to other replicas from now on, and waits for those that have begun here. A
     /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
     pub async fn drain(&self) {
         self.router().calls().drain().await;

@@ -1,11 +1,12 @@
 //! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
 
 use super::calls::Calls;
-use super::conditional::core::leaders;
 use super::message::Message;
 use super::nearest::nearest_first;
 use super::poll::remote::RemoteSubscriptions;
 use super::stats::Counts;
+use super::transact::core::leaders;
+use super::write::core::reaches_write_quorum;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
@@ -88,6 +89,11 @@ impl Router {
     /// lost data, because no other node has a copy.
     pub(super) fn is_sole(&self, layout: &Layout, shard: ShardIndex) -> bool {
         layout.is_sole_holder(self.node, shard)
+    }
+
+    /// Whether this node has links to a write quorum of the shard. A sole replica does not need to consult the links.
+    pub(super) fn has_write_quorum(&self, layout: &Layout, shard: ShardIndex) -> bool {
+        self.is_sole(layout, shard) || reaches_write_quorum(layout, self.node, shard, &self.peers.links())
     }
 
     /// The reachable replicas that a read of the shard may ask, the nearest first, and the read quorum.

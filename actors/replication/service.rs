@@ -1,21 +1,20 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
 use super::bucket_watch::shell::subscribe_to_log;
-use super::conditional;
 use super::error::ReadError;
 use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Pages, Vote};
 use super::message::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, Message, MessageError, PageAnswer, PageRows,
-    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, TakeAnswer, WireClock,
-    WireHash, WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
+    PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash,
+    WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
 };
 use super::operations::Operations;
 use super::range_read::core::PageQuery;
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
-use super::take::shell::take_here;
 use super::totals;
+use super::transact;
 use super::write::shell::WriteMode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -97,11 +96,9 @@ impl Inner {
             return Err(Refusal::Busy);
         }
         match message {
-            Message::Coordinate { version, writes, wants_receipts, waits_for_disk, call } => {
-                let written =
-                    self.write(from, version, writes, WriteMode::Commit { wants_receipts, waits_for_disk });
-                let withdrawn = || Ok(WriteAnswer(Err(WITHDRAWN)).encode());
-                self.router.calls().serve(call.map(|call| (from, call)), written, withdrawn).await?
+            Message::Coordinate { version, writes, wants_receipts } => {
+                let written = self.write(from, version, writes, WriteMode::Commit { wants_receipts });
+                self.router.calls().serve(written).await?
             }
             Message::Settle { version, shard, register } => {
                 let layout = self.router.layout();
@@ -111,13 +108,9 @@ impl Inner {
                     return Err(Refusal::NotServed);
                 }
                 drop(layout);
-                let settled = conditional::shell::settle(
-                    &self.router,
-                    &self.operations.leader_queues,
-                    shard,
-                    *register,
-                );
-                Ok(encode(&self.router.calls().serve(None, settled, || None).await?))
+                let settled =
+                    transact::shell::settle(&self.router, &self.operations.leader_queues, shard, *register);
+                Ok(encode(&self.router.calls().serve(settled).await?))
             }
             Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
             Message::Register { version, shard, request } => {
@@ -127,7 +120,7 @@ impl Inner {
                     layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
                 drop(layout);
                 let reply = if is_served {
-                    shards.ask_register(shard, request).await
+                    shards.ask_register(shard, request, false).await
                 } else {
                     Err(WriteError::NotHere)
                 };
@@ -192,13 +185,15 @@ impl Inner {
             Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
                 &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
             )),
-            Message::Take(call, take) => {
-                let query = take.open().map_err(malformed)?;
-                let taken =
-                    take_here(&self.router, self.operations.writer(), &self.operations.claims, &query);
-                Ok(TakeAnswer::encode(
-                    self.router.calls().serve(Some((from, call)), taken, || Err(WITHDRAWN)).await?,
-                ))
+            Message::Transact { version, call, waits_for_disk, transaction } => {
+                let (transaction, layout) =
+                    (Arc::new(transaction.open().map_err(malformed)?), self.router.layout());
+                if layout.version().number < version {
+                    return Err(Refusal::NotServed);
+                }
+                let decided = self.operations.transactions().run_here(&layout, &transaction, waits_for_disk);
+                let outcome = self.router.calls().serve_unless_withdrawn((from, call), decided).await?;
+                Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
             }
             Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
                 Err(Refusal::NotServed)

@@ -10,21 +10,24 @@ use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
 use troupe_store::StoreError;
+use troupe_store::outcomes::{KnownOutcome, TransactionId};
 use troupe_store::segments::SegmentSet;
 
 /// A request of a leader. The order of the variants is the wire format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RegisterRequest {
-    /// Promise the ballot, and return the register and the items. It costs no commit if the ballot is promised already.
+    /// Promise the ballot, and return the register, items and outcomes. It costs no commit if the ballot is promised already.
     Prepare {
         /// The leader's ballot.
         ballot: RegisterBallot,
-        /// The newest proposal that the leader knows to be finished. A request without items stores this fact.
+        /// The newest proposal that the leader knows to be finished. A request that reads nothing stores this fact.
         finished: ProposalId,
         /// The lineage of that proposal.
         lineage: Lineage,
         /// The items to read, each with the state hash that the leader expects, if it expects one.
         items: Vec<(ItemKey, Option<u64>)>,
+        /// The requests whose outcomes are looked up.
+        ids: Vec<TransactionId>,
     },
     /// Accept a proposal.
     Accept {
@@ -38,6 +41,11 @@ pub enum RegisterRequest {
 }
 
 impl RegisterRequest {
+    /// Whether it asks for an item or an outcome.
+    pub(super) fn reads(&self) -> bool {
+        matches!(self, RegisterRequest::Prepare { items, ids, .. } if !items.is_empty() || !ids.is_empty())
+    }
+
     /// The segments whose items it reads.
     pub(super) fn segments(&self) -> SegmentSet {
         match self {
@@ -61,6 +69,8 @@ pub enum RegisterReply {
         /// Whether the replica is complete.
         is_complete: bool,
     },
+    /// A sole replica is a majority, so it has accepted and stored the proposal in one commit.
+    Finished,
 }
 
 /// What a replica reports with its promise.
@@ -77,6 +87,8 @@ pub struct RegisterPromise {
     pub items: Vec<Option<ByteBuf>>,
     /// The replica's shard clock; empty if no item needs it.
     pub clock: Context,
+    /// What it knows about the first ids of the request, again as many as fit and at least one.
+    pub outcomes: Vec<KnownOutcome>,
 }
 
 impl RegisterPromise {
@@ -86,7 +98,7 @@ impl RegisterPromise {
         register: Register,
         finished: ProposalId,
         finished_time: u64,
-        items: Vec<Option<ByteBuf>>,
+        (items, outcomes): PromisedRows,
         clock: Context,
     ) -> RegisterPromise {
         RegisterPromise {
@@ -95,26 +107,46 @@ impl RegisterPromise {
             newer: (register.accepted > finished).then_some(register),
             clock: if items.iter().any(Option::is_some) { clock } else { Context::empty() },
             items,
+            outcomes,
         }
     }
 }
 
-/// Reads [`RegisterPromise::items`]. `read` applies [`unless_expected`] to an item.
+/// Looks up a request id in a snapshot. Uncommitted outcomes may be missing, because their proposal is not finished here.
+pub type ReadOutcome<'r> = &'r dyn Fn(TransactionId) -> Result<KnownOutcome, StoreError>;
+
+/// [`RegisterPromise::items`] and [`RegisterPromise::outcomes`].
+type PromisedRows = (Vec<Option<ByteBuf>>, Vec<KnownOutcome>);
+
+/// Reads what a leader has asked for. `read` applies [`unless_expected`] to an item.
 pub(super) fn read_for_leader(
     keys: &[(ItemKey, Option<u64>)],
+    ids: &[TransactionId],
     bytes_max: usize,
+    read_outcome: ReadOutcome<'_>,
     mut read: impl FnMut(&ItemKey, Option<u64>) -> Result<Option<ByteBuf>, StoreError>,
-) -> Result<Vec<Option<ByteBuf>>, StoreError> {
-    let (mut items, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-    for (key, expected) in keys {
-        let item = read(key, *expected)?;
-        bytes += item.as_ref().map_or(0, |encoded| encoded.len());
-        if bytes > bytes_max && !items.is_empty() {
+) -> Result<PromisedRows, StoreError> {
+    let items = keys.iter().map(|(key, expected)| read(key, *expected));
+    let items = first_within(items, bytes_max, |item| item.as_ref().map_or(0, |encoded| encoded.len()))?;
+    Ok((items, first_within(ids.iter().copied().map(read_outcome), bytes_max, KnownOutcome::bytes)?))
+}
+
+/// As many rows as fit into `bytes_max`, and at least one.
+fn first_within<T>(
+    rows: impl ExactSizeIterator<Item = Result<T, StoreError>>,
+    bytes_max: usize,
+    size: fn(&T) -> usize,
+) -> Result<Vec<T>, StoreError> {
+    let (mut first, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+    for row in rows {
+        let row = row?;
+        bytes += size(&row);
+        if bytes > bytes_max && !first.is_empty() {
             break;
         }
-        items.push(item);
+        first.push(row);
     }
-    Ok(items)
+    Ok(first)
 }
 
 /// The encoded item, unless it has the state hash that the leader expects.
@@ -126,13 +158,11 @@ impl RegisterRequest {
     /// Whether a request of another node is within its bounds, and all its items belong to `shard`.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
         match self {
-            RegisterRequest::Prepare { items, .. } => {
-                items.len() <= CONDITIONAL_ITEMS_MAX
+            RegisterRequest::Prepare { items, ids, .. } => {
+                items.len().max(ids.len()) <= CONDITIONAL_ITEMS_MAX
                     && items.iter().all(|(key, _)| key.partition.shard() == shard)
             }
-            RegisterRequest::Accept { proposal, .. } => {
-                proposal.items.len() <= CONDITIONAL_ITEMS_MAX && proposal.is_of(shard)
-            }
+            RegisterRequest::Accept { proposal, .. } => proposal.is_of(shard),
         }
     }
 
@@ -140,7 +170,7 @@ impl RegisterRequest {
     pub(super) fn grows(&self) -> bool {
         match self {
             RegisterRequest::Prepare { .. } => false,
-            RegisterRequest::Accept { proposal, .. } => proposal.has_value(),
+            RegisterRequest::Accept { proposal, .. } => proposal.grows(),
         }
     }
 }
@@ -193,7 +223,7 @@ impl ShardAcceptor {
         match request {
             RegisterRequest::Prepare { ballot, .. } if *ballot < promised => return Err(promised),
             // The next proposal will record the end of this one, so a leader that goes on causes no commit here.
-            RegisterRequest::Prepare { ballot, items, .. } if *ballot == promised && !items.is_empty() => {}
+            RegisterRequest::Prepare { ballot, .. } if *ballot == promised && request.reads() => {}
             RegisterRequest::Prepare { ballot, finished, lineage, .. } => {
                 register.join(&Register {
                     promised: *ballot,
@@ -224,23 +254,6 @@ impl ShardAcceptor {
         });
         self.is_dirty |= self.kept != before;
         self.revision += u64::from(self.kept != before);
-    }
-
-    /// Revokes the promise to the present leader, because a sole replica is about to decide a write without it. The
-    /// register then outranks that leader's proposals, one of which a former replica may bring back. Returns `false` if
-    /// a proposal is open here: that one has to be finished first.
-    pub(super) fn depose_leader(&mut self) -> bool {
-        let Register { promised, accepted, open, lineage } = self.current();
-        if open.is_none() && promised.leader != 0 && !is_on(Mutation::SoleReplicaKeepsItsPromise) {
-            let promised = RegisterBallot { round: promised.round.saturating_add(1), leader: 0 };
-            self.copy(&Register {
-                promised,
-                accepted: ProposalId { ballot: promised, ..accepted },
-                open: None,
-                lineage,
-            });
-        }
-        open.is_none() || is_on(Mutation::SoleReplicaIgnoresTheProposal)
     }
 
     /// Empties the register, because the shard has moved to other nodes.
@@ -285,28 +298,5 @@ impl ShardAcceptor {
     pub(super) fn refused(&mut self) {
         self.is_dirty |= !self.pending.is_empty();
         self.pending.clear();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_proposal_that_only_a_former_replica_accepted_is_void_once_a_sole_replica_has_decided() {
-        let ballot = RegisterBallot { round: 3, leader: 9 };
-        let finished = ProposalId { ballot, time: 10 };
-        let mut sole =
-            ShardAcceptor::new(Register { promised: ballot, accepted: finished, ..Register::default() });
-        assert!(sole.depose_leader());
-        let open = Some(Proposal { origin: ballot, previous: finished.time, items: [].into() });
-        sole.copy(&Register {
-            promised: ballot,
-            accepted: ProposalId { ballot, time: 11 },
-            open,
-            ..Register::default()
-        });
-        assert_eq!(sole.kept().open, None);
-        assert_eq!(sole.kept().finished_time(), finished.time);
     }
 }

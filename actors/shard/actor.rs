@@ -14,8 +14,8 @@ use super::reply::ReplyTo;
 use super::request::ShardRequest;
 use super::row_check::RowChecker;
 use super::{
-    BatchId, Effect, Event, Fence, PollError, PollId, ReadRow, Receipt, RequestId, ShardCore, Staged,
-    Watched, WriteError,
+    BatchId, Effect, Event, Fence, PollError, PollId, ReadRow, Receipt, RegisterReply, RegisterRequest,
+    RequestId, ShardCore, Staged, Watched, WriteError,
 };
 use actix::dev::channel::channel;
 use actix::prelude::*;
@@ -38,7 +38,7 @@ use troupe_store::lane::{
 };
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
-use troupe_store::{Snapshot, Store, Write};
+use troupe_store::{Snapshot, Store, Write, outcomes};
 
 /// The actor of one shard.
 pub(super) struct ShardActor {
@@ -306,10 +306,8 @@ impl ShardActor {
                     self.with_rows(0, |core, read| core.stage_decided(wall_now(), &states, layout, read));
                 self.submit(staged, answer, None);
             }
-            ShardRequest::Register { request, reply, answer } => {
-                let staged = self.with_rows(0, |core, read| {
-                    core.stage_register(&request, &mut |key| Ok(read(key)?.map(|row| row.item)))
-                });
+            ShardRequest::Register { request, is_sole, reply, answer } => {
+                let staged = self.stage_register(&request, is_sole);
                 let staged = staged.map(|(staged, replied)| {
                     send(reply, replied);
                     staged
@@ -355,6 +353,16 @@ impl ShardActor {
         let snapshot = self.services.store.snapshot()?;
         let mut lookup = BatchLookup::new(&snapshot, new_items);
         stage(&mut self.core, &mut |key| lookup.row(key))
+    }
+
+    fn stage_register(
+        &mut self,
+        request: &RegisterRequest,
+        is_sole: bool,
+    ) -> Result<(Staged, RegisterReply), WriteError> {
+        let (snapshot, shard) = (self.services.store.snapshot()?, self.shard);
+        let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
+        self.core.stage_register(wall_now(), request, is_sole, &mut |key| snapshot.stored_item(key), outcome)
     }
 
     fn stage_expiry(&mut self, upto: WallMs, rows: Vec<ScheduleKey>) -> Result<Staged, WriteError> {

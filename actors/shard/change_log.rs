@@ -132,6 +132,7 @@ impl ChangeLogs {
             }
             Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
+            | Write::Outcomes { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,

@@ -10,7 +10,7 @@
 //! 3. **Settle** ([`Event::Persisted`], [`Event::PeerAnswered`]). The request is answered once its quorum is durable or
 //!    can no longer be reached.
 
-use super::acceptor::{ShardAcceptor, read_for_leader, unless_expected};
+use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader, unless_expected};
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
@@ -104,12 +104,10 @@ pub struct Staged {
     is_write: bool,
     /// One row for each item that changes.
     writes: Vec<Write>,
-    /// The same states for the other replicas, if they are to receive them.
-    states: Vec<ItemState>,
+    /// The same states for the other replicas, if they are to receive them. The clock is added when they are sent.
+    states: States,
     /// The newest uncommitted batch that the answer must wait for if `writes` is empty.
     after: Option<BatchId>,
-    /// The answer once `after` is stored, if a condition failed on an uncommitted state.
-    refusal: Option<Box<WriteError>>,
     /// One for each write in the client's order, if the plan asks for them.
     receipts: Box<[Receipt]>,
     /// The collection horizon that a merge implies, because another replica has already collected tombstones.
@@ -386,9 +384,6 @@ impl ShardCore {
     /// Stages a client's writes on top of the stored items that `read` returns. [`Event::Submit`] must be the next
     /// event.
     ///
-    /// Only the sole holder of a shard decides conditions here. If they fail on a state that is not durable yet, the
-    /// result stores nothing, and [`Effect::Answer`] brings the refusal after that state's commit.
-    ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
     pub fn stage(
@@ -400,9 +395,6 @@ impl ShardCore {
     ) -> Result<Staged, WriteError> {
         let WritePlan { layout, quota, wants_receipts, expiry_time } = plan;
         self.admit_write(&layout)?;
-        if let Some(refusal) = self.check_conditions(writes, &layout, expiry_time, read)? {
-            return Ok(refusal);
-        }
         let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
         staged.batch.dots.reserve_exact(writes.len());
         if wants_receipts {
@@ -415,7 +407,7 @@ impl ShardCore {
         Ok(staged)
     }
 
-    /// A dry run of [`ShardCore::stage`] that takes conditions to hold. Returns how much of the bucket's quota the writes need.
+    /// A dry run of [`ShardCore::stage`]. Returns how much of the bucket's quota the writes need.
     ///
     /// # Errors
     /// The error that [`ShardCore::stage`] would return.
@@ -483,48 +475,59 @@ impl ShardCore {
     /// Stages a leader's request. The reply is valid once [`Effect::Answer`] reports success. [`Event::Submit`] must be
     /// the next event.
     ///
+    /// `is_sole` says that the leader is this node, and that its layout has no other replica. This one then counts as complete
+    /// even if it has lost data, as it does for reads, and stores a proposal in the commit that accepts it.
+    ///
     /// # Errors
     /// [`WriteError`]. Nothing was promised or accepted. A replica that has lost data refuses until it has the others'
     /// registers, because it may have promised more than it remembers.
     pub fn stage_register(
         &mut self,
+        now: WallMs,
         request: &RegisterRequest,
-        read: ReadItem<'_, '_>,
+        is_sole: bool,
+        read: ReadRow<'_, '_>,
+        read_outcome: ReadOutcome<'_>,
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
-        let status = self.status();
-        if self.completeness.is_dropping()
-            || (status.is_recovering() && !is_on(Mutation::RecoveringReplicaAccepts))
-        {
+        let (status, is_trusted) = (self.status(), is_sole || is_on(Mutation::RecoveringReplicaAccepts));
+        if self.completeness.is_dropping() || (status.is_recovering() && !is_trusted) {
             return Err(WriteError::NoCoordinator);
         }
         let mut staged = self.empty_staged(None);
-        let register = match self.acceptor.after(request) {
+        let mut register = match self.acceptor.after(request) {
             Ok(register) => register,
             Err(promised) => return Ok((staged, RegisterReply::Rejected(promised))),
         };
         staged.after = self.acceptor.pending_batch();
-        let is_complete = status.may_vote() || is_on(Mutation::RecoveringReplicaAccepts);
+        let is_complete = status.may_vote() || is_trusted;
         let reply = match request {
+            RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
+                let merged = self.merge_states(now, &proposal.states, false, None, read)?;
+                (staged, register.open) = (Staged { after: merged.after.max(staged.after), ..merged }, None);
+                RegisterReply::Finished
+            }
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
-            RegisterRequest::Prepare { finished, items, .. } => {
-                let items = read_for_leader(items, self.limits.proposal_bytes_max, |key, expected| {
+            RegisterRequest::Prepare { finished, items, ids, .. } => {
+                let bytes_max = self.limits.proposal_bytes_max;
+                let rows = read_for_leader(items, ids, bytes_max, read_outcome, |key, expected| {
                     // The answer waits for an item that is not committed yet.
                     staged.after = staged.after.max(self.overlay.batch_of(key));
                     Ok(match &self.uncommitted(key) {
                         Some(encoded) => unless_expected(&decode_uncommitted(encoded), expected),
-                        None => unless_expected(&read(key)?.unwrap_or_default(), expected),
+                        None => unless_expected(&read(key)?.unwrap_or_default().item, expected),
                     })
                 })?;
                 let (clock, finished_time) = (self.clock.advertised(), self.clock.finished());
-                let promise = RegisterPromise::new(register.clone(), *finished, finished_time, items, clock);
+                let promise = RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
                 RegisterReply::Promised(Box::new(RegisterPromise { is_complete, ..promise }))
             }
         };
         if register != self.acceptor.current() || self.acceptor.is_dirty() {
-            staged.batch.bytes = register.bytes();
+            staged.batch.bytes += register.bytes();
             self.admit_bytes(staged.batch.bytes)?;
-            staged.register = Some(Box::new((register, request.grows())));
+            let grows = register.open.is_some() && request.grows();
+            staged.register = Some(Box::new((register, grows)));
         }
         Ok((staged, reply))
     }
@@ -649,45 +652,6 @@ impl ShardCore {
         Ok(())
     }
 
-    /// Checks every condition against the state before the request. Returns a refusal that has to wait for an
-    /// uncommitted state: otherwise a later read could miss what the request was refused for.
-    fn check_conditions(
-        &mut self,
-        writes: &[ItemWrite],
-        layout: &Layout,
-        expiry_time: ExpiryTime,
-        read: ReadItem<'_, '_>,
-    ) -> Result<Option<Staged>, WriteError> {
-        let (mut failed, mut after) = (Vec::new(), None);
-        for write in writes.iter().filter(|write| write.condition.is_some()) {
-            if !layout.is_sole_holder(self.node, self.shard) {
-                return Err(WriteError::NoCoordinator);
-            }
-            if !self.acceptor.depose_leader() {
-                return Err(WriteError::Contended);
-            }
-            let key = write.key();
-            let uncommitted = self.uncommitted(&key);
-            let mut item = match &uncommitted {
-                Some(encoded) => decode_uncommitted(encoded),
-                None => read(&key)?.unwrap_or_default(),
-            };
-            item.expire(expiry_time);
-            failed.extend(write.failed_condition(&item));
-            after = after.max(self.overlay.batch_of(&key));
-        }
-        if failed.is_empty() {
-            return Ok(None);
-        }
-        let refusal = WriteError::ConditionFailed(failed);
-        match after {
-            Some(_) => {
-                Ok(Some(Staged { after, refusal: Some(Box::new(refusal)), ..self.empty_staged(None) }))
-            }
-            None => Err(refusal),
-        }
-    }
-
     /// Applies the writes item by item, adds the new states to `staged` unless this is a dry run, and returns the quota
     /// that they need (zero if there is no quota).
     ///
@@ -734,13 +698,15 @@ impl ShardCore {
             }
             self.admit_bytes(bytes)?;
             if quota.is_some() {
-                growth = growth.and(quota_charge(item_writes, &old, &new));
+                let only_deletes = item_writes.iter().all(|(_, write)| write.value.bytes().is_none());
+                growth =
+                    growth.and(quota_charge(&first.partition, &first.sort_key, only_deletes, &old, &new));
             }
             if let Some(staged) = &mut staged {
                 let put =
                     Write::put_item(first.partition.clone(), first.sort_key.clone(), changed, &old, &new);
                 if staged.batch.quorum.has_peers() {
-                    staged.states.extend(state_to_send(&put, &new, &first.context));
+                    staged.states.items.extend(state_to_send(&put, &new, &first.context));
                 }
                 staged.writes.push(put);
                 staged.batch.bytes = bytes;
@@ -816,7 +782,7 @@ impl ShardCore {
             }
             if staged.batch.quorum.has_peers() {
                 let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
-                staged.states.push(ItemState::own(partition, sort_key, new.encode().into()));
+                staged.states.items.push(ItemState::own(partition, sort_key, new.encode().into()));
             }
             if new == old.item {
                 staged.after = staged.after.max(self.overlay.batch_of(&key));
@@ -825,7 +791,22 @@ impl ShardCore {
                 self.put_merged(now, state, key, &old, &new, &mut staged)?;
             }
         }
+        self.put_outcomes(states, &mut staged)?;
         Ok(staged)
+    }
+
+    fn put_outcomes(&self, states: &States, staged: &mut Staged) -> Result<(), WriteError> {
+        if states.outcomes.is_empty() {
+            return Ok(());
+        }
+        staged.batch.bytes += states.outcomes.bytes();
+        self.admit_bytes(staged.batch.bytes)?;
+        if staged.batch.quorum.has_peers() {
+            staged.states.outcomes = states.outcomes.clone();
+        }
+        let (added, grows) = (states.outcomes.clone(), states.are_only_outcomes());
+        staged.writes.push(Write::Outcomes { shard: self.shard, added, purged: Vec::new(), grows });
+        Ok(())
     }
 
     fn merge_item<'i>(&self, item: &mut Item<'i>, other: Item<'i>, ours: &Context, theirs: &Context) {
@@ -887,9 +868,8 @@ impl ShardCore {
             id: self.next_batch,
             is_write: false,
             writes: Vec::new(),
-            states: Vec::new(),
+            states: States::default(),
             after: None,
-            refusal: None,
             receipts: Box::default(),
             collected_upto: Position(0),
             register: None,
@@ -902,7 +882,7 @@ impl ShardCore {
 impl ShardCore {
     fn submit(&mut self, request: RequestId, staged: Staged, effects: &mut Vec<Effect>) {
         let needs_lane = staged.needs_lane();
-        let Staged { id, is_write, mut writes, states, after, refusal, mut batch, .. } = staged;
+        let Staged { id, is_write, mut writes, states, after, mut batch, .. } = staged;
         debug_assert_eq!((id, batch.fence), (self.next_batch, self.fence), "another event came in between");
         if is_write && is_on(Mutation::NotifyBeforeCommit) {
             self.wake(&batch.dots, effects);
@@ -915,10 +895,9 @@ impl ShardCore {
         }
         if !needs_lane {
             // The request changes nothing, so it is answered as soon as the states that it found are stored.
-            let outcome = refusal.map_or(Ok(()), |refusal| Err(*refusal));
             match after.and_then(|after| self.in_flight.get_mut(after)) {
-                Some(earlier) => earlier.waiting.push((request, outcome)),
-                None => effects.push(Effect::Answer { request, outcome }),
+                Some(earlier) => earlier.waiting.push(request),
+                None => effects.push(Effect::Answer { request, outcome: Ok(()) }),
             }
             return;
         }
@@ -931,6 +910,7 @@ impl ShardCore {
                 }
                 Write::PutShardMeta { .. }
                 | Write::PutRegister { .. }
+                | Write::Outcomes { .. }
                 | Write::PutControl { .. }
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => continue,
@@ -947,7 +927,7 @@ impl ShardCore {
         if !peers.is_empty() {
             let clock =
                 if is_on(Mutation::StateSentStripped) { Context::empty() } else { self.clock.advertised() };
-            effects.push(Effect::SendMerge { batch: id, peers, states: States { clock, items: states } });
+            effects.push(Effect::SendMerge { batch: id, peers, states: States { clock, ..states } });
             self.schedule_tick(effects);
         }
     }
@@ -1035,7 +1015,7 @@ impl ShardCore {
             true => WriteError::Unknown(UnknownCause::Lane(cause.clone())),
             false => WriteError::from(cause.clone()),
         };
-        let requests = batch.request.into_iter().chain(batch.waiting.into_iter().map(|(request, _)| request));
+        let requests = batch.request.into_iter().chain(batch.waiting);
         effects.extend(requests.map(|request| Effect::Answer { request, outcome: Err(error.clone()) }));
     }
 
@@ -1071,9 +1051,8 @@ impl ShardCore {
             effects.push(Effect::Answer { request, outcome });
         }
         if batch.quorum.is_own_durable() {
-            effects.extend(
-                batch.waiting.drain(..).map(|(request, outcome)| Effect::Answer { request, outcome }),
-            );
+            effects
+                .extend(batch.waiting.drain(..).map(|request| Effect::Answer { request, outcome: Ok(()) }));
             // Once the request is answered, later answers of other replicas no longer matter.
             if batch.request.is_none() {
                 self.in_flight.end(id);

@@ -90,12 +90,34 @@ pub enum WriteError {
     /// Too many conditional writes wait for the shard, or another node keeps taking over as its leader.
     #[error("too many conditional writes compete for the item's shard, nothing was stored: try again")]
     Contended,
+    /// The answer needs more memory than the caller has reserved. It may reserve this much, and ask again.
+    #[error("the answer would have {bytes} bytes of values, nothing was stored: ask for fewer items")]
+    AnswerTooLarge {
+        /// The bytes of its values and keys.
+        bytes: usize,
+    },
+    /// Another request had the same id.
+    #[error(
+        "another request had the same id, nothing was stored: repeat a request unchanged, or give it a new id"
+    )]
+    IdReused,
+    /// The id is so old that its outcome may be purged.
+    #[error(
+        "the request id is too old, so this request did nothing, and what an earlier one with this id did is unknown: check \
+         the client's clock, and repeat requests within ten minutes"
+    )]
+    IdExpired,
+    /// The outcomes of the bucket's recent requests have filled their budget.
+    #[error(
+        "the bucket's recent requests with an id fill the space for their answers, nothing was stored: try again later"
+    )]
+    TooManyOutcomes,
 }
 
 /// What the receiver of a [`WriteError`] may conclude and do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteErrorClass {
-    /// Nothing was stored, and the request has to change: asking another replica does not help.
+    /// Nothing was stored, and the request has to change or wait: asking another replica does not help.
     CallerFault,
     /// Nothing was stored. Another replica may accept the same write.
     NotApplied,
@@ -111,6 +133,10 @@ impl WriteError {
             | WriteError::TooManyConcurrentBytes { .. }
             | WriteError::BatchTooLarge { .. }
             | WriteError::ConditionFailed(_)
+            | WriteError::AnswerTooLarge { .. }
+            | WriteError::IdReused
+            | WriteError::IdExpired
+            | WriteError::TooManyOutcomes
             | WriteError::QuotaExceeded(_) => WriteErrorClass::CallerFault,
             WriteError::InsufficientStorage(_)
             | WriteError::Overloaded
@@ -201,7 +227,13 @@ mod tests {
     #[test]
     fn the_bytes_of_a_write_error_never_change() {
         let sort_key = SortKey::new("k").unwrap();
-        let failed = FailedCondition { sort_key, etag: ETag(5), context: Context::empty() };
+        let failed = FailedCondition {
+            sort_key,
+            etag: ETag(5),
+            context: Context::empty(),
+            reason: crate::FailureReason::AboveMax,
+            expiry: None,
+        };
         let errors = [
             (WriteError::TooManyConcurrentValues { max: 9 }, "0009"),
             (WriteError::TooManyConcurrentBytes { bytes_max: 300 }, "01ac02"),
@@ -215,8 +247,12 @@ mod tests {
             (WriteError::NoLayout, "09"),
             (WriteError::NoCoordinator, "0a"),
             (WriteError::Unknown(UnknownCause::Remote), "0b"),
-            (WriteError::ConditionFailed(vec![failed]), "0c01016b050000000000000000"),
+            (WriteError::ConditionFailed(vec![failed]), "0c01016b0500000000000000000500"),
             (WriteError::Contended, "0d"),
+            (WriteError::AnswerTooLarge { bytes: 7 }, "0e07"),
+            (WriteError::IdReused, "0f"),
+            (WriteError::IdExpired, "10"),
+            (WriteError::TooManyOutcomes, "11"),
         ];
         for (error, bytes) in errors {
             assert_eq!(hex::encode(postcard::to_allocvec(&error).unwrap()), bytes);

@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
+use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
 };
@@ -42,7 +42,7 @@ use troupe_store::schedule::ScheduleKey;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 use troupe_store::{
-    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, rehearse_writes,
+    FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes, rehearse_writes,
 };
 use troupe_transport::Peers;
 
@@ -289,7 +289,12 @@ impl Shards {
 
     /// The quota of the one bucket that a request writes to, if it has one.
     pub fn quota_of(&self, writes: &[ItemWrite]) -> Option<BucketQuota> {
-        (self.inner.quotas)(writes.first()?.partition.bucket)
+        self.quota(writes.first()?.partition.bucket)
+    }
+
+    /// The quota of a bucket, if it has one.
+    pub fn quota(&self, bucket: BucketId) -> Option<BucketQuota> {
+        (self.inner.quotas)(bucket)
     }
 
     /// Merges another replica's states of one shard in one transaction, and returns once they are durable.
@@ -415,9 +420,9 @@ impl Shards {
     }
 }
 
-// Conditional writes on several replicas.
+// Transactions.
 impl Shards {
-    /// Has the shard's register answer a leader.
+    /// Has the shard's register answer a leader. [`ShardCore::stage_register`] explains `is_sole`.
     ///
     /// # Errors
     /// [`WriteError`]. A node that may have lost data refuses, because its register may have forgotten a promise.
@@ -425,24 +430,41 @@ impl Shards {
         &self,
         shard: ShardIndex,
         request: RegisterRequest,
+        is_sole: bool,
     ) -> Result<RegisterReply, WriteError> {
         self.count_client_request();
         self.admit_write(shard, request.segments()).await?;
-        if let RegisterRequest::Prepare { items, .. } = &request {
-            let rehearsal = |items: &Vec<(ItemKey, Option<u64>)>, snapshot: &StoreSnapshot<'_>| {
-                items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
-            };
-            in_memory(self.fetch(shard, || items.clone(), rehearsal)).await?;
+        match &request {
+            RegisterRequest::Prepare { items, ids, .. } => {
+                let fetch = self.fetch(
+                    shard,
+                    || (shard, items.clone(), ids.clone()),
+                    |(shard, items, ids), snapshot| {
+                        items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
+                        ids.iter().for_each(|id| _ = outcomes::lookup(snapshot, *shard, *id));
+                    },
+                );
+                in_memory(fetch).await?;
+            }
+            RegisterRequest::Accept { proposal, .. } if is_sole => {
+                in_memory(self.fetch_states(shard, &proposal.states)).await?;
+            }
+            RegisterRequest::Accept { .. } => {}
         }
-        if self.is_held_back(shard) {
+        if !is_sole && self.is_held_back(shard) {
             return Err(WriteError::NoCoordinator);
         }
         if let Some(promise) = self.standing_promise(shard, &request)? {
             return Ok(RegisterReply::Promised(Box::new(promise)));
         }
         let (reply, mut replied) = oneshot::channel();
-        self.commit(shard, |answer| ShardRequest::Register { request: Box::new(request), reply, answer })
-            .await?;
+        self.commit(shard, |answer| ShardRequest::Register {
+            request: Box::new(request),
+            is_sole,
+            reply,
+            answer,
+        })
+        .await?;
         replied.try_recv().map_err(|_| WriteError::Unknown(UnknownCause::Stopping))
     }
 
@@ -454,19 +476,21 @@ impl Shards {
         shard: ShardIndex,
         request: &RegisterRequest,
     ) -> Result<Option<RegisterPromise>, StoreError> {
-        let RegisterRequest::Prepare { ballot, finished, items, .. } = request else { return Ok(None) };
+        let RegisterRequest::Prepare { ballot, finished, items, ids, .. } = request else { return Ok(None) };
         let register = self.published(shard).register_if_promised(*ballot);
-        let Some(register) = register.filter(|_| !items.is_empty() && self.may_vote(shard)) else {
+        let Some(register) = register.filter(|_| request.reads() && self.may_vote(shard)) else {
             return Ok(None);
         };
         let View { snapshot, clock, .. } = self.view(shard, request.segments())?;
-        let items = read_for_leader(items, self.inner.limits.proposal_bytes_max, |key, expected| {
-            Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
-        })?;
+        let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
+        let rows =
+            read_for_leader(items, ids, self.inner.limits.proposal_bytes_max, outcome, |key, expected| {
+                Ok(unless_expected(&snapshot.item(key)?.unwrap_or_default(), expected))
+            })?;
         // The replica may have lost rows, or begun to remove them, before the snapshot was taken.
         Ok(self
             .may_vote(shard)
-            .then(|| RegisterPromise::new(register, *finished, self.finished(shard), items, clock)))
+            .then(|| RegisterPromise::new(register, *finished, self.finished(shard), rows, clock)))
     }
 
     /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each
@@ -477,7 +501,7 @@ impl Shards {
     pub async fn store_decided(
         &self,
         shard: ShardIndex,
-        states: States,
+        states: Arc<States>,
         layout: Layout,
     ) -> Result<(), WriteError> {
         in_memory(self.fetch_states(shard, &states)).await?;

@@ -5,7 +5,7 @@
 //! [`super::ShardClock`] does not close a writer id that has values under way.
 
 use super::quorum::Quorum;
-use super::{BatchId, Fence, RequestId, WriteError};
+use super::{BatchId, Fence, RequestId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::ids::{ItemKey, NodeId, WriterId};
 use troupe_base::limits::PEER_TICKS_MAX;
@@ -24,9 +24,9 @@ pub(super) fn free_if_empty<K, V>(map: &mut BTreeMap<K, V>) {
 pub(super) struct InFlightBatch {
     /// The request to answer; `None` once it is answered.
     pub(super) request: Option<RequestId>,
-    /// Requests that changed nothing themselves, with the answers that they get after this batch's local commit. If the
+    /// Requests that changed nothing themselves, and are answered after this batch's local commit. If the
     /// commit fails, so do they.
-    pub(super) waiting: Vec<(RequestId, Result<(), WriteError>)>,
+    pub(super) waiting: Vec<RequestId>,
     pub(super) fence: Fence,
     /// The changes, in the order of minting. The local commit takes them.
     pub(super) dots: Vec<(Dot, ItemKey)>,

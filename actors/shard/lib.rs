@@ -47,7 +47,7 @@ mod tombstones;
 mod write;
 
 pub use self::core::{ReadItem, ReadRow, Removal, ShardCore, ShardLimits, Staged};
-pub use acceptor::{RegisterPromise, RegisterReply, RegisterRequest};
+pub use acceptor::{ReadOutcome, RegisterPromise, RegisterReply, RegisterRequest};
 pub use change_log::{ChangeLogs, LogId, LogPage, LogPosition};
 pub use changes::{Changes, Since, Unseen};
 pub use clock::{Moment, PeerSide, ShardClock};
@@ -64,7 +64,7 @@ pub use serve::{Holds, MergeServer};
 pub use states::{ItemState, States};
 pub use tombstones::may_collect;
 pub use write::quota_charge;
-pub use write::{BatchPart, Condition, FailedCondition, ItemWrite, Receipt, WritePlan};
+pub use write::{BatchPart, Condition, FailedCondition, FailureReason, ItemWrite, Receipt, WritePlan};
 
 use troupe_base::ids::{ItemKey, PartitionHash, ShardIndex};
 use troupe_store::lane::{BatchId, Fence};

@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! body    = postcard(Message)+                          the subsystem's byte precedes it
-//! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state*
-//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state*    see `short_clock.rs`
+//! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state* ‖ outcomes
+//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state* ‖ outcomes    see `short_clock.rs`
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
+//! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten
 //! answer  = (0 stored | 1 ‖ WriteError | 2 ‖ count varint ‖ writer varint*)+    one for each message, in their order
 //! ```
 //!
@@ -16,9 +17,11 @@ use super::short_clock::Omitted;
 use super::{ItemState, States, WriteError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT};
 use troupe_causality::Context;
+use troupe_store::outcomes::Outcomes;
 
 #[derive(Serialize, Deserialize)]
 enum Message<'a> {
@@ -27,6 +30,7 @@ enum Message<'a> {
         clock: Context,
         #[serde(borrow)]
         states: Vec<WireItemState<'a>>,
+        outcomes: Cow<'a, Outcomes>,
     },
     Short {
         shard: ShardIndex,
@@ -34,6 +38,7 @@ enum Message<'a> {
         omitted: Omitted,
         #[serde(borrow)]
         states: Vec<WireItemState<'a>>,
+        outcomes: Cow<'a, Outcomes>,
     },
 }
 
@@ -92,9 +97,12 @@ impl MergeRequest {
             sort_key: state.sort_key.as_str(),
             item: state.encoded(),
         });
+        let outcomes = Cow::Borrowed(&states.outcomes);
         let message = match short {
-            Some((clock, omitted)) => Message::Short { shard, clock, omitted, states: wire.collect() },
-            None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect() },
+            Some((clock, omitted)) => {
+                Message::Short { shard, clock, omitted, states: wire.collect(), outcomes }
+            }
+            None => Message::Merge { shard, clock: states.clock.clone(), states: wire.collect(), outcomes },
         };
         // Serialising into a slice copies an item at once. Serialising into a vector would copy it byte by byte.
         let size = postcard::serialize_with_flavor(&message, postcard::ser_flavors::Size::default());
@@ -123,9 +131,11 @@ impl MergeRequest {
     /// Decodes the first merge in `bytes`, which is a suffix of `body`.
     fn take<'b>(body: &Bytes, bytes: &'b [u8]) -> Result<(MergeRequest, &'b [u8]), MalformedMerge> {
         let (message, rest) = postcard::take_from_bytes::<Message<'_>>(bytes).map_err(|_| MalformedMerge)?;
-        let (shard, clock, omitted, states) = match message {
-            Message::Merge { shard, clock, states } => (shard, clock, None, states),
-            Message::Short { shard, clock, omitted, states } => (shard, clock, Some(omitted), states),
+        let (shard, clock, omitted, states, outcomes) = match message {
+            Message::Merge { shard, clock, states, outcomes } => (shard, clock, None, states, outcomes),
+            Message::Short { shard, clock, omitted, states, outcomes } => {
+                (shard, clock, Some(omitted), states, outcomes)
+            }
         };
         if shard.index() >= SHARD_COUNT || clock.pairs().len() > CLOCK_WRITERS_MAX {
             return Err(MalformedMerge);
@@ -139,7 +149,10 @@ impl MergeRequest {
         };
         let items: Option<Vec<ItemState>> = states.into_iter().map(open).collect();
         let items = items.ok_or(MalformedMerge)?;
-        Ok((MergeRequest { shard, states: States { clock, items }, omitted }, rest))
+        Ok((
+            MergeRequest { shard, states: States { clock, items, outcomes: outcomes.into_owned() }, omitted },
+            rest,
+        ))
     }
 }
 

@@ -6,14 +6,14 @@
 //! ```text
 //! register = postcard: promised ballot ‖ accepted id ‖ (0 | 1 ‖ proposal) ‖ id*          the ids are its lineage
 //! ballot   = round varint ‖ leader varint          id = ballot ‖ time varint
-//! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state*
+//! proposal = origin ballot ‖ previous varint ‖ count varint ‖ item state* ‖ outcomes
 //! ```
 
-use super::ItemState;
+use super::{ItemState, States};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
 use troupe_base::ids::ShardIndex;
-use troupe_base::limits::LINEAGE_LEADERS_MAX;
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, LINEAGE_LEADERS_MAX};
 
 /// A Paxos ballot. No two leaders use the same one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -29,20 +29,20 @@ pub struct RegisterBallot {
 pub struct ProposalId {
     /// The ballot under which it is proposed. A leader that finishes another leader's proposal uses its own.
     pub ballot: RegisterBallot,
-    /// The time of its newest dot. Times ascend from one chosen proposal to the next.
+    /// A time above those of its dots. Times ascend from one chosen proposal to the next.
     pub time: u64,
 }
 
-/// The result of a group of conditional writes. Cheap to clone.
+/// The result of a group of transactions. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Proposal {
     /// The ballot under which it was first proposed. With its time, this identifies it under any later ballot.
     pub origin: RegisterBallot,
     /// The time of the proposal before it, which is finished.
     pub previous: u64,
-    /// The new states of the items, with their dots and contexts.
-    #[serde(serialize_with = "serialize_items", deserialize_with = "deserialize_items")]
-    pub items: Arc<[ItemState]>,
+    /// The new states of the items with their dots and contexts, and the outcomes of the requests. The clock is empty.
+    #[serde(serialize_with = "serialize_states", deserialize_with = "deserialize_states")]
+    pub states: Arc<States>,
 }
 
 /// The newest proposal of each of the last leaders, newest first, each under the ballot of its origin. A proposal's
@@ -96,17 +96,20 @@ pub struct Register {
 impl Proposal {
     /// Its approximate size.
     pub fn bytes(&self) -> usize {
-        self.items.iter().map(ItemState::bytes).sum()
+        self.states.items.iter().map(ItemState::bytes).sum::<usize>() + self.states.outcomes.bytes()
     }
 
-    /// Whether it does more than delete.
-    pub fn has_value(&self) -> bool {
-        self.items.iter().any(|state| !state.item().is_tombstone())
+    /// Whether a full disk must refuse it: it adds a value, or records outcomes without deleting anything.
+    pub fn grows(&self) -> bool {
+        self.states.are_only_outcomes() || self.states.items.iter().any(|state| !state.item().is_tombstone())
     }
 
-    /// Whether all its items belong to `shard`.
+    /// Whether it is within its bounds, and all its items belong to `shard`. An operation that moves a job changes two items.
     pub fn is_of(&self, shard: ShardIndex) -> bool {
-        self.items.iter().all(|state| state.partition.shard() == shard)
+        let States { items, outcomes, .. } = &*self.states;
+        items.len() <= 2 * CONDITIONAL_ITEMS_MAX
+            && outcomes.recorded.len() <= CONDITIONAL_ITEMS_MAX
+            && items.iter().all(|state| state.partition.shard() == shard)
     }
 }
 
@@ -163,12 +166,13 @@ impl Register {
     }
 }
 
-fn serialize_items<S: Serializer>(items: &[ItemState], serializer: S) -> Result<S::Ok, S::Error> {
-    items.serialize(serializer)
+fn serialize_states<S: Serializer>(states: &States, serializer: S) -> Result<S::Ok, S::Error> {
+    (&states.items, &states.outcomes).serialize(serializer)
 }
 
-fn deserialize_items<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<[ItemState]>, D::Error> {
-    Vec::deserialize(deserializer).map(Arc::from)
+fn deserialize_states<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<States>, D::Error> {
+    let (items, outcomes) = Deserialize::deserialize(deserializer)?;
+    Ok(Arc::new(States { items, outcomes, ..States::default() }))
 }
 
 #[cfg(test)]
@@ -181,11 +185,12 @@ mod tests {
     fn register((promised, round, time, is_open): (u64, u64, u64, bool)) -> Register {
         let ballot = RegisterBallot { round, leader: 9 };
         let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
-        let items = [ItemState::lacking(partition, SortKey::new("k").unwrap())].into();
+        let items = vec![ItemState::lacking(partition, SortKey::new("k").unwrap())];
+        let states = Arc::new(States { items, ..States::default() });
         Register {
             promised: RegisterBallot { round: promised, leader: 9 },
             accepted: ProposalId { ballot, time },
-            open: is_open.then_some(Proposal { origin: ballot, previous: time / 2, items }),
+            open: is_open.then_some(Proposal { origin: ballot, previous: time / 2, states }),
             lineage: Lineage::default().followed_by(ProposalId { ballot, time }),
         }
     }
@@ -199,7 +204,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_register_never_change() {
         assert_eq!(hex::encode(Register::default().encode()), "000000000000");
-        let expected = format!("03090209ac02010209960101{}0170016b01000209ac02", "01".repeat(32));
+        let expected = format!("03090209ac02010209960101{}0170016b010000000209ac02", "01".repeat(32));
         assert_eq!(hex::encode(register((3, 2, 300, true)).encode()), expected);
     }
 

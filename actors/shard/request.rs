@@ -30,9 +30,14 @@ pub(super) enum ShardRequest {
     /// Merge what another replica sent, and answer once it is durable.
     Merge { states: States, answer: ReplyTo },
     /// Merge what this node has decided as a leader, and answer once a majority has it.
-    Decided { states: States, layout: Layout, answer: ReplyTo },
+    Decided { states: Arc<States>, layout: Layout, answer: ReplyTo },
     /// A leader's request to the register. `reply` is valid once `answer` reports success.
-    Register { request: Box<RegisterRequest>, reply: oneshot::Sender<RegisterReply>, answer: ReplyTo },
+    Register {
+        request: Box<RegisterRequest>,
+        is_sole: bool,
+        reply: oneshot::Sender<RegisterReply>,
+        answer: ReplyTo,
+    },
     /// A merge that replaces damaged rows.
     Replace { states: States, answer: ReplyTo },
     /// Remove rows, and answer once they are gone from the disk.
@@ -70,11 +75,8 @@ impl ShardRequest {
             ShardRequest::Write { writes, .. } | ShardRequest::Check { writes, .. } => {
                 ItemWrite::segments(writes)
             }
-            ShardRequest::Merge { states, .. }
-            | ShardRequest::Decided { states, .. }
-            | ShardRequest::Replace { states, .. } => {
-                SegmentSet::of(states.items.iter().map(|state| state.partition.hash))
-            }
+            ShardRequest::Merge { states, .. } | ShardRequest::Replace { states, .. } => states.segments(),
+            ShardRequest::Decided { states, .. } => states.segments(),
             ShardRequest::Register { request, .. } => request.segments(),
             ShardRequest::Remove { rows, .. } => {
                 SegmentSet::of(rows.iter().map(|(partition, _)| partition.hash))

@@ -64,7 +64,7 @@ fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, Merg
     let Some(omitted) = omitted else { return Ok(states) };
     let own = shards.clock(shard);
     match short_clock::restore(&states.clock, omitted, &own) {
-        Some(clock) => Ok(States { clock, items: states.items }),
+        Some(clock) => Ok(States { clock, ..states }),
         None => Err(MergeAnswer::OtherClosedWriters(short_clock::closed(&own).collect())),
     }
 }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item};
+use troupe_store::outcomes::Outcomes;
+use troupe_store::segments::SegmentSet;
 
 /// The state of one item, stripped by the clock that travels with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,6 +63,24 @@ pub struct States {
     pub clock: Context,
     /// The states.
     pub items: Vec<ItemState>,
+    /// Outcomes of requests that are stored with them.
+    pub outcomes: Outcomes,
+}
+
+impl States {
+    /// States without outcomes.
+    pub fn new(clock: Context, items: Vec<ItemState>) -> States {
+        States { clock, items, outcomes: Outcomes::default() }
+    }
+
+    pub(super) fn segments(&self) -> SegmentSet {
+        SegmentSet::of(self.items.iter().map(|state| state.partition.hash))
+    }
+
+    /// Whether there are outcomes and no items. A full store refuses those, and accepts the outcomes of deletions.
+    pub fn are_only_outcomes(&self) -> bool {
+        self.items.is_empty() && !self.outcomes.is_empty()
+    }
 }
 
 impl Serialize for ItemState {

@@ -2,12 +2,12 @@
 
 mod bounds;
 mod clocks;
-mod conditions;
 mod markers;
 mod merges;
 mod messages;
 mod peers;
 mod polls;
+mod receipts;
 mod running;
 mod writes;
 
@@ -69,7 +69,6 @@ fn write(
         sort_key: SortKey::new(key).unwrap(),
         context: context.clone(),
         value: Value::Bytes(value.into()),
-        condition: None,
     };
     let plan = sole_plan();
     Request { id: RequestId(request), writes: vec![write], stored: stored.cloned(), plan }

@@ -2,12 +2,11 @@
 
 use super::{BucketQuota, ShardLimits, WriteError};
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 use std::sync::Arc;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
 use troupe_base::limits::TOKEN_WRITERS_MAX;
-use troupe_causality::{Context, Dot, ETag, Item, Value};
+use troupe_causality::{Context, Dot, ETag, Expiry, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionDelta;
 use troupe_store::segments::SegmentSet;
@@ -24,9 +23,6 @@ pub struct ItemWrite {
     pub context: Context,
     /// The new value.
     pub value: Value<'static>,
-    /// What the item must be for the request to take effect. A write with a condition overwrites every value that the
-    /// condition was checked against, and ignores `context`.
-    pub condition: Option<Condition>,
 }
 
 /// What a conditional write expects of its item. The order of the variants is the wire format.
@@ -40,7 +36,7 @@ pub enum Condition {
     Matches(ETag),
 }
 
-/// An item whose condition did not hold, as it was then.
+/// An item for which a transaction was refused, as it was then.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailedCondition {
     /// The item within the request's partition.
@@ -49,6 +45,27 @@ pub struct FailedCondition {
     pub etag: ETag,
     /// The context of the item's causality token.
     pub context: Context,
+    /// What is wrong with it.
+    pub reason: FailureReason,
+    /// When its last value expires.
+    pub expiry: Option<Expiry>,
+}
+
+/// Why an operation cannot be applied to its item. The order of the variants is the wire format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum FailureReason {
+    /// Its condition does not hold, or the job that it moves is gone.
+    Condition,
+    /// It adds to a value that is no decimal integer of 64 bits.
+    NotInteger,
+    /// It adds to an item with several values.
+    SeveralValues,
+    /// The sum needs more than 64 bits.
+    Overflow,
+    /// The sum is below the operation's minimum.
+    BelowMin,
+    /// The sum is above its maximum.
+    AboveMax,
 }
 
 /// What a writer needs in order to write the same item again without reading it.
@@ -82,15 +99,8 @@ pub struct WritePlan {
     pub quota: Option<BucketQuota>,
     /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
     pub wants_receipts: bool,
-    /// The cluster's time, by which conditions and writes judge expiring values. [`super::Shards`] fills it in.
+    /// The cluster's time, by which writes judge expiring values. [`super::Shards`] fills it in.
     pub expiry_time: ExpiryTime,
-}
-
-impl BatchPart {
-    /// Whether any of its writes has a condition.
-    pub fn is_conditional(&self) -> bool {
-        self.writes.iter().any(|write| write.condition.is_some())
-    }
 }
 
 impl Condition {
@@ -115,17 +125,8 @@ impl ItemWrite {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
     }
 
-    /// The refusal, if the write has a condition that does not hold for `item`.
-    pub fn failed_condition(&self, item: &Item<'_>) -> Option<FailedCondition> {
-        self.condition.filter(|condition| !condition.holds(item.etag())).map(|_| FailedCondition {
-            sort_key: self.sort_key.clone(),
-            etag: item.etag(),
-            context: item.token_context(),
-        })
-    }
-
     /// Applies the write to `item`, and returns its dot. `mint` receives the context that is overwritten and the item
-    /// before the write. The caller has checked the condition against the same state.
+    /// before the write.
     ///
     /// # Errors
     /// The item would exceed a limit on concurrent values. It may have been changed, and must be discarded.
@@ -136,19 +137,14 @@ impl ItemWrite {
         now: ExpiryTime,
         mint: impl FnOnce(&Context, &Item<'_>) -> Dot,
     ) -> Result<Dot, WriteError> {
-        let context = if self.condition.is_some() {
-            Cow::Owned(item.token_context())
-        } else {
-            item.discard_expired(now);
-            if self.check(item, limits).is_err() {
-                // A heartbeat may repeat its value more often within a time to live than an item holds values.
-                item.discard_repeated(&self.value);
-                self.check(item, limits)?;
-            }
-            Cow::Borrowed(&self.context)
-        };
-        let dot = mint(&context, item);
-        item.write(dot, &context, self.value.borrowed());
+        item.discard_expired(now);
+        if self.check(item, limits).is_err() {
+            // A heartbeat may repeat its value more often within a time to live than an item holds values.
+            item.discard_repeated(&self.value);
+            self.check(item, limits)?;
+        }
+        let dot = mint(&self.context, item);
+        item.write(dot, &self.context, self.value.borrowed());
         // With more writer ids, the item's causality token would be too long to be accepted again.
         if item.live_writer_count() > TOKEN_WRITERS_MAX {
             return Err(WriteError::TooManyConcurrentValues { max: TOKEN_WRITERS_MAX });
@@ -202,9 +198,13 @@ impl WritePlan {
 
 /// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
 /// the tombstone beside other siblings: the number of siblings has its own limit.
-pub fn quota_charge(writes: &[(usize, &ItemWrite)], old: &Item<'_>, new: &Item<'_>) -> Growth {
-    let ItemWrite { partition, sort_key, .. } = writes[0].1;
+pub fn quota_charge(
+    partition: &Partition,
+    sort_key: &SortKey,
+    only_deletes: bool,
+    old: &Item<'_>,
+    new: &Item<'_>,
+) -> Growth {
     let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
-    let is_deletion = !old.is_empty() && writes.iter().all(|(_, write)| write.value.bytes().is_none());
-    if is_deletion { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
+    if only_deletes && !old.is_empty() { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
 }

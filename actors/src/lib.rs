@@ -32,6 +32,7 @@ use troupe_replication::Replicas;
 use troupe_replication::anti_entropy::expiries::{self, ExpiryProgress};
 use troupe_replication::anti_entropy::tombstones::{self, CollectionProgress, CollectorParts};
 use troupe_replication::anti_entropy::{Entropy, EntropyParts, EntropyService};
+use troupe_replication::transact::purge::keep_purging;
 use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::lane::LaneHandle;
 use troupe_store::{Snapshot, Store, StoreError};
@@ -98,7 +99,7 @@ pub struct EngineSettings {
     pub limits: ShardLimits,
     /// The threads of the shards; at least one.
     pub shard_threads: Vec<ArbiterHandle>,
-    /// The thread of anti-entropy, tombstone collection and expiry, which block it with store reads.
+    /// The thread of anti-entropy, tombstone collection, expiry and purges, which block it with store reads.
     pub background_thread: ArbiterHandle,
 }
 
@@ -160,6 +161,7 @@ impl Engine {
         let delay = Duration::from_millis(settings.limits.tombstone_delay_ms);
         let tombstone_collector =
             tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
+        thread.spawn(keep_purging(shards.clone()));
         actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
         actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
 

@@ -2,6 +2,7 @@
 
 use super::counters::CountersDelta;
 use super::keys::expiries;
+use super::outcomes::OutcomeChange;
 use super::partition::PartitionDelta;
 use super::schedule::ScheduleChange;
 use super::{ShardMeta, Write};
@@ -20,6 +21,8 @@ pub(crate) struct Group<'w> {
     pub(crate) shards: BTreeMap<ShardIndex, &'w ShardMeta>,
     /// The new registers of shards, encoded.
     pub(crate) registers: BTreeMap<ShardIndex, &'w [u8]>,
+    /// The changes to outcomes, in their order.
+    pub(crate) outcomes: Vec<OutcomeChange<'w>>,
     /// The new rows of the control plane.
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
     /// The final state of rows of the schedule, by key; `None` removes one.
@@ -63,6 +66,7 @@ impl<'w> Group<'w> {
             rebuilds: BTreeMap::new(),
             shards: BTreeMap::new(),
             registers: BTreeMap::new(),
+            outcomes: Vec::new(),
             control: BTreeMap::new(),
             schedule: BTreeMap::new(),
             grows: false,
@@ -92,6 +96,7 @@ impl<'w> Group<'w> {
                 Write::PutRegister { shard, register, .. } => {
                     group.registers.insert(*shard, register);
                 }
+                Write::Outcomes { shard, added, purged, .. } => group.outcomes.push((*shard, added, purged)),
                 Write::PutControl { key, value, .. } => {
                     group.control.insert(key, value);
                 }

@@ -28,6 +28,7 @@ pub mod lmdb;
 mod memory;
 mod memtable;
 mod out_of_line;
+pub mod outcomes;
 pub mod partition;
 pub mod range;
 pub mod readers;
@@ -45,6 +46,7 @@ pub use error::{CommitError, Failure, FailureCause, StoreError};
 pub use keys::buckets::TAG_BYTES as BUCKET_TAG_BYTES;
 pub use keys::items::ItemRow;
 
+use outcomes::{Outcomes, TransactionId};
 use partition::{PartitionDelta, PartitionState, StoredPartition};
 use range::KeyRange;
 use schedule::{ScheduleChange, ScheduleKey, ScheduleRow};
@@ -162,6 +164,17 @@ pub enum Write {
         /// Whether it gains a proposal that adds values.
         grows: bool,
     },
+    /// Adds and purges outcomes of a shard's requests.
+    Outcomes {
+        /// Which shard.
+        shard: ShardIndex,
+        /// What is added.
+        added: Outcomes,
+        /// The ids whose outcomes are removed. They count as forgotten from then on.
+        purged: Vec<TransactionId>,
+        /// Whether a full store refuses it.
+        grows: bool,
+    },
     /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
     /// delta stays valid until it is applied.
     Recount {
@@ -223,6 +236,7 @@ impl Write {
         match self {
             Write::PutItem { grows, .. }
             | Write::PutControl { grows, .. }
+            | Write::Outcomes { grows, .. }
             | Write::PutRegister { grows, .. } => *grows,
             // Shard metadata grows by a few bytes at the first write after an unclean stop. Refusing that would block
             // deletions too.
@@ -244,6 +258,7 @@ impl Write {
             }
             Write::PutShardMeta { meta, .. } => 8 * meta.writers.len() + 16 * meta.clock.pairs().len(),
             Write::PutRegister { register, .. } => register.len(),
+            Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
             Write::Recount { partition, .. } => partition.key.as_str().len(),
             Write::Rebuild { unnamed, .. } => unnamed.iter().map(|named| named.key.as_str().len()).sum(),
             Write::PutControl { key, value, .. } => key.len() + value.len(),
@@ -468,7 +483,7 @@ pub trait Snapshot {
     /// [`StoreError`].
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
 
-    /// A shard's encoded register; `None` before its first conditional write among several replicas.
+    /// A shard's encoded register; `None` before its first transaction.
     ///
     /// # Errors
     /// [`StoreError`].

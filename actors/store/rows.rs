@@ -28,11 +28,13 @@ pub enum Keyspace {
     Expiries = 9,
     /// The id of each bucket, by its first bytes.
     Buckets = 10,
+    /// The outcomes of requests with an id.
+    Outcomes = 11,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 10] = [
+    pub const ALL: [Keyspace; 11] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -43,6 +45,7 @@ impl Keyspace {
         Keyspace::DeletedRuns,
         Keyspace::Expiries,
         Keyspace::Buckets,
+        Keyspace::Outcomes,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].

@@ -5,6 +5,7 @@ use super::group::Group;
 use super::integrity::rebuild::{Corrections, rebuild};
 use super::keys::{self, buckets, expiries, items, names, partitions, shards};
 use super::out_of_line;
+use super::outcomes;
 use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
 use super::segments::{SegmentDigests, SummaryChange};
@@ -80,6 +81,10 @@ impl<'w> WriteSet<'w> {
         for (key, delta) in &group.schedule {
             let row = delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
             rows.push(Keyspace::Expiries, key, row.unwrap_or(PendingValue::Removed));
+        }
+        for (key, row) in outcomes::changed_rows(view, &group.outcomes)? {
+            let value = row.map_or(PendingValue::Removed, |row| rows.encode(|buffer| buffer.extend(row)));
+            rows.push(Keyspace::Outcomes, &key, value);
         }
         Ok(rows)
     }

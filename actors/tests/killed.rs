@@ -54,6 +54,7 @@ impl Store for Stalling {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
+            | Write::Outcomes { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,
@@ -97,7 +98,6 @@ fn write(value: &'static [u8]) -> ItemWrite {
         sort_key: SortKey::new("k").unwrap(),
         context: Context::empty(),
         value: Value::Bytes(value.into()),
-        condition: None,
     }
 }
 

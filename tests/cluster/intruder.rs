@@ -110,7 +110,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
         Value::Bytes(FORGED.as_bytes().into()),
     );
     let state = ItemState::new(partition, SortKey::new(FORGED).expect("a short key"), item.encode().into());
-    let states = States { clock: Context::empty(), items: vec![state.expect("an item")] };
+    let states = States::new(Context::empty(), vec![state.expect("an item")]);
     let read = replication::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
     [
         (Subsystem::Merge, MergeRequest::encode(shard, &states)),

@@ -20,6 +20,7 @@ use troupe_base::limits::{
 };
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, States};
+use troupe_store::outcomes::OutcomeSpan;
 
 /// One replica's summary of a shard at the start of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,6 +49,8 @@ pub struct ComparisonSide {
     pub register: Option<Box<Register>>,
     /// The items that it stores. This chooses between copying and narrowing, and shows progress. It proves nothing.
     pub items: u64,
+    /// Beside `register`, and read after it: the time of its newest request id, if it knows any.
+    pub outcomes_upto_ms: Option<u64>,
 }
 
 /// The start of a round in the responder's logical time. Returned in [`EntropyRequest::Finish`].
@@ -87,6 +90,8 @@ pub enum EntropyRequest {
     },
     /// The states of all items in these spans, which ascend by segment.
     Copy(ShardIndex, Vec<Span>),
+    /// The outcomes of requests in this span.
+    Outcomes(ShardIndex, OutcomeSpan),
 }
 
 /// The response to a [`EntropyRequest`].
@@ -117,11 +122,11 @@ pub enum EntropyResponse {
     Declined,
     /// To [`EntropyRequest::Push`]: nothing was stored, because the disk is full.
     DiskFull(WriterId),
-    /// To [`EntropyRequest::Copy`].
+    /// To [`EntropyRequest::Copy`] and [`EntropyRequest::Outcomes`].
     Copied(WriterId, CopiedPage),
 }
 
-/// The first states of some spans.
+/// The first states or outcomes of some spans.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopiedPage {
     /// As many states as fit, in key order, with the clock of their snapshot.
@@ -191,6 +196,7 @@ impl EntropyRequest {
             | EntropyRequest::Fetch(shard, _)
             | EntropyRequest::Push(shard, _)
             | EntropyRequest::Copy(shard, _)
+            | EntropyRequest::Outcomes(shard, _)
             | EntropyRequest::Finish { shard, .. } => Some(*shard),
         }
     }
@@ -207,6 +213,9 @@ impl EntropyRequest {
                 sides.len() <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
             EntropyRequest::Segments(shard) | EntropyRequest::Finish { shard, .. } => is_shard(*shard),
+            EntropyRequest::Outcomes(shard, span) => {
+                is_shard(*shard) && span.after.is_none_or(|after| after.time_ms <= span.upto_ms)
+            }
             EntropyRequest::List(shard, spans) => {
                 is_shard(*shard)
                     && (1..=ENTROPY_SPANS_MAX).contains(&spans.len())

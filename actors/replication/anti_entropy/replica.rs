@@ -7,6 +7,7 @@ use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus};
 use troupe_store::StoreError;
+use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 
 /// A shard's commit position and digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,6 +45,24 @@ pub trait LocalReplica {
 
     /// A shard's register, with everything that it has promised or accepted.
     fn register(&self, shard: ShardIndex) -> Register;
+
+    /// See [`troupe_store::outcomes::newest_ms`].
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError>;
+
+    /// See [`troupe_store::outcomes::page`].
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn outcomes(
+        &self,
+        shard: ShardIndex,
+        span: OutcomeSpan,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(Outcomes, bool), StoreError>;
 
     /// A shard's summary. The commit position is read before the digest.
     ///

@@ -10,6 +10,7 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::Context;
 use troupe_shard::{ItemState, Moment, Register, ReplicaStatus, Shards, View};
 use troupe_store::digest::item_digest;
+use troupe_store::outcomes::{self, OutcomeSpan, Outcomes};
 use troupe_store::segments::{Segment, SegmentSet};
 use troupe_store::{ScannedItem, Snapshot, Store, StoreError, StoreSnapshot};
 
@@ -131,6 +132,20 @@ impl<S: StoredShards> LocalReplica for StoredReplica<S> {
 
     fn register(&self, shard: ShardIndex) -> Register {
         self.shards.register(shard)
+    }
+
+    fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
+        outcomes::newest_ms(&self.shards.store().snapshot()?, shard)
+    }
+
+    fn outcomes(
+        &self,
+        shard: ShardIndex,
+        span: OutcomeSpan,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(Outcomes, bool), StoreError> {
+        outcomes::page(&self.shards.store().snapshot()?, shard, span, rows_max, bytes_max)
     }
 
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {

@@ -3,7 +3,7 @@ use crate::range_read::cursor::Selection;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Dot, ETag, Item, Value};
-use troupe_shard::{Condition, ItemWrite, Receipt};
+use troupe_shard::{ItemWrite, Receipt};
 use troupe_store::counters::PartitionCounters;
 use troupe_store::range::KeyRange;
 
@@ -13,7 +13,6 @@ fn write(context: Vec<(WriterId, u64)>, value: Value<'static>) -> ItemWrite {
         sort_key: SortKey::new("sk").unwrap(),
         context: Context::from_ascending(context).unwrap(),
         value,
-        condition: None,
     }
 }
 
@@ -29,18 +28,15 @@ fn the_bytes_of_entropy_requests_never_change() {
     let partition = [1; 16];
     let place = "01".repeat(16);
     let one = write(vec![(WriterId(300), 5)], Value::Bytes(b"v"[..].into()));
-    let other = ItemWrite { condition: Some(Condition::Matches(ETag(5))), ..write(vec![], Value::Tombstone) };
-    let matches = "01020500000000000000";
+    let other = write(vec![], Value::Tombstone);
     let bucket = "07".repeat(32);
     check(
         &Message::Coordinate {
             version: 3,
             writes: vec![WireWrite::of(&one), WireWrite::of(&other)],
             wants_receipts: true,
-            waits_for_disk: false,
-            call: Some(9),
         },
-        &format!("000302{bucket}02706b02736b01ac020501017600{bucket}02706b02736b0000{matches}01000109"),
+        &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b000001"),
     );
     check(&Message::Withdraw { call: 9 }, "0f09");
     let totals = Message::BucketTotals { buckets: vec![BucketId([7; 32])], shards: Box::default() };
@@ -55,7 +51,7 @@ fn the_bytes_of_entropy_requests_never_change() {
     );
     check(
         &Message::Check { version: 3, writes: vec![WireWrite::of(&other)] },
-        &format!("010301{bucket}02706b02736b0000{matches}"),
+        &format!("010301{bucket}02706b02736b0000"),
     );
     check(&Message::ItemDigest { partition, sort_key: "sk" }, &format!("02{place}02736b"));
     check(&Message::ItemState { partition, sort_key: "sk", bytes_max: 300 }, &format!("03{place}02736bac02"));
@@ -157,14 +153,7 @@ fn a_message_beyond_its_bounds_is_refused() {
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
     assert_eq!(Message::decode(&page(1, u32::MAX)), Err(MessageError::Bound("bytes")));
-    let nothing = Message::Coordinate {
-        version: 1,
-        writes: vec![],
-        wants_receipts: false,
-        waits_for_disk: false,
-        call: None,
-    }
-    .encode();
+    let nothing = Message::Coordinate { version: 1, writes: vec![], wants_receipts: false }.encode();
     assert_eq!(Message::decode(&nothing), Err(MessageError::Bound("writes")));
     assert_eq!(Message::decode(b"\xff"), Err(MessageError::Malformed));
     assert_eq!(Message::decode(&[&page(1, 0)[..], b"x"].concat()), Err(MessageError::Malformed));
@@ -208,7 +197,7 @@ proptest! {
     fn a_write_arrives_as_it_was_sent(writers in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
         let context = writers.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
-        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false, waits_for_disk: false, call: None }.encode();
+        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };
         prop_assert_eq!(WireWrite::open_all(writes), Ok((write.partition.shard(), vec![write])));
     }

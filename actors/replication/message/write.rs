@@ -1,8 +1,7 @@
 //! A client's write on its way to the replica that coordinates it.
 //!
 //! ```text
-//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes ‖ condition
-//! condition  0 | 1 ‖ (0 absent | 1 exists | 2 ‖ etag[8])
+//! write   bucket[32] ‖ partition key ‖ sort key ‖ context [(writer, time)] ‖ 0 | 1 len bytes
 //! answer  0 ‖ items ‖ bytes ‖ receipts [(context, etag[8])] | 1 ‖ WriteError
 //! ```
 
@@ -12,7 +11,7 @@ use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::TOKEN_WRITERS_MAX;
 use troupe_causality::{Context, Value};
-use troupe_shard::{Condition, ItemWrite, Receipt, RegisterReply, WriteError};
+use troupe_shard::{ItemWrite, Receipt, RegisterReply, WriteError};
 use troupe_store::totals::Growth;
 
 /// The wire form of an [`ItemWrite`].
@@ -24,14 +23,9 @@ pub struct WireWrite<'a> {
     context: Vec<(WriterId, u64)>,
     #[serde(borrow)]
     value: Value<'a>,
-    condition: Option<Condition>,
 }
 
 impl<'a> WireWrite<'a> {
-    pub(super) fn has_condition(&self) -> bool {
-        self.condition.is_some()
-    }
-
     /// Borrows a write for sending.
     pub fn of(write: &'a ItemWrite) -> WireWrite<'a> {
         WireWrite {
@@ -40,7 +34,6 @@ impl<'a> WireWrite<'a> {
             sort_key: Cow::Borrowed(write.sort_key.as_str()),
             context: write.context.pairs().to_vec(),
             value: write.value.borrowed(),
-            condition: write.condition,
         }
     }
 
@@ -54,7 +47,6 @@ impl<'a> WireWrite<'a> {
             sort_key: SortKey::new(&self.sort_key).map_err(|_| MessageError::Malformed)?,
             context: Context::from_ascending(self.context).ok_or(MessageError::Malformed)?,
             value: self.value.into_owned(),
-            condition: self.condition,
         })
     }
 

@@ -24,6 +24,5 @@ pub fn tombstone(partition: &Partition, sort_key: &str, item: &Item<'_>) -> Resu
         sort_key: SortKey::new(sort_key)?,
         context: item.token_context(),
         value: Value::Tombstone,
-        condition: None,
     })
 }

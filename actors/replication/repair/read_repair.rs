@@ -57,5 +57,5 @@ pub(super) fn encode<'a>(
     let items = states.into_iter().filter_map(|(sort_key, item)| {
         ItemState::new(partition.clone(), sort_key.clone(), Bytes::from(item.encode()))
     });
-    States { clock: Context::empty(), items: items.collect() }
+    States::new(Context::empty(), items.collect())
 }

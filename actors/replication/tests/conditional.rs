@@ -1,15 +1,16 @@
 //! A leader whose disk stalls while it pauses.
 
-use crate::conditional::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
-use crate::conditional::{ConditionalRequest, LeaderTime};
+use crate::transact::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm};
+use crate::transact::{
+    ItemAction, ItemOperation, LeaderTime, QueuedTransaction, Transaction, TransactionBody,
+};
 use std::collections::VecDeque;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_shard::{
-    Condition, ItemWrite, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest, ShardLimits,
-    WriteError,
+    Condition, RegisterBallot, RegisterPromise, RegisterReply, RegisterRequest, ShardLimits, WriteError,
 };
 use troupe_test_kit::layouts::held_by;
 
@@ -28,15 +29,16 @@ fn stall_in_a_pause(mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterR
         leader: 1,
         limits: ShardLimits::default(),
     };
-    let create = ItemWrite {
-        partition,
+    let create = ItemOperation {
         sort_key: SortKey::new("key").unwrap(),
-        context: Context::empty(),
-        value: Value::Bytes(b"value"[..].into()),
         condition: Some(Condition::Absent),
+        wants_values: false,
+        action: Some(ItemAction::Set(Value::Bytes(b"value"[..].into()))),
     };
-    let request = ConditionalRequest { writes: vec![create].into(), quota: None };
-    let now = LeaderTime { wall: WallMs(1000), cluster: ExpiryTime::default() };
+    let body = TransactionBody::Operations(vec![create]);
+    let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0 }.into();
+    let request = QueuedTransaction { transaction, candidates: None, quota: None, may_record: true };
+    let now = LeaderTime { wall: WallMs(1000), cluster: ExpiryTime::default(), jobs: WallMs(1000) };
     let (mut decision, effects) = Decision::start(LeaderTerm::default(), plan, vec![request]);
     let mut effects = VecDeque::from(effects);
     while let Some(Effect::Ask { phase, node, request }) =
@@ -66,6 +68,7 @@ fn a_leader_that_stalls_in_a_pause_hands_over_what_it_has_proposed() {
             newer: None,
             newest_time: 0,
             items,
+            outcomes: Vec::new(),
             clock: Context::empty(),
         };
         if has_proposed { OUTBID } else { RegisterReply::Promised(Box::new(promise)) }

@@ -1,9 +1,6 @@
 //! Writes as any node accepts them: to one shard, or in batches over many shards.
 
-use super::core::{Coordination, Effect, WriteAttempt, candidates, reaches_write_quorum, write_plan};
-use crate::calls::OutgoingCall;
-use crate::conditional;
-use crate::conditional::shell::LeaderQueues;
+use super::core::{Coordination, Effect, WriteAttempt, candidates, write_plan};
 use crate::message::{Message, WireWrite, WriteAnswer, Written};
 use crate::router::Router;
 use bytes::Bytes;
@@ -22,8 +19,6 @@ use troupe_transport::{Link, RequestError, Subsystem};
 pub(crate) enum WriteMode {
     Commit {
         wants_receipts: bool,
-        /// Whether a leader whose disk has stalled waits for it.
-        waits_for_disk: bool,
     },
     /// Store nothing, and report whether the write would be refused and how much of the quota it needs.
     DryRun,
@@ -32,13 +27,12 @@ pub(crate) enum WriteMode {
 /// Routes writes to their coordinators.
 #[derive(Clone, Copy)]
 pub(crate) struct Writer<'r> {
-    router: &'r Arc<Router>,
-    queues: &'r LeaderQueues,
+    router: &'r Router,
 }
 
 impl<'r> Writer<'r> {
-    pub(crate) fn new(router: &'r Arc<Router>, queues: &'r LeaderQueues) -> Writer<'r> {
-        Writer { router, queues }
+    pub(crate) fn new(router: &'r Router) -> Writer<'r> {
+        Writer { router }
     }
 
     /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
@@ -51,18 +45,8 @@ impl<'r> Writer<'r> {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        let has_one_leader = layout.read_set(shard).nodes.len() == 1;
-        let (part, mut waits_for_disk) = (BatchPart { shard, writes }, has_one_leader);
-        loop {
-            let mode = WriteMode::Commit { wants_receipts: true, waits_for_disk };
-            match self.coordinate(layout, part.clone(), mode, None).await {
-                // The disks of all leaders may be slow, and then the write has to wait for one.
-                Err(WriteError::Overloaded) if !waits_for_disk && part.is_conditional() => {
-                    waits_for_disk = true;
-                }
-                written => return Ok(written?.receipts),
-            }
-        }
+        let mode = WriteMode::Commit { wants_receipts: true };
+        Ok(self.coordinate(layout, BatchPart { shard, writes }, mode, None).await?.receipts)
     }
 
     /// Writes each part of one client's batch as [`Writer::write`] does. Returns the outcomes in the same order.
@@ -76,14 +60,12 @@ impl<'r> Writer<'r> {
         wants_receipts: bool,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
         let commit = async |at: usize, part, refusal| {
-            let mode = WriteMode::Commit { wants_receipts, waits_for_disk: true };
+            let mode = WriteMode::Commit { wants_receipts };
             let written = self.coordinate(layout, part, mode, refusal).await;
             (at, written.map(|written| written.receipts))
         };
-        let (here, elsewhere): (Vec<_>, Vec<_>) = parts
-            .into_iter()
-            .enumerate()
-            .partition(|(_, part)| !part.is_conditional() && self.is_first_coordinator(layout, part));
+        let (here, elsewhere): (Vec<_>, Vec<_>) =
+            parts.into_iter().enumerate().partition(|(_, part)| self.is_first_coordinator(layout, part));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
         let plan = WritePlan { wants_receipts, ..WritePlan::new(layout.clone()) };
         let (written, mut outcomes) = join(
@@ -137,7 +119,7 @@ impl<'r> Writer<'r> {
         layout.replicas(shard).contains(&node)
             && layout.read_set(shard).nodes.contains(&node)
             && self.router.shards().is_verified(shard, ItemWrite::segments(&part.writes))
-            && self.has_quorum(layout, shard)
+            && self.router.has_write_quorum(layout, shard)
     }
 
     /// Asks the candidates in turn. `local_refusal` is this node's answer if it was the first candidate and has been
@@ -152,10 +134,7 @@ impl<'r> Writer<'r> {
         if !layout.is_assigned() {
             return Err(WriteError::NoLayout);
         }
-        let candidates = match part.is_conditional() {
-            true => self.router.leaders(layout, part.shard),
-            false => candidates(layout, part.shard, |nodes| self.router.nearest(nodes)),
-        };
+        let candidates = candidates(layout, part.shard, |nodes| self.router.nearest(nodes));
         let (mut coordination, mut effect) =
             Coordination::start(candidates, &layout.read_set(part.shard).nodes);
         if let Some(error) = local_refusal {
@@ -188,12 +167,10 @@ impl<'r> Writer<'r> {
         part: &BatchPart,
         mode: WriteMode,
     ) -> Result<Result<Written, WriteError>, RequestError> {
-        let call = part.is_conditional().then(|| self.router.calls().begin(self.router.peers(), node));
-        let body = encode_request(layout, &part.writes, mode, call.as_ref().map(|call| call.number));
+        let body = encode_request(layout, &part.writes, mode);
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
         let answer = WriteAnswer::decode(&answer.await?);
-        call.into_iter().for_each(OutgoingCall::answered);
         Ok(answer.map_or(Err(WriteError::Unknown(UnknownCause::Remote)), |answer| answer.0))
     }
 
@@ -204,32 +181,16 @@ impl<'r> Writer<'r> {
         part: BatchPart,
         mode: WriteMode,
     ) -> Result<Written, WriteError> {
-        let is_conditional = part.is_conditional();
         let BatchPart { shard, writes } = part;
-        let plan =
-            write_plan(layout, self.router.node(), shard).ok().filter(|_| self.has_quorum(layout, shard));
+        let plan = write_plan(layout, self.router.node(), shard)
+            .ok()
+            .filter(|_| self.router.has_write_quorum(layout, shard));
         let plan = plan.ok_or(WriteError::NoCoordinator)?;
         match mode {
-            WriteMode::Commit { wants_receipts, waits_for_disk } => {
+            WriteMode::Commit { wants_receipts } => {
                 let plan = WritePlan { wants_receipts, ..plan };
-                let receipts = match is_conditional {
-                    true => {
-                        conditional::shell::write(
-                            self.router,
-                            self.queues,
-                            shard,
-                            writes,
-                            plan,
-                            waits_for_disk,
-                        )
-                        .await?
-                    }
-                    false => self.router.shards().write(shard, writes, plan).await?,
-                };
-                Ok(Written {
-                    receipts: if wants_receipts { receipts } else { Vec::new() },
-                    ..Written::default()
-                })
+                let receipts = self.router.shards().write(shard, writes, plan).await?;
+                Ok(Written { receipts, ..Written::default() })
             }
             WriteMode::DryRun => {
                 let growth = self.router.shards().check(shard, writes, plan).await?;
@@ -237,22 +198,13 @@ impl<'r> Writer<'r> {
             }
         }
     }
-
-    /// A sole replica does not need to consult the links.
-    fn has_quorum(&self, layout: &Layout, shard: ShardIndex) -> bool {
-        let node = self.router.node();
-        layout.is_sole_holder(node, shard)
-            || reaches_write_quorum(layout, node, shard, &self.router.peers().links())
-    }
 }
 
-fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode, call: Option<u64>) -> Bytes {
+fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode) -> Bytes {
     let version = layout.version().number;
     let writes = writes.iter().map(WireWrite::of).collect();
     let message = match mode {
-        WriteMode::Commit { wants_receipts, waits_for_disk } => {
-            Message::Coordinate { version, writes, wants_receipts, waits_for_disk, call }
-        }
+        WriteMode::Commit { wants_receipts } => Message::Coordinate { version, writes, wants_receipts },
         WriteMode::DryRun => Message::Check { version, writes },
     };
     message.encode().into()

@@ -148,6 +148,7 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
         other @ (Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
+        | Write::Outcomes { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. }
         | Write::Rebuild { .. }) => {

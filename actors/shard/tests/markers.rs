@@ -46,7 +46,7 @@ impl Replica {
         let ItemWrite { partition, sort_key, .. } =
             write(0, key, &Context::empty(), b"", None).writes.remove(0);
         let state = ItemState::new(partition, sort_key, item.encode().into()).unwrap();
-        let states = States { clock: Context::empty(), items: vec![state] };
+        let states = States::new(Context::empty(), vec![state]);
         let stored = self.rows.get(key).cloned();
         let staged = self.core.stage_merge(NOW, &states, &mut |_| Ok(stored.clone())).unwrap();
         let effects = self.core.step(Event::Submit { request: RequestId(0), staged });
@@ -67,6 +67,7 @@ impl Replica {
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
+                    | Write::Outcomes { .. }
                     | Write::PutControl { .. }
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {

@@ -80,6 +80,7 @@ impl Replica {
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
                     Write::PutRegister { .. }
+                    | Write::Outcomes { .. }
                     | Write::PutControl { .. }
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {
@@ -117,7 +118,7 @@ fn value(writer: WriterId, time: u64, text: &'static [u8]) -> Item<'static> {
 
 fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
     let ItemWrite { partition, sort_key, .. } = item_write(key);
-    States { clock, items: vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()] }
+    States::new(clock, vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()])
 }
 
 fn ok(request: u64) -> Effect {
@@ -253,7 +254,7 @@ fn states_are_sent_whole_and_with_the_clock_that_stripped_them() {
     assert_eq!(values(&states.items[0].item()), [b"one", b"two"]);
     let clock = replica.core.clock();
     assert_eq!(states.clock, context(&[(clock.writer(), NOW.0)]), "of the own writer what is committed");
-    assert_eq!(*states, States { clock: clock.advertised(), items: states.items.clone() });
+    assert_eq!(*states, States::new(clock.advertised(), states.items.clone()));
 }
 
 /// The disk was rolled back without the store noticing, or a batch was refused after it was sent.

@@ -14,7 +14,7 @@ fn state(key: &str, encoded: &[u8]) -> ItemState {
 
 fn states(items: Vec<ItemState>) -> States {
     let clock = Context::from_ascending(vec![(WriterId(5), 300), (WriterId(9), u64::MAX)]).unwrap();
-    States { clock, items }
+    States::new(clock, items)
 }
 
 #[test]
@@ -42,7 +42,8 @@ fn the_bytes_of_a_merge_never_change() {
         "0170",
         "016c",
         "01",
-        "00", // an item that the sender does not hold
+        "00",   // an item that the sender does not hold
+        "0000", // no outcomes
     ]
     .concat();
     assert_eq!(hex::encode(MergeRequest::encode(index(), &states)), expected);
@@ -58,7 +59,7 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
         let short = crate::short_clock::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short)
     };
-    assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c300");
+    assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c3000000");
     assert_eq!(encoded(2_000).len(), encoded(1).len());
 }
 
@@ -83,7 +84,7 @@ fn a_state_of_another_shard_and_a_malformed_item_are_refused() {
     let wrong = Bytes::from(MergeRequest::encode(other, &states(vec![state("k", &[0])])));
     assert_eq!(MergeRequest::decode(&wrong), Err(MalformedMerge));
     let mut broken = good.clone();
-    *broken.last_mut().unwrap() = 7;
+    broken[good.len() - 3] = 7;
     assert_eq!(MergeRequest::decode(&Bytes::from(broken)), Err(MalformedMerge), "seven branches are missing");
     let stretched = Bytes::from([&good[..], &[0]].concat());
     assert_eq!(MergeRequest::decode(&stretched), Err(MalformedMerge));

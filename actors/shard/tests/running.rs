@@ -78,7 +78,6 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
         sort_key: SortKey::new(key).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(value.to_vec().into()),
-        condition: None,
     }
 }
 

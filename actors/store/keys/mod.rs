@@ -9,6 +9,7 @@ pub(crate) mod environment;
 pub(crate) mod expiries;
 pub(crate) mod items;
 pub(crate) mod names;
+pub(crate) mod outcomes;
 pub(crate) mod partitions;
 pub(crate) mod shards;
 pub(crate) mod summary;

@@ -38,7 +38,7 @@ pub enum Owner {
     Shard(ShardIndex),
     /// The control plane of this node.
     Control,
-    /// The repair of partition states.
+    /// The repair of partition states, and the purge of outcomes.
     Repair,
 }
 

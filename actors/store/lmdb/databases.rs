@@ -1,7 +1,9 @@
 //! The named LMDB databases of an environment, one for each keyspace.
 
 use super::error::OpenAbort;
-use crate::keys::{buckets, deleted_runs, environment, expiries, items, names, partitions, shards, values};
+use crate::keys::{
+    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards, values,
+};
 use crate::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, Env, RwTxn, WithoutTls};
@@ -63,5 +65,6 @@ pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
         Keyspace::DeletedRuns => deleted_runs::NAME,
         Keyspace::Expiries => expiries::NAME,
         Keyspace::Buckets => buckets::NAME,
+        Keyspace::Outcomes => outcomes::NAME,
     }
 }

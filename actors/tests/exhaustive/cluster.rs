@@ -322,8 +322,7 @@ impl Cluster {
             }
         }
         let value = if deletes { Value::Tombstone } else { Value::Bytes(vec![number as u8].into()) };
-        let write =
-            ItemWrite { partition: partition(), sort_key: sort_key(), context, value, condition: None };
+        let write = ItemWrite { partition: partition(), sort_key: sort_key(), context, value };
         let plan = PLANS[self.copies() - 1].clone();
         let replica = &mut *self.replicas[at];
         let row = replica.disk.row.clone();
@@ -365,6 +364,7 @@ impl Cluster {
                 Write::RemoveItem { .. } => disk.row = None,
                 Write::PutShardMeta { meta, .. } => disk.meta = Some(meta),
                 Write::PutRegister { .. }
+                | Write::Outcomes { .. }
                 | Write::PutControl { .. }
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => {}
@@ -416,6 +416,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         Write::RemoveItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
+        | Write::Outcomes { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. }
         | Write::Rebuild { .. } => None,

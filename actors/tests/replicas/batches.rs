@@ -66,7 +66,6 @@ impl Run {
             sort_key: SortKey::new(key).expect("it is short"),
             context: self.cluster.held_of(0, "pk", key).token_context(),
             value,
-            condition: None,
         };
         let keys = ["first", "last", &format!("job{number:03}")];
         let mut writes =

@@ -7,11 +7,12 @@ use std::time::Duration;
 use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_replication::conditional::core::leaders;
 use troupe_replication::message::Message;
+use troupe_replication::transact::core::leaders;
+use troupe_replication::transact::{ItemAction, ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use troupe_shard::{
-    Condition, ItemState, ItemWrite, Lineage, Proposal, ProposalId, Receipt, RegisterBallot, RegisterReply,
-    RegisterRequest, WriteError,
+    Condition, ItemState, Lineage, Proposal, ProposalId, RegisterBallot, RegisterReply, RegisterRequest,
+    States, WriteError,
 };
 use troupe_store::CommitError;
 use troupe_transport::{Link, Refusal, Subsystem, Transport};
@@ -24,15 +25,22 @@ fn sort_key(key: &str) -> SortKey {
     SortKey::new(key).expect("it is short")
 }
 
-pub(crate) fn write_if(key: &str, condition: Condition, value: &str) -> ItemWrite {
-    let value = Value::Bytes(value.as_bytes().to_vec().into());
-    let (partition, sort_key) = (partition("pk"), sort_key(key));
-    ItemWrite { partition, sort_key, context: Context::empty(), value, condition: Some(condition) }
+pub(crate) fn operation(key: &str, action: Option<ItemAction>) -> ItemOperation {
+    ItemOperation { sort_key: sort_key(key), condition: None, wants_values: false, action }
+}
+
+pub(crate) fn write_if(key: &str, condition: Condition, value: &str) -> ItemOperation {
+    let set = ItemAction::Set(Value::Bytes(value.as_bytes().to_vec().into()));
+    ItemOperation { condition: Some(condition), ..operation(key, Some(set)) }
+}
+
+pub(crate) fn transaction(body: TransactionBody) -> Transaction {
+    Transaction { partition: partition("pk"), once: None, body, answer_bytes_max: 1 << 16 }
 }
 
 impl Cluster {
-    pub(crate) async fn decide(&self, at: usize, writes: Vec<ItemWrite>) -> Result<Vec<Receipt>, WriteError> {
-        self.nodes[at].replicas.write(&self.layout, shard(), Arc::new(writes)).await
+    pub(crate) async fn decide(&self, at: usize, operations: Vec<ItemOperation>) -> RequestOutcome {
+        self.nodes[at].replicas.transact(Arc::new(transaction(TransactionBody::Operations(operations)))).await
     }
 
     /// The replicas in the order in which they lead.
@@ -50,13 +58,14 @@ impl Cluster {
             Value::Bytes(b"open"[..].into()),
         );
         let state = ItemState::new(partition("pk"), sort_key(key), item.encode().into());
-        let proposal = Proposal { origin: ballot, previous: 0, items: state.into_iter().collect() };
+        let states = Arc::new(States::new(Context::empty(), state.into_iter().collect()));
+        let proposal = Proposal { origin: ballot, previous: 0, states };
         let accept = RegisterRequest::Accept {
             id: ProposalId { ballot, time: 5 },
             proposal,
             lineage: Lineage::default().followed_by(ProposalId { ballot, time: 5 }),
         };
-        let reply = self.nodes[at].shards.ask_register(shard(), accept).await;
+        let reply = self.nodes[at].shards.ask_register(shard(), accept, false).await;
         assert_eq!(reply, Ok(RegisterReply::Accepted { is_complete: true }));
     }
 
@@ -84,7 +93,7 @@ fn one_of_many_racers_through_all_nodes_creates_the_item_and_the_others_learn_it
         assert_eq!(cluster.values(3, "key").await.expect("a quorum is up"), [winner.to_string()]);
         for outcome in outcomes {
             match outcome {
-                Ok(receipts) => assert_eq!(receipts[0].etag, item.etag()),
+                Ok(results) => assert_eq!(results[0].receipt.etag, item.etag()),
                 Err(WriteError::ConditionFailed(failed)) => assert_eq!(failed[0].etag, item.etag()),
                 Err(error) => panic!("{error}"),
             }

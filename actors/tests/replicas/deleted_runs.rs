@@ -16,7 +16,7 @@ fn name(number: usize) -> String {
 
 fn write(number: usize, context: Context, value: Value<'static>) -> ItemWrite {
     let sort_key = SortKey::new(&name(number)).expect("it is short");
-    ItemWrite { partition: partition("pk"), sort_key, context, value, condition: None }
+    ItemWrite { partition: partition("pk"), sort_key, context, value }
 }
 
 /// Writes tombstones through the first node.

@@ -13,6 +13,7 @@ mod queues;
 mod quotas;
 mod ranges;
 mod seeded;
+mod transactions;
 mod watches;
 mod world;
 mod writes;

@@ -1,8 +1,8 @@
 //! Takes and conditional writes through the real shells, under one seed and with paused time. The oracle checks safety
 //! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
 
-use crate::conditional::write_if;
-use crate::world::{Cluster, partition, texts};
+use crate::conditional::{transaction, write_if};
+use crate::world::Cluster;
 use actix::prelude::System;
 use futures_util::future::{join, join_all, join3};
 use rand::rngs::StdRng;
@@ -14,13 +14,16 @@ use tokio::time::{Instant, sleep, timeout};
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
 use troupe_base::mutation::{Mutation, turn_on};
-use troupe_causality::Context;
-use troupe_replication::take::{TakeQuery, Taken};
+use troupe_causality::{Context, Value};
+use troupe_replication::transact::{TakeKind, TakeQuery, TransactionBody};
 use troupe_shard::{Condition, ShardLimits, WriteError};
 use troupe_store::range::KeyRange;
 
 /// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
 const SEEDS: u64 = 3;
+
+/// Stands for an item that a take has returned although another one had deleted it.
+const GONE: &str = "(gone)";
 
 const REQUESTS_PER_CLIENT: usize = 25;
 
@@ -100,7 +103,7 @@ fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Result<(), St
     let promises = [
         (unknown == 0, "no outcome is unknown"),
         (wrong == 0, "a new key is created"),
-        (distinct.len() == taken.len(), "no job is taken twice"),
+        (distinct.len() == taken.len() && !distinct.contains(GONE), "no job is taken twice"),
         (!queued.is_empty() && queued.is_subset(&distinct), "no job is lost"),
         // Slow disks are no single fault.
         (gap <= GAP_MAX || trouble == Trouble::SlowDisks, "no client waits long"),
@@ -228,16 +231,16 @@ impl Run {
 }
 
 pub(crate) async fn take(cluster: &Cluster, node: usize) -> Result<Vec<String>, WriteError> {
-    let query = TakeQuery {
-        partition: partition("pk"),
-        range: KeyRange::prefix("job"),
-        items_max: 1,
-        bytes_max: 1 << 16,
-    };
-    let Taken::Items(items) = cluster.nodes[node].replicas.take(&query).await? else {
-        panic!("jobs are small")
-    };
-    Ok(items.iter().flat_map(|(_, item)| texts(item)).filter(|job| job != "(deleted)").collect())
+    let query = TakeQuery { kind: TakeKind::Delete(KeyRange::prefix("job")), items_max: 1, will_wait: false };
+    let taken =
+        cluster.nodes[node].replicas.transact(transaction(TransactionBody::Take(query)).into()).await?;
+    let mut jobs = Vec::new();
+    for item in taken {
+        let values = item.values.iter().filter_map(Value::bytes);
+        jobs.extend(values.map(|job| String::from_utf8_lossy(job).into_owned()));
+        jobs.extend((!item.existed).then(|| GONE.to_owned()));
+    }
+    Ok(jobs)
 }
 
 #[test]
@@ -258,7 +261,7 @@ fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
 #[test]
 fn every_mutation_of_takes_and_of_leaders_is_caught() {
     for (mutation, trouble, promise) in [
-        (Mutation::TakeDeletesWithoutComparing, Trouble::SlowNode, "no job is"),
+        (Mutation::TakeTrustsItsCandidates, Trouble::SlowNode, "no job is"),
         (Mutation::StalledLeaderStays, Trouble::StalledLeader, "no outcome is unknown"),
         (Mutation::OutbidLeaderGivesUp, Trouble::CutLink, "no outcome is unknown"),
     ] {

@@ -28,7 +28,6 @@ async fn delete_only_at(cluster: &Cluster, at: usize, sort_key: &str, context: &
         sort_key: SortKey::new(sort_key).expect("it is short"),
         context: context.clone(),
         value: Value::Tombstone,
-        condition: None,
     };
     let (node, writes) = (&cluster.nodes[at], Arc::new((0..count).map(write).collect()));
     let plan = WritePlan::new(held_by(&[node.id]));

@@ -194,7 +194,6 @@ impl Cluster {
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
             context,
             value,
-            condition: None,
         };
         self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await.map(drop)
     }
@@ -209,7 +208,6 @@ impl Cluster {
             sort_key: SortKey::new(sort_key).expect("nothing fails here"),
             context,
             value,
-            condition: None,
         };
         node.shards
             .write(shard, Arc::new(vec![write]), WritePlan::new(held_by(&[node.id])))

@@ -87,7 +87,7 @@ fn batch(value: &str) -> Vec<BatchPart> {
         let sort_key = SortKey::new("key").expect("nothing fails here");
         let value = Value::Bytes(value.as_bytes().to_vec().into());
         let shard = partition.shard();
-        let write = ItemWrite { partition, sort_key, context: Context::empty(), value, condition: None };
+        let write = ItemWrite { partition, sort_key, context: Context::empty(), value };
         BatchPart { shard, writes: Arc::new(vec![write]) }
     };
     (0..PARTITIONS).map(part).collect()
@@ -133,7 +133,7 @@ fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused
             .flat_map(|name| {
                 let sort_key = SortKey::new("key").expect("nothing fails here");
                 let state = ItemState::new(partition(name), sort_key, Item::empty().encode().into());
-                let states = States { clock: Context::empty(), items: state.into_iter().collect() };
+                let states = States::new(Context::empty(), state.into_iter().collect());
                 MergeRequest::encode(partition(name).shard(), &states)
             })
             .collect();

@@ -392,6 +392,7 @@ impl Disk {
             }
             other @ (Write::PutShardMeta { .. }
             | Write::PutRegister { .. }
+            | Write::Outcomes { .. }
             | Write::PutControl { .. }
             | Write::Recount { .. }
             | Write::Rebuild { .. }) => other,

@@ -390,6 +390,7 @@ impl EntropyActor {
             EntropyRequest::Copy(..) => ENTROPY_KEYS_MAX,
             EntropyRequest::Fetch(_, keys) => keys.len(),
             EntropyRequest::List(..)
+            | EntropyRequest::Outcomes(..)
             | EntropyRequest::Digests(..)
             | EntropyRequest::Compare(_)
             | EntropyRequest::Push(..)

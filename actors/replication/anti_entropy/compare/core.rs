@@ -278,6 +278,7 @@ impl EntropyCore {
             wants_register: false,
             register: None,
             items: replica.items(shard),
+            outcomes_upto_ms: None,
         }))
     }
 
@@ -406,7 +407,7 @@ impl EntropyCore {
         };
         for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
             let pair = ReplicaPair { shard, peer };
-            let Some(theirs) = theirs else {
+            let Some(mut theirs) = theirs else {
                 self.schedule.failed(pair, now_ms, &self.limits);
                 continue;
             };
@@ -414,14 +415,28 @@ impl EntropyCore {
                 let items = self.to_fill.entry(shard).or_default();
                 *items = theirs.items.max(*items);
             }
+            // Outcomes are copied only from a peer that is awaited. Without the register, a comparison does not count.
+            if !self.awaits(pair) && theirs.outcomes_upto_ms.take().is_some() {
+                theirs.register = None;
+            }
             let is_equal = own.digest == theirs.digest;
             let start = ComparisonStart { pair, own, theirs, own_moment: moment, their_moment };
-            if is_equal {
+            if start.theirs.outcomes_upto_ms.is_some() {
+                self.schedule.needs_round(pair);
+                self.rounds.wait(urgency(self.shards.get(&shard)), start);
+            } else if is_equal {
                 self.record_equal(now_ms, &start.outcome(), replica, effects);
             } else {
                 self.differs(now_ms, start, replica, effects);
             }
         }
+    }
+
+    /// Whether this replica needs a comparison with the peer to catch up.
+    fn awaits(&self, pair: ReplicaPair) -> bool {
+        self.shards
+            .get(&pair.shard)
+            .is_some_and(|held| held.catch_up.waits_for(pair.peer, self.me, &held.view))
     }
 
     fn differs(
@@ -432,7 +447,7 @@ impl EntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         let (held, peer) = (self.shards.get(&start.pair.shard), start.pair.peer);
-        let is_awaited = held.is_some_and(|held| held.catch_up.waits_for(peer, self.me, &held.view));
+        let is_awaited = self.awaits(start.pair);
         let urgency = urgency(held);
         // An incomplete peer fetches from one replica. If all of them pushed, it would receive each item several times.
         if start.own.is_complete && !start.theirs.is_complete && !is_awaited && !self.full.contains_key(&peer)
@@ -492,8 +507,10 @@ impl EntropyCore {
             };
             let register = (is_peer && theirs.wants_register).then(|| replica.register(shard)).filter(fits);
             proposal_bytes += register.as_ref().map_or(0, Register::bytes);
-            let register = register.map(Box::new);
-            sides.push(own.clone().map(|own| ComparisonSide { clock, register, ..own }));
+            let with_outcomes = |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
+            let (register, newest_ms) = register.and_then(with_outcomes).unzip();
+            let outcomes_upto_ms = newest_ms.flatten().filter(|_| !is_on(Mutation::OutcomesNotCopied));
+            sides.push(own.clone().map(|own| ComparisonSide { clock, register, outcomes_upto_ms, ..own }));
             let Some(own) = own else { continue };
             let pair = ReplicaPair { shard, peer: from };
             if own.digest == theirs.digest {
@@ -736,7 +753,7 @@ impl EntropyCore {
             }
             RoundOutput::Store { page, next } => {
                 running.waiting = RoundWait::Pages(Box::new(next));
-                if !page.items.is_empty() {
+                if !page.items.is_empty() || !page.outcomes.is_empty() {
                     running.pages.insert(merge_id);
                     self.merge(merge_id, pair, page, effects);
                 }
@@ -758,7 +775,7 @@ impl EntropyCore {
         else {
             return;
         };
-        let is_copy = matches!(**next, EntropyRequest::Copy(..));
+        let is_copy = matches!(**next, EntropyRequest::Copy(..) | EntropyRequest::Outcomes(..));
         if pages.is_empty() || (is_copy && pages.len() < ENTROPY_COPY_PAGES) {
             self.run_output(now_ms, pair, RoundOutput::Ask((**next).clone()), effects);
         }
@@ -845,6 +862,7 @@ impl EntropyCore {
             | EntropyRequest::List(shard, _)
             | EntropyRequest::Digests(shard, _)
             | EntropyRequest::Fetch(shard, _)
+            | EntropyRequest::Outcomes(shard, _)
             | EntropyRequest::Copy(shard, _) => {
                 if self.serves(shard, from) {
                     return effects.push(Effect::Read { request, question });

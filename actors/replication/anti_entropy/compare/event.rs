@@ -43,7 +43,6 @@ impl From<Result<(), WriteError>> for MergeOutcome {
 
 /// The inputs of [`super::EntropyCore`].
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "an event is passed once, and never stored")]
 pub enum Event {
     /// Sent every [`troupe_base::limits::ENTROPY_TICK_MS`], or more rarely while the core is idle.
     Tick,

@@ -53,11 +53,15 @@ impl Pace {
         states: States,
         merge: impl AsyncFn(States) -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
-        let (until, States { clock, mut items }) = (patience(), states);
+        let (until, States { clock, mut items, outcomes }) = (patience(), states);
+        if !outcomes.is_empty() {
+            // They are appended, and read nothing.
+            merge(States { outcomes, ..States::default() }).await?;
+        }
         while !items.is_empty() {
             let yields = self.has_clients() && Instant::now() < until;
             let (length, turns) = if yields { slice_of(&items) } else { (items.len(), 0) };
-            let slice = States { clock: clock.clone(), items: items.drain(..length).collect() };
+            let slice = States::new(clock.clone(), items.drain(..length).collect());
             self.step(turns, until, merge(slice)).await?;
         }
         Ok(())

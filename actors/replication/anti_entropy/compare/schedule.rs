@@ -142,6 +142,13 @@ impl Schedule {
         differed_before
     }
 
+    /// Records that a round is queued for the pair, whatever its digests are.
+    pub(super) fn needs_round(&mut self, pair: ReplicaPair) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
+            comparison.is_in_round = true;
+        }
+    }
+
     /// Schedules a retry.
     pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64, limits: &EntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.retry_ms));

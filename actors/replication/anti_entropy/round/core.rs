@@ -7,6 +7,8 @@
 //!  Copy, page by page
 //! ```
 //!
+//! A replica that is catching up first copies the peer's outcomes of requests, which no digest covers.
+//!
 //! The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
 //! that it reported earlier, so the round is aborted.
 
@@ -24,6 +26,7 @@ use troupe_base::limits::{ENTROPY_KEYS_MAX, ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_shard::States;
 use troupe_store::StoreError;
+use troupe_store::outcomes::OutcomeSpan;
 
 /// The inputs of a round.
 #[derive(Debug)]
@@ -55,6 +58,7 @@ pub(crate) enum RoundOutput {
 }
 
 enum RoundPhase {
+    Outcomes(OutcomeSpan),
     Segments,
     Copy(Vec<Span>),
     List(Vec<Span>),
@@ -109,7 +113,9 @@ impl Round {
             rechecks: own.is_complete && theirs.is_complete,
             copying: Copying::between(own, theirs),
             copied: Vec::new(),
-            phase: RoundPhase::Segments,
+            phase: theirs.outcomes_upto_ms.map_or(RoundPhase::Segments, |upto_ms| {
+                RoundPhase::Outcomes(OutcomeSpan { after: None, upto_ms })
+            }),
             spans: VecDeque::new(),
             suspects: Vec::new(),
             differing: VecDeque::new(),
@@ -142,7 +148,15 @@ impl Round {
 
     /// The first step.
     pub(crate) fn begin(&self) -> RoundOutput {
-        RoundOutput::Ask(EntropyRequest::Segments(self.shard))
+        RoundOutput::Ask(self.opening_request())
+    }
+
+    fn opening_request(&self) -> EntropyRequest {
+        if let RoundPhase::Outcomes(span) = self.phase {
+            EntropyRequest::Outcomes(self.shard, span)
+        } else {
+            EntropyRequest::Segments(self.shard)
+        }
     }
 
     /// Handles one input and returns the next step.
@@ -185,6 +199,9 @@ impl Round {
             }
             (EntropyResponse::Copied(_, page), RoundPhase::Copy(asked)) => {
                 return Ok(self.copied(asked, page));
+            }
+            (EntropyResponse::Copied(_, page), RoundPhase::Outcomes(asked)) => {
+                return Ok(self.outcomes_copied(asked, page));
             }
             (EntropyResponse::Listed(_, parts), RoundPhase::List(asked)) => {
                 if parts.is_empty() || parts.len() > asked.len() {
@@ -267,6 +284,19 @@ impl Round {
             self.copy(rest)
         };
         RoundOutput::Store { page: page.states, next }
+    }
+
+    fn outcomes_copied(&mut self, asked: OutcomeSpan, page: CopiedPage) -> RoundOutput {
+        let after = page.states.outcomes.recorded.last().map(|(id, _)| *id);
+        if !page.states.items.is_empty() || (page.is_cut && after <= asked.after) {
+            return RoundOutput::Abort;
+        }
+        self.phase = if page.is_cut {
+            RoundPhase::Outcomes(OutcomeSpan { after, ..asked })
+        } else {
+            RoundPhase::Segments
+        };
+        RoundOutput::Store { page: page.states, next: self.opening_request() }
     }
 
     fn found(&mut self, found: Differences) {

@@ -62,7 +62,7 @@ pub(super) fn local_merge(
         let empty = own.into_iter().flatten().map(|own| ItemState::lacking(own.partition, own.sort_key));
         to_merge.extend(empty);
     }
-    let merge = (!to_merge.is_empty()).then_some(States { clock, items: to_merge });
+    let merge = (!to_merge.is_empty()).then_some(States::new(clock, to_merge));
     Ok(Some(MergePage { merge, suspects }))
 }
 
@@ -93,5 +93,5 @@ pub(super) fn next_push(
         own.or_else(|| Some(ItemState::lacking(suspect.partition?, suspect.key.sort_key)))
     };
     let states: Vec<ItemState> = behind.into_iter().zip(own).filter_map(state).collect();
-    Ok((!states.is_empty()).then_some(States { clock, items: states }))
+    Ok((!states.is_empty()).then_some(States::new(clock, states)))
 }

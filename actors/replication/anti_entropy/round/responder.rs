@@ -66,6 +66,14 @@ fn read(
         EntropyRequest::Copy(_, spans) => {
             EntropyResponse::Copied(writer, page(replica, shard, spans, limits)?)
         }
+        EntropyRequest::Outcomes(_, span) => {
+            let (outcomes, is_cut) =
+                replica.outcomes(shard, *span, limits.response_rows, limits.states_bytes)?;
+            EntropyResponse::Copied(
+                writer,
+                CopiedPage { states: States { outcomes, ..States::default() }, is_cut },
+            )
+        }
         EntropyRequest::Compare(_) | EntropyRequest::Push(..) | EntropyRequest::Finish { .. } => {
             EntropyResponse::Declined
         }
@@ -95,7 +103,7 @@ fn page(
         ControlFlow::Continue(())
     })?;
     let clock = if is_on(Mutation::StateSentStripped) { troupe_causality::Context::empty() } else { clock };
-    Ok(CopiedPage { states: States { clock, items }, is_cut })
+    Ok(CopiedPage { states: States::new(clock, items), is_cut })
 }
 
 /// Lists as many of the spans as the limits allow, in order, and at least a part of the first.

@@ -24,6 +24,7 @@ fn side(seed: u64) -> ComparisonSide {
         wants_register: false,
         register: None,
         items: 9,
+        outcomes_upto_ms: None,
     }
 }
 
@@ -56,9 +57,13 @@ fn questions(name: &str, number: u64) -> Vec<EntropyRequest> {
         EntropyRequest::List(shard(), vec![span.clone()]),
         EntropyRequest::Digests(shard(), vec![key(name)]),
         EntropyRequest::Fetch(shard(), vec![key(name)]),
-        EntropyRequest::Push(shard(), States { clock, items: vec![state(name)] }),
+        EntropyRequest::Push(shard(), States::new(clock, vec![state(name)])),
         EntropyRequest::Finish { shard: shard(), began, asker: side(number), asked: side(3) },
         EntropyRequest::Copy(shard(), vec![span]),
+        EntropyRequest::Outcomes(
+            shard(),
+            troupe_store::outcomes::OutcomeSpan { after: None, upto_ms: number },
+        ),
     ]
 }
 
@@ -67,7 +72,7 @@ fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
     let began = RoundStart { boot: 1, moment: number };
     let clock = Context::from_ascending(vec![(writer, 9)]).unwrap();
     let items = SpanListing { rows: ListedRows::Items(vec![(key(name), number)]), through: None };
-    let states = States { clock: clock.clone(), items: vec![state(name)] };
+    let states = States::new(clock.clone(), vec![state(name)]);
     let runs = SpanListing { rows: ListedRows::Runs(vec![(key(name), number)]), through: Some(key(name)) };
     vec![
         EntropyResponse::Compared(began, vec![Some(side(number)), None]),
@@ -83,19 +88,20 @@ fn answers(name: &str, number: u64) -> Vec<EntropyResponse> {
     ]
 }
 
-const QUESTIONS: [&str; 8] = [
-    "00019c0707ac020005060104000000000009",
+const QUESTIONS: [&str; 9] = [
+    "00019c0707ac02000506010400000000000900",
     "019c07",
     "029c07019901PLACE017300",
     "039c0701PLACE0173",
     "049c0701PLACE0173",
-    "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f010100000000000000000102010176",
-    "069c07070207ac02000506010400000000000903ac020005060104010000000009",
+    "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f0101000000000000000001020101760000",
+    "069c07070207ac0200050601040000000000090003ac02000506010401000000000900",
     "079c07019901PLACE017300",
+    "089c070007",
 ];
 
 const ANSWERS: [&str; 9] = [
-    "000107020107ac02000506010400000000000900",
+    "000107020107ac0200050601040000000000090000",
     "0207020001PLACE017307000101PLACE01730701PLACE0173",
     "030702010700",
     "040701070902010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017600",
@@ -103,7 +109,7 @@ const ANSWERS: [&str; 9] = [
     "06",
     "07",
     "0807",
-    "0907010709010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017601",
+    "0907010709010101010101010101010101010101010101010101010101010101010101010101017001730f010100000000000000000102010176000001",
 ];
 
 #[test]
@@ -132,7 +138,7 @@ fn what_lies_outside_of_its_bounds_is_refused() {
         EntropyRequest::Fetch(shard(), Vec::new()),
         EntropyRequest::List(shard(), vec![Span::segment(0); 65]),
         EntropyRequest::Copy(shard(), vec![Span::segment(3); 2]),
-        EntropyRequest::Push(elsewhere, States { clock: Context::empty(), items: vec![state("s")] }),
+        EntropyRequest::Push(elsewhere, States::new(Context::empty(), vec![state("s")])),
     ];
     for question in outside {
         assert_eq!(EntropyRequest::decode(&question.encode()), Err(MalformedEntropyMessage), "{question:?}");

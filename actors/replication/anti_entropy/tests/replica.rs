@@ -8,6 +8,7 @@ use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_shard::{Completeness, ItemState, ReplicaStatus, RoundEnd, ShardClock, States};
 use troupe_store::digest::item_digest;
+use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::segments::Segment;
 use troupe_store::{ShardState, StoreError};
 
@@ -220,6 +221,20 @@ impl LocalReplica for TestReplica {
 
     fn register(&self, _: ShardIndex) -> troupe_shard::Register {
         Default::default()
+    }
+
+    fn newest_outcome_ms(&self, _: ShardIndex) -> Result<Option<u64>, StoreError> {
+        Ok(None)
+    }
+
+    fn outcomes(
+        &self,
+        _: ShardIndex,
+        _: OutcomeSpan,
+        _: usize,
+        _: usize,
+    ) -> Result<(Outcomes, bool), StoreError> {
+        Ok(Default::default())
     }
 
     fn summary(&self, _: ShardIndex) -> Result<ShardSummary, StoreError> {

@@ -44,7 +44,7 @@ fn a_large_partition_is_narrowed_down_to_the_item_that_differs() {
             Value::Bytes(vec![7; 100].into()),
         );
         let clock = world.nodes[0].replica.clock.advertised();
-        world.nodes[1].replica.merge(&States { clock, items: vec![state] });
+        world.nodes[1].replica.merge(&States::new(clock, vec![state]));
     }
     for node in &mut world.nodes {
         while node.replica.commit(0).is_some() {}
@@ -127,6 +127,7 @@ fn ends_equal_with(mutation: Option<Mutation>) -> bool {
     let state = |item: &Item<'_>| {
         let (partition, sort_key) = (partition.clone(), SortKey::new("a").unwrap());
         States {
+            outcomes: Default::default(),
             clock: Context::empty(),
             items: ItemState::new(partition, sort_key, item.encode().into()).into_iter().collect(),
         }

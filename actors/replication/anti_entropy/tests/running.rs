@@ -113,7 +113,6 @@ fn write(number: usize) -> ItemWrite {
         sort_key: SortKey::new(&format!("item {number}")).unwrap(),
         context: Context::empty(),
         value: Value::Bytes(b"value".to_vec().into()),
-        condition: None,
     }
 }
 

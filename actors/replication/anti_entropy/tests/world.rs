@@ -335,7 +335,7 @@ impl World {
             Payload::Write { write, clock, state } => {
                 // Late and duplicated messages from older links are the worst case for a merge.
                 if self.accepts(to) && !is_lost && !self.nodes[to].is_full {
-                    let states = States { clock: clock.clone(), items: vec![state.clone()] };
+                    let states = States::new(clock.clone(), vec![state.clone()]);
                     let batch = self.nodes[to].replica.merge(&states);
                     self.nodes[to].acks.push((batch, write));
                 }

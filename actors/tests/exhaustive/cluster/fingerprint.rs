@@ -82,6 +82,7 @@ impl Replica {
                     }
                     Write::RemoveItem { .. }
                     | Write::PutRegister { .. }
+                    | Write::Outcomes { .. }
                     | Write::PutControl { .. }
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {

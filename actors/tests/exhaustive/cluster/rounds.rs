@@ -32,7 +32,7 @@ impl Cluster {
             let item = shows.disk.row.clone().unwrap_or_default();
             let state = ItemState::new(partition(), sort_key(), item.encode().into());
             let state = state.expect("it was encoded as an item");
-            let states = Rc::new(States { clock: clock.advertised(), items: vec![state] });
+            let states = Rc::new(States::new(clock.advertised(), vec![state]));
             self.halves.push(RoundHalf { to, incarnation: self.replicas[to].incarnation, asked, states });
         }
     }

@@ -586,7 +586,7 @@ impl Cluster {
         let sort_key = SortKey::new("k").expect("it is short");
         let items =
             ItemState::new(PARTITION.clone(), sort_key, other.row.encode().into()).into_iter().collect();
-        let states = States { clock: other.shard.clock().advertised(), items };
+        let states = States::new(other.shard.clock().advertised(), items);
         self.arrive(&Message {
             from: with,
             to: wiped,

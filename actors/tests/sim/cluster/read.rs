@@ -213,7 +213,7 @@ impl Cluster {
         });
         let partition = PARTITIONS[at.partition()].clone();
         let state = ItemState::new(partition, at.key().sort_key.clone(), item.encode().into());
-        let states = States { clock: Context::empty(), items: state.into_iter().collect() };
+        let states = States::new(Context::empty(), state.into_iter().collect());
         for replica in replicas {
             let to = self.node_of(*replica);
             if to == node && !self.is_holder(node, at.shard()) {

@@ -379,6 +379,7 @@ fn removed(writes: &[Write]) -> Vec<ItemKey> {
         Write::PutItem { .. }
         | Write::PutShardMeta { .. }
         | Write::PutRegister { .. }
+        | Write::Outcomes { .. }
         | Write::PutControl { .. }
         | Write::Recount { .. }
         | Write::Rebuild { .. } => None,

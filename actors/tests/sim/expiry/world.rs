@@ -264,7 +264,7 @@ impl World {
             ItemState::new(PARTITION.clone(), item_key(item).sort_key, encoded)
         };
         let items = (0..ITEMS).filter(differs).filter_map(state).collect();
-        let states = States { clock: self.replicas[peer].process.shard.clock().advertised(), items };
+        let states = States::new(self.replicas[peer].process.shard.clock().advertised(), items);
         self.merge(at, &states, Waiting::Nobody);
     }
 
@@ -398,7 +398,7 @@ impl World {
         });
         let (partition, sort_key) = (PARTITION.clone(), item_key(item).sort_key);
         let value = Value::until(number.to_be_bytes().to_vec().into(), expiry);
-        let writes = [ItemWrite { partition, sort_key, context, value, condition: None }];
+        let writes = [ItemWrite { partition, sort_key, context, value }];
         let plan = WritePlan { expiry_time: time.for_values(), ..PLANS[self.replicas.len() / 2].clone() };
         let wall = self.wall(at);
         let Replica { store, process, .. } = &mut self.replicas[at];

@@ -32,8 +32,7 @@ impl Cluster {
             let state = |(key, item): (SortKey, Item<'static>)| {
                 ItemState::new(partition.clone(), key, item.encode().into())
             };
-            let states =
-                States { clock: Context::empty(), items: items.into_iter().filter_map(state).collect() };
+            let states = States::new(Context::empty(), items.into_iter().filter_map(state).collect());
             let (to, place) = (self.node_of(replica), ChangesStep { read_id, step, at });
             if to == node && !self.is_holder(node, shard) {
                 self.changes_stored(node, place, false)?;

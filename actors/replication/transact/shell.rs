@@ -1,7 +1,10 @@
 //! The leader's shell: a queue for each shard, and a task that decides it group by group.
 
+use super::apply::LeaderTime;
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
-use super::group::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
+use super::group::{QueuedTransaction, TakeCandidates, group_size};
+use super::outcome_budget::OutcomeBudget;
+use super::request::{RequestOutcome, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
 use crate::router::Router;
 use crate::write::core::write_plan;
@@ -13,24 +16,31 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
-use troupe_base::clock::wall_now;
+use tokio::time::{Instant, sleep};
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
-    CONDITIONAL_ITEMS_MAX, CONDITIONAL_QUEUE_MAX, LATE_COMMIT_MS, PROPOSAL_IDLE_MS, PROPOSAL_KEPT_BYTES_MAX,
-    PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS, STALL_WAIT_S,
-    STALLED_AFTER_MS, WRITE_TIMEOUT_S,
+    CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
+    PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_control::layout::Layout;
-use troupe_shard::{
-    ItemWrite, ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError, WritePlan,
-};
+use troupe_shard::{ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
 use troupe_transport::{Link, Subsystem};
 
 /// The queues of the shards that this node leads. Clones share them.
 #[derive(Clone)]
-pub(crate) struct LeaderQueues(Arc<[Mutex<LeaderQueue>]>);
+pub(crate) struct LeaderQueues(Arc<Leadership>);
+
+struct Leadership {
+    /// By shard index.
+    queues: Vec<Mutex<LeaderQueue>>,
+    budget: Mutex<OutcomeBudget>,
+    started: Instant,
+    /// The last result of [`LeaderQueues::job_time`].
+    job_time: Mutex<WallMs>,
+}
 
 #[derive(Default)]
 struct LeaderQueue {
@@ -42,8 +52,7 @@ struct LeaderQueue {
 }
 
 struct Waiting {
-    /// Without writes, it only asks for the open proposal to be finished.
-    request: ConditionalRequest,
+    request: QueuedTransaction,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
     answer: oneshot::Sender<RequestOutcome>,
@@ -53,51 +62,65 @@ impl Default for LeaderQueues {
     fn default() -> LeaderQueues {
         let queue =
             |_| Mutex::new(LeaderQueue { term: Some(LeaderTerm::default()), ..LeaderQueue::default() });
-        LeaderQueues(ShardIndex::all().map(queue).collect())
+        let (queues, started) = (ShardIndex::all().map(queue).collect(), Instant::now());
+        LeaderQueues(Arc::new(Leadership {
+            queues,
+            budget: Mutex::default(),
+            started,
+            job_time: Mutex::new(WallMs(0)),
+        }))
     }
 }
 
 impl LeaderQueues {
-    fn of(&self, shard: ShardIndex) -> MutexGuard<'_, LeaderQueue> {
-        self.0[shard.index()].lock().unwrap_or_else(PoisonError::into_inner)
+    /// The time by which jobs are due. It ignores distrusted jumps of clocks, and small steps back.
+    pub(super) fn job_time(&self, router: &Router) -> WallMs {
+        self.job_time_at(router.shards().time().now())
     }
-}
 
-/// Decides writes of which at least one has a condition, with this node as their leader. If its disk has stalled, it
-/// refuses with [`WriteError::Overloaded`], unless it `waits_for_disk`. Dropping the future withdraws writes that are not
-/// proposed yet.
-pub(crate) async fn write(
-    router: &Arc<Router>,
-    queues: &LeaderQueues,
-    shard: ShardIndex,
-    writes: Arc<Vec<ItemWrite>>,
-    plan: WritePlan,
-    waits_for_disk: bool,
-) -> RequestOutcome {
-    let is_sole = router.is_sole(&plan.layout, shard);
-    if waits_for_disk {
-        // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
-        // cannot hand it over to another leader, so it does not wait to be sure of the stall.
-        let late = Duration::from_millis(if is_sole { LATE_COMMIT_MS } else { STALLED_AFTER_MS });
-        let answered = router.shards().lane().wait_if_late(late);
-        timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
-    } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
-        return Err(WriteError::Overloaded);
-    }
-    if !is_sole {
-        return enqueue(router, queues, shard, writes, waits_for_disk).await;
-    }
-    match router.shards().write(shard, Arc::clone(&writes), plan.clone()).await {
-        // A proposal is left from the time when the shard had other replicas.
-        Err(WriteError::Contended) => {
-            enqueue(router, queues, shard, Arc::default(), true).await?;
-            router.shards().write(shard, writes, plan).await
+    fn job_time_at(&self, cluster: ExpiryTime) -> WallMs {
+        let now = if cluster.agreed == WallMs(0) { cluster.hides_upto } else { cluster.agreed };
+        let mut last = lock(&self.0.job_time);
+        if !(now.0..now.0 + JOB_TIME_SETBACK_MS_MAX).contains(&last.0) {
+            *last = now;
         }
-        outcome => outcome,
+        *last
+    }
+
+    fn of(&self, shard: ShardIndex) -> MutexGuard<'_, LeaderQueue> {
+        lock(&self.0.queues[shard.index()])
+    }
+
+    /// The budget of outcomes, and its time.
+    fn budget(&self) -> (MutexGuard<'_, OutcomeBudget>, u64) {
+        (lock(&self.0.budget), u64::try_from(self.0.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
+    fn answer(&self, waiting: Waiting, outcome: RequestOutcome) {
+        let transaction = &waiting.request.transaction;
+        if transaction.once.is_some() && transaction.ends_with(&outcome) {
+            let bytes: usize = match &outcome {
+                Ok(results) => results.iter().map(|result| OUTCOME_PART_BYTES + result.bytes()).sum(),
+                Err(WriteError::ConditionFailed(failed)) => {
+                    failed.iter().map(|item| OUTCOME_PART_BYTES + item.sort_key.as_str().len()).sum()
+                }
+                Err(_) => 0,
+            };
+            let (mut budget, now_ms) = self.budget();
+            budget.charge(now_ms, transaction.partition.bucket, (OUTCOME_PART_BYTES + bytes) as u64);
+        }
+        // The client may have hung up.
+        let _ = waiting.answer.send(outcome);
     }
 }
 
-/// Settles the open proposal of another node's register, with this node as the leader. `None` if it cannot.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Settles the open proposal of another node's register, with this node as the leader. `None` if it cannot. With an
+/// empty register, it only finishes whatever is open.
 pub(crate) async fn settle(
     router: &Arc<Router>,
     queues: &LeaderQueues,
@@ -109,24 +132,26 @@ pub(crate) async fn settle(
     answered.await.ok()
 }
 
-async fn enqueue(
+/// Queues a transaction with this node as its leader. Dropping the receiver withdraws it, unless it is proposed already.
+pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
-    shard: ShardIndex,
-    writes: Arc<Vec<ItemWrite>>,
+    transaction: &Arc<Transaction>,
+    candidates: Option<Arc<TakeCandidates>>,
     waits_for_disk: bool,
-) -> RequestOutcome {
-    debug_assert!(writes.len() <= CONDITIONAL_ITEMS_MAX, "the gateway and the wire enforce this");
-    let request = ConditionalRequest { quota: router.shards().quota_of(&writes), writes };
+) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
+    let bucket = transaction.partition.bucket;
+    let quota = router.shards().quota(bucket);
+    let may_record = transaction.once.is_some() && {
+        let (mut budget, now_ms) = queues.budget();
+        budget.has_room(now_ms, bucket, quota.and_then(|quota| quota.bytes_max))
+    };
+    let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
     let (answer, answered) = oneshot::channel();
-    submit(router, queues, shard, |queue| {
+    submit(router, queues, transaction.partition.shard(), |queue| {
         queue.waiting.push_back(Waiting { request, waits_for_disk, answer });
     })?;
-    match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
-        Err(_) => Err(WriteError::Unknown(UnknownCause::Replicas)),
-    }
+    Ok(answered)
 }
 
 /// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if its receiver is.
@@ -171,18 +196,8 @@ impl Leader {
         while let Some(work) = self.next_work() {
             match work {
                 LeaderWork::Group(mut group) => {
-                    let outcomes = match self.decide(&group, None).await {
-                        Ok((outcomes, _)) => outcomes,
-                        Err(error) => vec![Err(error); group.len()],
-                    };
-                    let deferred = group.split_off(outcomes.len());
-                    // A client may have hung up.
-                    group
-                        .into_iter()
-                        .zip(outcomes)
-                        .for_each(|(waiting, outcome)| _ = waiting.answer.send(outcome));
-                    for waiting in deferred.into_iter().rev() {
-                        self.queues.of(self.shard).waiting.push_front(waiting);
+                    while !group.is_empty() {
+                        group = self.answer(group).await;
                     }
                 }
                 LeaderWork::Settlement(register, answer) => {
@@ -197,6 +212,28 @@ impl Leader {
                 let _ = self.decide(&[], None).await;
             }
         }
+    }
+
+    /// Decides a group. Returns the reads and deletions that a full disk has refused because of other requests.
+    async fn answer(&mut self, mut group: Vec<Waiting>) -> Vec<Waiting> {
+        let outcomes = match self.decide(&group, None).await {
+            Ok((outcomes, _)) => outcomes,
+            Err(error) => vec![Err(error); group.len()],
+        };
+        for deferred in group.split_off(outcomes.len()).into_iter().rev() {
+            self.queues.of(self.shard).waiting.push_front(deferred);
+        }
+        let needs_space = |waiting: &Waiting| !waiting.request.transaction.adds_no_value();
+        let (is_mixed, mut again) = (group.iter().any(needs_space), Vec::new());
+        for (waiting, outcome) in group.into_iter().zip(outcomes) {
+            match outcome {
+                Err(WriteError::InsufficientStorage(_)) if is_mixed && !needs_space(&waiting) => {
+                    again.push(waiting);
+                }
+                outcome => self.queues.answer(waiting, outcome),
+            }
+        }
+        again
     }
 
     /// The next work that still has a client. If there is none, the task has to end.
@@ -288,7 +325,8 @@ impl Leader {
                     Event::Stalled
                 }
             };
-            let now = LeaderTime { wall: wall_now(), cluster: shards.time().now() };
+            let cluster = shards.time().now();
+            let now = LeaderTime { wall: wall_now(), cluster, jobs: self.queues.job_time_at(cluster) };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
             let abandoned = (0..group.len()).filter(|at| group[*at].answer.is_closed()).map(Event::Abandoned);
             for event in abandoned.chain(has_lost.then_some(Event::PeerLostData)).chain([event]) {
@@ -373,7 +411,7 @@ fn ask<'r>(
     request: RegisterRequest,
 ) -> BoxFuture<'r, Event> {
     if node == router.node() {
-        let replied = router.shards().ask_register(shard, request);
+        let replied = router.shards().ask_register(shard, request, router.is_sole(layout, shard));
         return Box::pin(async move { Event::Replied { phase, node, reply: replied.await } });
     }
     let body = Message::Register { version: layout.version().number, shard, request }.encode();
@@ -410,9 +448,7 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
             match leader.filter(|_| is_due && queues.of(shard).term.is_some()) {
                 Some(_) if is_leader => {
                     let (router, queues) = (Arc::clone(&router), queues.clone());
-                    tokio::spawn(
-                        async move { enqueue(&router, &queues, shard, Arc::default(), false).await },
-                    );
+                    tokio::spawn(async move { settle(&router, &queues, shard, Register::default()).await });
                 }
                 Some(leader) => {
                     tokio::spawn(remind(Arc::clone(&router), queues.clone(), leader, shard, register));

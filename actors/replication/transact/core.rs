@@ -1,4 +1,4 @@
-//! The leader's state machine: it decides one group of conditional writes.
+//! The leader's state machine: it decides one group of transactions.
 //!
 //! This is CASPaxos (Rystsov: "CASPaxos: Replicated State Machines without logs", 2018), in which the register's value
 //! is the newest change and the state lies in the rows. Four rules go beyond the paper:
@@ -11,8 +11,11 @@
 //! * A leader that is interrupted after it has proposed finds out what became of its proposal, from the [`Lineage`] of
 //!   the newest one. If its own replica fails or stalls, it hands the proposal over to another leader.
 
-use super::group::{ConditionalRequest, Evaluation, Group, LeaderTime, MergedItems, RequestOutcome};
+use super::apply::LeaderTime;
+use super::group::{Evaluation, Group, MergedItems, QueuedTransaction};
+use super::request::RequestOutcome;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{CONDITIONAL_BALLOTS_MAX, CONDITIONAL_PAUSES_IN_DOUBT_MAX, CONDITIONAL_PAUSES_MS};
@@ -100,11 +103,11 @@ pub enum Effect {
         phase: PhaseId,
         /// The replica.
         node: NodeId,
-        /// The request.
+        /// The request. A replica that is the only one in the decision's layout is told so.
         request: RegisterRequest,
     },
     /// Have this node's shard merge the states and replicate them to a majority of each live version.
-    Store(PhaseId, States),
+    Store(PhaseId, Arc<States>),
     /// Have another leader [settle](Decision::settle) the open proposal of this register.
     HandOver(Box<Register>),
     /// Wait for a random time below this many milliseconds. Pauses of different lengths let one of two leaders finish.
@@ -113,7 +116,7 @@ pub enum Effect {
     Finish(Vec<RequestOutcome>),
 }
 
-/// The decision of one group. A group without writes only finishes the open proposal, and reports that to all replicas.
+/// The decision of one group. A group without requests only finishes the open proposal, and reports that to all replicas.
 #[derive(Clone, Debug)]
 pub struct Decision {
     plan: DecisionPlan,
@@ -128,8 +131,8 @@ pub struct Decision {
     votes: BTreeMap<NodeId, Vote>,
     /// Whether this phase asks all replicas, and not only as many as its quorum needs.
     asks_all: bool,
-    /// The evaluated group, from the moment when it may take effect.
-    evaluation: Option<Evaluation>,
+    /// The outcomes of the evaluated group, from the moment when it may take effect.
+    evaluation: Option<Vec<RequestOutcome>>,
     /// A register that holds the proposal whose fate the decision has to find out: the group's, or one to be settled.
     doubted: Option<Register>,
     verdict: Option<Verdict>,
@@ -176,7 +179,7 @@ impl Decision {
     pub fn start(
         term: LeaderTerm,
         plan: DecisionPlan,
-        requests: Vec<ConditionalRequest>,
+        requests: Vec<QueuedTransaction>,
     ) -> (Decision, Vec<Effect>) {
         Decision::begin(term, plan, requests, None)
     }
@@ -192,7 +195,7 @@ impl Decision {
     fn begin(
         term: LeaderTerm,
         plan: DecisionPlan,
-        requests: Vec<ConditionalRequest>,
+        requests: Vec<QueuedTransaction>,
         doubted: Option<Register>,
     ) -> (Decision, Vec<Effect>) {
         let mut decision = Decision {
@@ -258,7 +261,7 @@ impl Decision {
 
     /// The outcomes that the group's first requests have if the leader's own proposal is chosen; `None` without one.
     pub fn proposed(&self) -> Option<&[RequestOutcome]> {
-        Some(&self.evaluation.as_ref()?.outcomes)
+        self.evaluation.as_deref()
     }
 
     /// The result of [`Decision::settle`], once the decision has finished. `None` if it could not find out.
@@ -357,7 +360,13 @@ impl Decision {
                 let items =
                     if node == self.plan.node { self.group.keys() } else { self.group.keys_of(items) };
                 let LeaderTerm { finished, lineage, .. } = self.term;
-                RegisterRequest::Prepare { ballot: self.ballot, finished, lineage, items }
+                RegisterRequest::Prepare {
+                    ballot: self.ballot,
+                    finished,
+                    lineage,
+                    items,
+                    ids: self.group.ids(),
+                }
             }
             Phase::Accept(Register { accepted, open: Some(proposal), lineage, .. }) => {
                 RegisterRequest::Accept { id: *accepted, proposal: proposal.clone(), lineage: *lineage }
@@ -404,11 +413,15 @@ impl Decision {
             (Ok(RegisterReply::Promised(promise)), Phase::Prepare { .. }) => self.promised(is_own, &promise),
             (Ok(RegisterReply::Accepted { is_complete }), Phase::Accept(register)) => {
                 // A full disk still accepts deletions.
-                let has_value = register.open.as_ref().is_some_and(Proposal::has_value);
-                self.term.was_refused = self.term.was_refused && !(is_own && has_value);
+                let grows = register.open.as_ref().is_some_and(Proposal::grows);
+                self.term.was_refused = self.term.was_refused && !(is_own && grows);
                 Some(Vote::Granted { is_complete, sent_states: true })
             }
-            (Ok(RegisterReply::Promised(_) | RegisterReply::Accepted { .. }) | Err(_), _) => None,
+            (Ok(RegisterReply::Finished), Phase::Accept(register)) if is_own => {
+                self.enter(Phase::Store(Some(register.clone())));
+                return self.stored(Ok(()), effects);
+            }
+            (Ok(_) | Err(_), _) => None,
         };
         self.votes.insert(node, vote.unwrap_or(Vote::Failed));
         self.advance(now, effects);
@@ -468,7 +481,7 @@ impl Decision {
             Phase::Prepare { items, newest, newest_time } if is_reached => {
                 self.prepared(now, &items, newest, newest_time, effects);
             }
-            Phase::Accept(chosen) if is_reached => self.store(Some(chosen), effects),
+            Phase::Accept(chosen) if is_reached => self.store(states_of(&chosen), Some(chosen), effects),
             phase => self.phase = phase,
         }
     }
@@ -506,6 +519,12 @@ impl Decision {
     ) {
         self.term.ballot = Some(self.ballot);
         let is_news = newest.accepted > self.term.finished;
+        if is_on(Mutation::OutcomeAnsweredWhileOpen)
+            && self.doubted.is_none()
+            && self.group.is_repeated(items)
+        {
+            return self.finish(self.group.evaluate(items, (0, 0), now, self.plan.limits).outcomes, effects);
+        }
         if is_on(Mutation::OpenProposalIgnored) {
             newest.open = None;
         }
@@ -516,8 +535,8 @@ impl Decision {
             match newest.lineage.verdict(origin, doubted.finished_time()) {
                 Some(Verdict::Finished) if !is_on(Mutation::LineageIgnored) => {
                     if self.evaluation.is_some() {
-                        // The other leader may have known fewer layout versions, and had none of the repairs.
-                        return self.store(None, effects);
+                        // The other leader may have known fewer layout versions.
+                        return self.store(states_of(doubted), None, effects);
                     }
                     (self.doubted, self.verdict) = (None, Some(Verdict::Finished));
                 }
@@ -539,7 +558,7 @@ impl Decision {
             return self.prepare(effects);
         }
         match self.group.is_empty() {
-            true => self.finish(vec![Ok(Vec::new()); self.group.len()], effects),
+            true => self.finish(Vec::new(), effects),
             false => self.evaluate(now, items, newest_time, effects),
         }
     }
@@ -552,33 +571,29 @@ impl Decision {
         effects: &mut Vec<Effect>,
     ) {
         let previous = self.term.finished.time;
-        let evaluation = self.group.evaluate(items, newest_time.max(previous), now, &self.plan.limits);
-        if evaluation.written.is_empty() {
-            if evaluation.repairs.is_empty() || is_on(Mutation::RefusedWithoutTheRepair) {
-                return self.finish(evaluation.outcomes, effects);
-            }
-            self.evaluation = Some(evaluation);
-            return self.store(None, effects);
+        let Evaluation { outcomes, states, recorded, time } =
+            self.group.evaluate(items, (previous, newest_time), now, self.plan.limits);
+        if time.is_none() && (states.is_empty() || is_on(Mutation::RefusedWithoutTheRepair)) {
+            return self.finish(outcomes, effects);
         }
-        let id = ProposalId { ballot: self.ballot, time: evaluation.time };
-        let open =
-            Some(Proposal { origin: id.ballot, previous, items: evaluation.written.as_slice().into() });
+        self.evaluation = Some(outcomes);
+        // The contexts are in the states.
+        let states = Arc::new(States { clock: Context::empty(), items: states, outcomes: recorded });
+        let Some(time) = time else { return self.store(states, None, effects) };
+        let id = ProposalId { ballot: self.ballot, time };
+        let open = Some(Proposal { origin: id.ballot, previous, states });
         let register =
             Register { promised: id.ballot, accepted: id, open, lineage: self.term.lineage.followed_by(id) };
-        (self.evaluation, self.doubted) = (Some(evaluation), Some(register.clone()));
+        self.doubted = Some(register.clone());
         self.propose(register, effects);
     }
 
-    fn store(&mut self, chosen: Option<Register>, effects: &mut Vec<Effect>) {
-        let is_own = chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
-        let proposal = chosen.as_ref().or(self.doubted.as_ref()).and_then(|register| register.open.as_ref());
-        let mut items = proposal.map_or_else(Vec::new, |proposal| proposal.items.to_vec());
-        let own = self.evaluation.as_ref().filter(|_| is_own);
-        items.extend(own.iter().flat_map(|own| &own.repairs).cloned());
-        let answers_early = own.is_some() && is_on(Mutation::AnsweredBeforeTheStore);
+    fn store(&mut self, states: Arc<States>, chosen: Option<Register>, effects: &mut Vec<Effect>) {
+        let answers_early = is_on(Mutation::AnsweredBeforeTheStore)
+            && self.evaluation.is_some()
+            && chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
         self.enter(Phase::Store(chosen));
-        // The contexts are in the states.
-        effects.push(Effect::Store(self.phase_id, States { clock: Context::empty(), items }));
+        effects.push(Effect::Store(self.phase_id, states));
         if answers_early {
             self.stored(Ok(()), effects);
         }
@@ -595,7 +610,7 @@ impl Decision {
                 (*accepted, *lineage, Some(self.ballot));
         }
         match self.evaluation.take_if(|_| is_own) {
-            Some(evaluation) => self.finish(evaluation.outcomes, effects),
+            Some(outcomes) => self.finish(outcomes, effects),
             None => self.prepare(effects),
         }
     }
@@ -617,15 +632,7 @@ impl Decision {
         let cause = cause.clone();
         let Some(verdict) = verdict else { return self.pause(cause, effects) };
         match self.evaluation.take().filter(|_| verdict == Verdict::Finished) {
-            Some(Evaluation { outcomes, repairs, .. }) => {
-                // A refusal may rest on a repair, which the other leader has not stored.
-                let stands = |outcome: RequestOutcome| {
-                    outcome.map_err(
-                        |refusal| if repairs.is_empty() { refusal } else { WriteError::NoCoordinator },
-                    )
-                };
-                self.finish(outcomes.into_iter().map(stands).collect(), effects);
-            }
+            Some(outcomes) => self.finish(outcomes, effects),
             None => self.give_up(cause, effects),
         }
     }
@@ -638,7 +645,7 @@ impl Decision {
         };
         let outcomes = match self.evaluation.take().filter(|_| self.doubted.is_some()) {
             // A refusal may rest on the writes before it, so it cannot be answered either.
-            Some(evaluation) => evaluation.outcomes.iter().map(Result::is_ok).collect(),
+            Some(outcomes) => outcomes.iter().map(Result::is_ok).collect(),
             None => vec![false; self.group.len()],
         };
         let error = |is_proposed| Err(if is_proposed { unknown.clone() } else { not_applied.clone() });
@@ -649,4 +656,9 @@ impl Decision {
         self.enter(Phase::Done);
         effects.push(Effect::Finish(outcomes));
     }
+}
+
+/// What the open proposal of a register stores.
+fn states_of(register: &Register) -> Arc<States> {
+    register.open.as_ref().map(|open| Arc::clone(&open.states)).unwrap_or_default()
 }

@@ -1,0 +1,413 @@
+//! A group: the queued transactions of one shard that are decided together, one after the other, in one proposal.
+//!
+//! The proposal also records the outcome of each transaction that has an id:
+//!
+//! ```text
+//! record = postcard: a time of its proposal ‖ fingerprint[8] ‖ (0 ‖ [OperationResult] | 1 ‖ WriteError)
+//! ```
+
+use super::apply::{Applier, ItemsByKey, LeaderTime};
+use super::request::{
+    Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeQuery, Transaction, TransactionBody,
+};
+use crate::range_read::cursor::weight;
+use serde_bytes::ByteBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use troupe_base::ids::{ItemKey, Partition, SortKey, WriterId};
+use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::{Context, Item};
+use troupe_shard::{BucketQuota, ItemState, RegisterPromise, ShardLimits, WriteError};
+use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
+
+/// A transaction in the leader's queue, with what the shell has found out for it.
+#[derive(Clone, Debug)]
+pub struct QueuedTransaction {
+    /// The client's request.
+    pub transaction: Arc<Transaction>,
+    /// For a take, the head of its range. Takes that follow each other in the queue may share it.
+    pub candidates: Option<Arc<TakeCandidates>>,
+    /// The quota of its bucket, if that has one.
+    pub quota: Option<BucketQuota>,
+    /// Whether there is room for its outcome. If not, only a repetition is answered.
+    pub may_record: bool,
+}
+
+/// The first items of a range, as a read found them after the take had begun. The evaluation skips those that are gone.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TakeCandidates {
+    /// At most [`CONDITIONAL_ITEMS_MAX`], in the order of the range.
+    pub keys: Vec<SortKey>,
+    /// Whether the range had more. A take that finds all candidates gone then gets [`WriteError::Contended`].
+    pub has_more: bool,
+}
+
+/// How many requests from the front of a queue form the next group. The first one always fits.
+pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
+    let (mut requests, mut items, mut bytes, mut previous) = (0, 0, 0, None);
+    for request in queue {
+        let operations = request.transaction.operations();
+        items += operations.len() + request.new_candidates(previous.replace(request)).len();
+        bytes += operations.iter().map(ItemOperation::value_bytes).sum::<usize>();
+        let is_full = items.max(requests + 1) > CONDITIONAL_ITEMS_MAX || bytes > CONDITIONAL_GROUP_BYTES_MAX;
+        if requests > 0 && is_full {
+            break;
+        }
+        requests += 1;
+    }
+    requests
+}
+
+/// The requests of a group, and the items that they name.
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    requests: Vec<QueuedTransaction>,
+    /// Each item with the request that first names it, in that order.
+    items: Vec<(usize, ItemKey)>,
+    /// The place of each item in `items`.
+    places: BTreeMap<ItemKey, usize>,
+    /// The requests whose clients have gone.
+    abandoned: BTreeSet<usize>,
+}
+
+/// The first items and outcomes of a group, merged over the replicas that have reported them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MergedItems {
+    /// Stripped by `own_clock`, unless the item differs.
+    items: Vec<MergedItem>,
+    own_clock: Context,
+    /// In the order of [`Group::ids`].
+    outcomes: Vec<KnownOutcome>,
+}
+
+#[derive(Clone, Debug)]
+struct MergedItem {
+    state: Item<'static>,
+    own_hash: u64,
+    /// Whether a replica has reported another state than the leader's own. `state` is filled then.
+    differs: bool,
+}
+
+/// What a group comes to.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evaluation {
+    /// The outcomes of the first requests. The others did not fit, and wait for the next group.
+    pub(super) outcomes: Vec<RequestOutcome>,
+    /// The new states, and those on which the replicas differed. An answer may rest on the latter, so they too are stored
+    /// at a majority before it is given.
+    pub(super) states: Vec<ItemState>,
+    /// The outcomes of the new requests that have an id.
+    pub(super) recorded: Outcomes,
+    /// The time of the group's proposal; `None` if it needs none.
+    pub(super) time: Option<u64>,
+}
+
+/// The state between two requests of a group.
+struct Evaluator<'g> {
+    group: &'g Group,
+    merged: &'g MergedItems,
+    applier: Applier,
+    written: BTreeMap<ItemKey, (&'g Partition, Item<'g>)>,
+    recorded: BTreeMap<TransactionId, ByteBuf>,
+    /// The size of the new states and the answers so far.
+    bytes: usize,
+    /// How many candidates of the last take are gone.
+    taken: usize,
+}
+
+/// The new states and the results of one transaction, or its refusal.
+type Applied<'g> = Result<(ItemsByKey<'g>, Vec<OperationResult>), WriteError>;
+
+impl QueuedTransaction {
+    /// Its candidates, unless it shares them with the request before it.
+    fn new_candidates(&self, previous: Option<&QueuedTransaction>) -> &[SortKey] {
+        match (&self.candidates, previous.and_then(|previous| previous.candidates.as_ref())) {
+            (Some(own), Some(other)) if Arc::ptr_eq(own, other) => &[],
+            (Some(own), _) => &own.keys,
+            (None, _) => &[],
+        }
+    }
+
+    fn key(&self, sort_key: &SortKey) -> ItemKey {
+        ItemKey { partition: self.transaction.partition.hash, sort_key: sort_key.clone() }
+    }
+}
+
+impl MergedItems {
+    /// Starts with the leader's own replica. `None` if its promise is malformed.
+    pub(super) fn new(own: &RegisterPromise) -> Option<MergedItems> {
+        let item = |encoded: &Option<ByteBuf>| {
+            let state = Item::decode(encoded.as_ref()?)?.into_owned();
+            Some(MergedItem { own_hash: state.state_hash(), state, differs: false })
+        };
+        let items = own.items.iter().map(item).collect::<Option<_>>()?;
+        Some(MergedItems { items, own_clock: own.clock.clone(), outcomes: own.outcomes.clone() })
+    }
+
+    /// Merges another replica's reply, and drops what it had no room for. `None` if its promise is malformed.
+    pub(super) fn merge(&mut self, theirs: &RegisterPromise) -> Option<()> {
+        if theirs.items.is_empty() != self.items.is_empty()
+            || theirs.outcomes.is_empty() != self.outcomes.is_empty()
+        {
+            return None;
+        }
+        self.items.truncate(theirs.items.len());
+        for (item, encoded) in self.items.iter_mut().zip(&theirs.items) {
+            let Some(encoded) = encoded else { continue };
+            let mut state = Item::decode(encoded)?.into_owned();
+            item.differs |= state.state_hash() != item.own_hash;
+            state.fill(&theirs.clock);
+            item.state.fill(&self.own_clock);
+            item.state.merge(&state);
+        }
+        self.outcomes.truncate(theirs.outcomes.len());
+        for (known, theirs) in self.outcomes.iter_mut().zip(&theirs.outcomes) {
+            let is_ignored = is_on(match theirs {
+                KnownOutcome::Forgotten => Mutation::OnlyTheLeadersPurgeCounts,
+                KnownOutcome::Recorded(_) | KnownOutcome::Unseen => Mutation::OutcomeReadAtTheLeaderOnly,
+            });
+            if *theirs > *known && !is_ignored {
+                known.clone_from(theirs);
+            }
+        }
+        Some(())
+    }
+
+    /// Whether any replica has reported another state than the leader's own.
+    pub(super) fn differ(&self) -> bool {
+        self.items.iter().any(|item| item.differs)
+    }
+
+    /// The newest time of the register that has left a trace in them.
+    fn newest_time(&self) -> u64 {
+        let of_outcome = |known: &KnownOutcome| match known {
+            KnownOutcome::Recorded(record) => postcard::from_bytes(record).unwrap_or(0),
+            KnownOutcome::Unseen | KnownOutcome::Forgotten => 0,
+        };
+        let of_items = self.items.iter().map(|item| item.state.newest_time_of(WriterId::REGISTER));
+        of_items.chain(self.outcomes.iter().map(of_outcome)).max().unwrap_or(0)
+    }
+}
+
+impl Group {
+    pub(super) fn new(requests: Vec<QueuedTransaction>) -> Group {
+        let (mut items, mut places) = (Vec::new(), BTreeMap::new());
+        for (at, request) in requests.iter().enumerate() {
+            let named = request.transaction.operations().iter().filter_map(ItemOperation::item);
+            for sort_key in named.chain(request.new_candidates(requests[..at].last())) {
+                places.entry(request.key(sort_key)).or_insert_with_key(|key| {
+                    items.push((at, key.clone()));
+                    items.len() - 1
+                });
+            }
+        }
+        Group { requests, items, places, abandoned: BTreeSet::new() }
+    }
+
+    /// Leaves a request out of later evaluations.
+    pub(super) fn abandon(&mut self, request: usize) {
+        self.abandoned.insert(request);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    /// All items, for the leader's own replica.
+    pub(super) fn keys(&self) -> Vec<(ItemKey, Option<u64>)> {
+        self.items.iter().map(|(_, key)| (key.clone(), None)).collect()
+    }
+
+    /// The items in `merged`, for another replica. Once an item differs, every replica has to send its states: equal
+    /// hashes do not show that a replica's clock covers the value on which the others differ.
+    pub(super) fn keys_of(&self, merged: &MergedItems) -> Vec<(ItemKey, Option<u64>)> {
+        let (items, expects_hashes) = (self.items.iter().zip(&merged.items), !merged.differ());
+        items.map(|((_, key), item)| (key.clone(), expects_hashes.then_some(item.own_hash))).collect()
+    }
+
+    /// The id of each request that has one.
+    pub(super) fn ids(&self) -> Vec<TransactionId> {
+        self.requests.iter().filter_map(|request| Some(request.transaction.once?.id)).collect()
+    }
+
+    /// Whether a replica has reported an outcome for each request.
+    pub(super) fn is_repeated(&self, merged: &MergedItems) -> bool {
+        !self.is_empty() && merged.outcomes.iter().filter(|known| known.bytes() > 0).count() == self.len()
+    }
+
+    /// Decides the requests in order, each by the state that those before it left. `finished` is the time of the newest
+    /// proposal that the leader knows, and `used` the newest time that a replica has reported.
+    pub(super) fn evaluate(
+        &self,
+        merged: &MergedItems,
+        (finished, used): (u64, u64),
+        now: LeaderTime,
+        limits: ShardLimits,
+    ) -> Evaluation {
+        let time = merged.newest_time().max(used).max(finished);
+        let (applier, written, recorded) = (Applier { now, limits, time }, BTreeMap::new(), BTreeMap::new());
+        let mut evaluator = Evaluator { group: self, merged, applier, written, recorded, bytes: 0, taken: 0 };
+        let mut known = merged.outcomes.iter();
+        let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
+            Some(once) => evaluator.decide(at, Some((once, known.next()?))),
+            None => evaluator.decide(at, None),
+        });
+        let outcomes = outcomes.collect();
+        let Evaluator { mut applier, mut written, recorded, .. } = evaluator;
+        // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then the group is proposed
+        // even if it only reads. That fails if there is such a leader, and otherwise moves the register past the trace.
+        let is_overtaken = time > finished && !is_on(Mutation::NewerProposalReadInPart);
+        let time = (is_overtaken || !written.is_empty() || !recorded.is_empty()).then(|| applier.next_time());
+        for ((at, key), item) in self.items.iter().zip(&merged.items).filter(|(_, item)| item.differs) {
+            written
+                .entry(key.clone())
+                .or_insert((&self.requests[*at].transaction.partition, item.state.borrowed()));
+        }
+        let state = |(key, (partition, item)): (ItemKey, (&Partition, Item<'_>))| {
+            ItemState::own(partition.clone(), key.sort_key, item.encode().into())
+        };
+        let recorded = Outcomes { recorded: recorded.into_iter().collect(), ..Outcomes::default() };
+        Evaluation { outcomes, states: written.into_iter().map(state).collect(), recorded, time }
+    }
+}
+
+impl<'g> Evaluator<'g> {
+    /// The outcome of the request at this place; `None` if it has to wait for the next group.
+    fn decide(&mut self, at: usize, once: Option<(Idempotency, &KnownOutcome)>) -> Option<RequestOutcome> {
+        let (group, bytes_max) = (self.group, self.applier.limits.proposal_bytes_max);
+        let request = &group.requests[at];
+        if !request.new_candidates(group.requests[..at].last()).is_empty() {
+            self.taken = 0;
+        }
+        if group.abandoned.contains(&at) && !is_on(Mutation::AbandonedRequestEvaluated) {
+            return Some(Err(WriteError::Contended));
+        }
+        let earlier = once.and_then(|(once, known)| self.without_evaluation(request, once, known));
+        let (is_new, too_large) = (earlier.is_none(), WriteError::BatchTooLarge { bytes_max });
+        let applied = match earlier {
+            Some(outcome) => outcome.map(|results| (ItemsByKey::new(), results)),
+            None => self.apply(request).or((at == 0).then(|| Err(too_large.clone())))?,
+        };
+        let outcome = match applied {
+            Ok((news, results)) => {
+                let written = news.values().map(Item::encoded_bytes).sum::<usize>();
+                let answered = results.iter().map(OperationResult::bytes).sum::<usize>();
+                if at > 0 && self.bytes + written + answered > bytes_max {
+                    return None;
+                }
+                // A single item is never too large, nor is what a take has chosen.
+                if written > bytes_max && news.len() > 1 && request.transaction.operations().len() > 1 {
+                    Err(too_large)
+                } else if answered > request.transaction.answer_bytes_max {
+                    Err(WriteError::AnswerTooLarge { bytes: answered })
+                } else {
+                    self.bytes += written + answered;
+                    let partition = &request.transaction.partition;
+                    self.written
+                        .extend(news.into_iter().map(|(key, new)| (request.key(&key), (partition, new))));
+                    Ok(results)
+                }
+            }
+            Err(refusal) => Err(refusal),
+        };
+        if let Some((once, _)) = once.filter(|_| is_new && request.transaction.ends_with(&outcome))
+            && (outcome.is_ok() || !is_on(Mutation::RefusalNotRecorded))
+        {
+            let record = postcard::to_allocvec(&(self.applier.next_time(), once.fingerprint, &outcome));
+            self.recorded.insert(once.id, record.expect("a vector grows").into());
+        }
+        Some(outcome)
+    }
+
+    /// The answer to a request with an id, unless it is new and may be evaluated.
+    fn without_evaluation(
+        &self,
+        request: &QueuedTransaction,
+        once: Idempotency,
+        known: &KnownOutcome,
+    ) -> Option<RequestOutcome> {
+        let in_group = self.recorded.get(&once.id).filter(|_| !is_on(Mutation::IdEvaluatedTwiceInAGroup));
+        // Its outcome would be purged at once.
+        let is_old = once.id.time_ms.saturating_add(OUTCOME_KEPT_MS) < self.applier.now.cluster.agreed.0;
+        let refusal = match (in_group, known) {
+            (Some(record), _) | (None, KnownOutcome::Recorded(record)) => {
+                match postcard::from_bytes::<(u64, [u8; 8], RequestOutcome)>(record) {
+                    Ok((_, fingerprint, outcome)) if fingerprint == once.fingerprint => return Some(outcome),
+                    Ok(_) => WriteError::IdReused,
+                    Err(_) => WriteError::IdExpired,
+                }
+            }
+            (None, KnownOutcome::Forgotten) if !is_on(Mutation::PurgedIdEvaluatedAnew) => {
+                WriteError::IdExpired
+            }
+            _ if is_old => WriteError::IdExpired,
+            _ if !request.may_record => WriteError::TooManyOutcomes,
+            _ => return None,
+        };
+        Some(Err(refusal))
+    }
+
+    /// `None` if the replies had no room for the request's items.
+    fn apply(&mut self, request: &'g QueuedTransaction) -> Option<Applied<'g>> {
+        let Transaction { partition, body, .. } = &*request.transaction;
+        Some(match body {
+            TransactionBody::Operations(operations) => {
+                let olds = self.states(request, operations)?;
+                self.applier.apply(partition, operations, &olds, request.quota)
+            }
+            TransactionBody::Take(query) => {
+                let Some(operations) = self.choose(request, query) else {
+                    return Some(Err(WriteError::Contended));
+                };
+                let olds = self.states(request, &operations)?;
+                self.applier.apply(partition, &operations, &olds, request.quota).map(|(news, mut results)| {
+                    for (result, operation) in results.iter_mut().zip(&operations) {
+                        result.sort_key.get_or_insert_with(|| operation.sort_key.clone());
+                    }
+                    (news.into_iter().map(|(key, new)| (key, new.into_owned())).collect(), results)
+                })
+            }
+        })
+    }
+
+    /// The operations of a take: one for each of its first candidates that still has a value. `None` if it needs new ones.
+    fn choose(&mut self, request: &QueuedTransaction, query: &TakeQuery) -> Option<Vec<ItemOperation>> {
+        let bytes_max = request.transaction.answer_bytes_max.min(self.applier.limits.proposal_bytes_max);
+        let (mut operations, mut bytes) = (Vec::new(), 0);
+        for sort_key in request.candidates.iter().flat_map(|found| &found.keys).skip(self.taken) {
+            let Some(item) = self.state(&request.key(sort_key)) else {
+                return Some(operations).filter(|operations| !operations.is_empty());
+            };
+            let shown = self.applier.shown(&item);
+            if shown.is_tombstone() && !is_on(Mutation::TakeTrustsItsCandidates) {
+                self.taken += usize::from(operations.is_empty());
+                continue;
+            }
+            bytes += weight(sort_key.as_str(), &shown);
+            if operations.len() >= query.items_max || (bytes > bytes_max && !operations.is_empty()) {
+                break;
+            }
+            operations.push(query.kind.operation(sort_key.clone()));
+        }
+        let has_more = request.candidates.as_ref().is_some_and(|found| found.has_more);
+        Some(operations).filter(|operations| !operations.is_empty() || !has_more)
+    }
+
+    fn states(&self, request: &QueuedTransaction, operations: &[ItemOperation]) -> Option<ItemsByKey<'g>> {
+        let keys = operations.iter().filter_map(ItemOperation::item);
+        keys.map(|key| Some((key.clone(), self.state(&request.key(key))?))).collect()
+    }
+
+    fn state(&self, key: &ItemKey) -> Option<Item<'g>> {
+        let (group, merged) = (self.group, self.merged);
+        match self.written.get(key) {
+            Some((_, item)) => Some(item.clone()),
+            None => Some(merged.items.get(*group.places.get(key)?)?.state.borrowed()),
+        }
+    }
+}

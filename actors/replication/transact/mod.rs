@@ -1,0 +1,41 @@
+//! Transactions, which include conditional writes and takes: Paxos over one register for each shard.
+//!
+//! ```text
+//! route ─▶ queue ─▶ Prepare: promise; read items and outcomes ─▶ evaluate ─▶ Accept ─▶ Store ─▶ answers
+//!   │        ▲          ▲            │ another leader's proposal is open
+//!   └▶ take ─┘          └─ Store ◀─ Accept
+//! ```
+//!
+//! | file | part |
+//! |---|---|
+//! | `request` | a transaction and its answer |
+//! | `route` | brings it to the shard's leader |
+//! | `take`, `waiter`, `job_key` | finds the candidates of takes, and waits until there are some |
+//! | `shell`, [`core`] | the leader's queue, and its part in Paxos |
+//! | `group` | evaluates queued transactions in turn, each of them once |
+//! | `apply` | what the operations do to items |
+//! | `outcome_budget`, [`purge`] | bound the stored outcomes |
+//!
+//! The acceptors are the shards. `docs/design/conditional-writes.md` explains the protocol, and
+//! `docs/design/transactions.md` what runs on it.
+
+mod apply;
+pub mod core;
+mod group;
+mod job_key;
+mod outcome_budget;
+pub mod purge;
+pub(super) mod request;
+pub(super) mod route;
+pub(super) mod shell;
+pub(super) mod take;
+pub(super) mod waiter;
+
+pub use apply::LeaderTime;
+pub use group::{QueuedTransaction, TakeCandidates, group_size};
+pub use job_key::JobKey;
+pub use request::{
+    Idempotency, ItemAction, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery,
+    Transaction, TransactionBody,
+};
+pub use waiter::TakeWaiter;

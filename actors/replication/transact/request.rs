@@ -1,0 +1,228 @@
+//! A transaction and its answer. Transact, conditional writes and takes are all sent in this form.
+//!
+//! Both are encoded with postcard, so the order of fields and variants is the wire format. An answer is also stored, as the
+//! outcome of a request with an id.
+
+use serde::{Deserialize, Deserializer, Serialize};
+use troupe_base::ids::{Partition, SortKey};
+use troupe_causality::{Context, Expiry, Value};
+use troupe_shard::{Condition, Receipt, WriteError};
+use troupe_store::outcomes::TransactionId;
+use troupe_store::range::KeyRange;
+
+/// One step in the order of a partition's conditional writes. All of it takes effect, or nothing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Transaction {
+    /// The partition of all its items.
+    pub partition: Partition,
+    /// With this, every copy of the request gets the outcome of the first one.
+    pub once: Option<Idempotency>,
+    /// What it does.
+    pub body: TransactionBody,
+    /// Bytes of values that the answer may have, because the caller has reserved the memory for them. A take returns fewer
+    /// items to stay within it. If that does not help: [`WriteError::AnswerTooLarge`].
+    pub answer_bytes_max: usize,
+}
+
+/// What identifies the copies of one request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Idempotency {
+    /// The id.
+    pub id: TransactionId,
+    /// A hash of the request as the client sent it. The transaction itself differs between copies, because each gateway
+    /// turns a time to live into an expiry.
+    pub fingerprint: [u8; 8],
+}
+
+/// The operations of a transaction, or the rule by which the leader finds them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TransactionBody {
+    /// 1 to [`troupe_base::limits::CONDITIONAL_ITEMS_MAX`] operations. Conditions are checked against the state before the
+    /// transaction, and then the actions are applied in order.
+    Operations(Vec<ItemOperation>),
+    /// One operation on each of the first items of a range.
+    Take(TakeQuery),
+}
+
+/// What a transaction does with one item.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ItemOperation {
+    /// The item. For [`ItemAction::Enqueue`], the job's name, of at most [`super::JobKey::NAME_BYTES_MAX`] bytes.
+    pub sort_key: SortKey,
+    /// What the item must be.
+    pub condition: Option<Condition>,
+    /// Whether the result has the values from before the action.
+    pub wants_values: bool,
+    /// `None` only reads or checks.
+    pub action: Option<ItemAction>,
+}
+
+/// A change of one item.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ItemAction {
+    /// Replaces all values. A tombstone deletes them, and writes nothing if there are none.
+    Set(#[serde(deserialize_with = "owned_value")] Value<'static>),
+    /// Replaces the values that the context covers, as a plain write does.
+    Insert(Context, #[serde(deserialize_with = "owned_value")] Value<'static>),
+    /// Adds to a decimal integer of 64 bits. A missing one counts as 0.
+    Add {
+        /// The summand.
+        amount: i64,
+        /// The lowest sum that is allowed.
+        min: Option<i64>,
+        /// The highest sum that is allowed.
+        max: Option<i64>,
+        /// The expiry if the item is created. An existing item keeps its own.
+        expiry: Option<Expiry>,
+    },
+    /// Writes each value again with this expiry. It does nothing to an item without values.
+    Touch(Option<Expiry>),
+    /// Creates a job, under a new [`super::JobKey`].
+    Enqueue {
+        /// The job's content.
+        #[serde(deserialize_with = "owned_value")]
+        value: Value<'static>,
+        /// Milliseconds until it is due, at most [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        delay_ms: u64,
+    },
+    /// Moves a job, which must exist, to a new [`super::JobKey`].
+    Requeue {
+        /// Milliseconds until it is due again, at most [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        delay_ms: u64,
+        /// Whether this counts as an attempt, as a take does.
+        is_attempt: bool,
+    },
+}
+
+/// What a take asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TakeQuery {
+    /// Which items, and what happens to them.
+    pub kind: TakeKind,
+    /// Items at most: 1 to [`troupe_base::limits::TAKE_ITEMS_MAX`].
+    pub items_max: usize,
+    /// Whether the caller waits and asks again if there is no item. An empty answer is then not recorded as the outcome.
+    pub will_wait: bool,
+}
+
+/// The two kinds of takes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TakeKind {
+    /// Deletes the first items of the range.
+    Delete(KeyRange),
+    /// Requeues the jobs that are due, so that they come back unless they are deleted in time.
+    Lease {
+        /// The lease in milliseconds: 1 to [`troupe_base::limits::JOB_DELAY_MS_MAX`].
+        lease_ms: u64,
+    },
+}
+
+/// The result of one operation.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OperationResult {
+    /// The item's key, if the request did not name it: that of a taken item, or a job's new one.
+    pub sort_key: Option<SortKey>,
+    /// Whether the item had a value before the operation.
+    pub existed: bool,
+    /// The item's tag and the context of its causality token, after the operation.
+    pub receipt: Receipt,
+    /// When the item's last value expires, after the operation.
+    pub expiry: Option<Expiry>,
+    /// The result of [`ItemAction::Add`].
+    pub sum: Option<i64>,
+    /// The distinct values before the operation, without tombstones, if they were asked for. A take always asks.
+    #[serde(deserialize_with = "owned_values")]
+    pub values: Vec<Value<'static>>,
+}
+
+/// The answer to a transaction: a result for each operation or taken item, or why there is none.
+pub type RequestOutcome = Result<Vec<OperationResult>, WriteError>;
+
+impl Transaction {
+    /// Whether it may change an item.
+    pub fn writes(&self) -> bool {
+        matches!(self.body, TransactionBody::Take(_))
+            || self.operations().iter().any(|one| one.action.is_some())
+    }
+
+    /// The operations that it names. A take names none.
+    pub fn operations(&self) -> &[ItemOperation] {
+        if let TransactionBody::Operations(operations) = &self.body { operations } else { &[] }
+    }
+
+    /// Whether it only reads and deletes.
+    pub(super) fn adds_no_value(&self) -> bool {
+        !matches!(self.body, TransactionBody::Take(TakeQuery { kind: TakeKind::Lease { .. }, .. }))
+            && self.operations().iter().all(ItemOperation::adds_no_value)
+    }
+
+    /// Whether `outcome` is final, and so is recorded if the transaction has an id. After any other it may be evaluated again.
+    pub fn ends_with(&self, outcome: &RequestOutcome) -> bool {
+        match outcome {
+            Ok(results) => {
+                !results.is_empty()
+                    || !matches!(self.body, TransactionBody::Take(TakeQuery { will_wait: true, .. }))
+            }
+            Err(refusal) => matches!(
+                refusal,
+                WriteError::ConditionFailed(_)
+                    | WriteError::QuotaExceeded(_)
+                    | WriteError::BatchTooLarge { .. }
+                    | WriteError::TooManyConcurrentValues { .. }
+                    | WriteError::TooManyConcurrentBytes { .. }
+            ),
+        }
+    }
+}
+
+impl ItemOperation {
+    /// The item that it reads. A new job has none.
+    pub(super) fn item(&self) -> Option<&SortKey> {
+        (!matches!(self.action, Some(ItemAction::Enqueue { .. }))).then_some(&self.sort_key)
+    }
+
+    /// Whether it only reads or deletes.
+    pub(super) fn adds_no_value(&self) -> bool {
+        matches!(
+            self.action,
+            None | Some(ItemAction::Set(Value::Tombstone) | ItemAction::Insert(_, Value::Tombstone))
+        )
+    }
+
+    /// The size of the value that it brings.
+    pub(super) fn value_bytes(&self) -> usize {
+        match &self.action {
+            Some(
+                ItemAction::Set(value) | ItemAction::Insert(_, value) | ItemAction::Enqueue { value, .. },
+            ) => value.bytes().map_or(0, <[u8]>::len),
+            Some(ItemAction::Add { .. } | ItemAction::Touch(_) | ItemAction::Requeue { .. }) | None => 0,
+        }
+    }
+}
+
+impl TakeKind {
+    /// The operation that takes one item.
+    pub(super) fn operation(&self, sort_key: SortKey) -> ItemOperation {
+        let action = match *self {
+            TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
+            TakeKind::Lease { lease_ms } => ItemAction::Requeue { delay_ms: lease_ms, is_attempt: true },
+        };
+        ItemOperation { sort_key, condition: None, wants_values: true, action: Some(action) }
+    }
+}
+
+impl OperationResult {
+    /// What it counts towards [`Transaction::answer_bytes_max`]: its values and its key.
+    pub fn bytes(&self) -> usize {
+        let values = self.values.iter().filter_map(Value::bytes).map(<[u8]>::len).sum::<usize>();
+        values + self.sort_key.as_ref().map_or(0, |key| key.as_str().len())
+    }
+}
+
+fn owned_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Value<'static>, D::Error> {
+    Value::deserialize(deserializer).map(Value::into_owned)
+}
+
+fn owned_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Value<'static>>, D::Error> {
+    Ok(Vec::<Value<'de>>::deserialize(deserializer)?.into_iter().map(Value::into_owned).collect())
+}

@@ -1,0 +1,131 @@
+//! Brings a transaction to the leader of its shard. The next replica is asked only if the one before has certainly
+//! written nothing.
+
+use super::request::{RequestOutcome, Transaction, TransactionBody};
+use super::shell::{LeaderQueues, enqueue};
+use super::take::TakeQueues;
+use crate::message::{Message, WireTransaction, decode};
+use crate::router::Router;
+use crate::write::core::{Coordination, Effect, WriteAttempt, write_plan};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{
+    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, STALL_WAIT_S, STALLED_AFTER_MS, WRITE_TIMEOUT_S,
+};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::layout::Layout;
+use troupe_shard::{UnknownCause, WriteError};
+use troupe_transport::{Link, RequestError, Subsystem};
+
+/// Routes transactions. Dropping one of its futures withdraws a transaction that is not proposed yet.
+#[derive(Clone, Copy)]
+pub(crate) struct TransactionRouter<'r> {
+    pub(crate) router: &'r Arc<Router>,
+    pub(crate) leaders: &'r LeaderQueues,
+    pub(crate) takes: &'r TakeQueues,
+}
+
+impl TransactionRouter<'_> {
+    /// See [`crate::Replicas::transact`].
+    pub(crate) async fn run(self, transaction: &Arc<Transaction>) -> RequestOutcome {
+        let layout = self.router.layout();
+        if !layout.is_assigned() {
+            return Err(WriteError::NoLayout);
+        }
+        let mut waits_for_disk = layout.read_set(transaction.partition.shard()).nodes.len() == 1;
+        loop {
+            match self.ask_in_turn(&layout, transaction, waits_for_disk).await {
+                // The disks of all leaders may be slow, and then the transaction has to wait for one.
+                Err(WriteError::Overloaded) if !waits_for_disk => waits_for_disk = true,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Decides a transaction with this node as its leader. If its disk has stalled, it refuses with
+    /// [`WriteError::Overloaded`], unless it `waits_for_disk`.
+    pub(crate) async fn run_here(
+        self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+    ) -> RequestOutcome {
+        let (router, shard) = (self.router, transaction.partition.shard());
+        if write_plan(layout, router.node(), shard).is_err() || !router.has_write_quorum(layout, shard) {
+            return Err(WriteError::NoCoordinator);
+        }
+        if waits_for_disk {
+            // A write that is handed to a stalled lane could take effect long after its client has gone. A sole replica
+            // cannot hand it over to another leader, so it does not wait to be sure of the stall.
+            let late_ms = if router.is_sole(layout, shard) { LATE_COMMIT_MS } else { STALLED_AFTER_MS };
+            let answered = router.shards().lane().wait_if_late(Duration::from_millis(late_ms));
+            timeout(Duration::from_secs(STALL_WAIT_S), answered).await.map_err(|_| WriteError::Overloaded)?;
+        } else if router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
+            return Err(WriteError::Overloaded);
+        }
+        let answered = match &transaction.body {
+            TransactionBody::Operations(_) => {
+                enqueue(router, self.leaders, transaction, None, waits_for_disk)
+            }
+            TransactionBody::Take(query) => {
+                self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)
+            }
+        };
+        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered?).await {
+            Ok(outcome) => outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))),
+            Err(_) => Err(WriteError::Unknown(UnknownCause::Replicas)),
+        }
+    }
+
+    async fn ask_in_turn(
+        self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+    ) -> RequestOutcome {
+        let (router, shard) = (self.router, transaction.partition.shard());
+        let (mut coordination, mut effect) =
+            Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
+        let mut results = Vec::new();
+        loop {
+            let attempt = match effect {
+                Effect::Ask(node) if node == router.node() => {
+                    let outcome = self.run_here(layout, transaction, waits_for_disk).await;
+                    WriteAttempt::Local(outcome.map(|answered| results = answered))
+                }
+                Effect::Ask(node) => match self.run_at(node, layout, transaction, waits_for_disk).await {
+                    Ok(outcome) => WriteAttempt::Remote(outcome.map(|answered| results = answered)),
+                    Err(error) => WriteAttempt::NoAnswer(error),
+                },
+                Effect::Answer(Err(WriteError::Unknown(_))) if !transaction.writes() => {
+                    WriteAttempt::Remote(Err(WriteError::NoCoordinator))
+                }
+                Effect::Answer(outcome) => {
+                    router.counts().written(&outcome);
+                    return outcome.map(|()| results);
+                }
+            };
+            effect = coordination.step(attempt);
+        }
+    }
+
+    async fn run_at(
+        self,
+        node: NodeId,
+        layout: &Layout,
+        transaction: &Transaction,
+        waits_for_disk: bool,
+    ) -> Result<RequestOutcome, RequestError> {
+        let peers = self.router.peers();
+        let call = self.router.calls().begin(peers, node);
+        let (version, transaction) = (layout.version().number, WireTransaction::of(transaction));
+        let body = Message::Transact { version, call: call.number, waits_for_disk, transaction }.encode();
+        let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
+        let answer =
+            peers.request(node, Link::Request, Subsystem::Replication, body.into(), deadline).await?;
+        call.answered();
+        Ok(decode(&answer).unwrap_or(Err(WriteError::Unknown(UnknownCause::Remote))))
+    }
+}

@@ -1,0 +1,214 @@
+//! Finds the candidates of takes, at the leader of their shard.
+//!
+//! The takes of one range wait in line. A task reads the head of the range once for all that are waiting, and queues them
+//! for the leader with these keys. So the cost of a take does not grow with the number of takers, and a slow read holds up
+//! no other transaction. Only the leader's evaluation decides which take gets an item.
+
+use super::group::TakeCandidates;
+use super::job_key::JobKey;
+use super::request::{RequestOutcome, TakeKind, TakeQuery, Transaction};
+use super::shell::{self, LeaderQueues};
+use crate::error::ReadError;
+use crate::message::WireWatched;
+use crate::range_read;
+use crate::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use crate::range_read::cursor::{PageBudget, PageLimits, Selection};
+use crate::repair::read_repair::RepairTime::BeforeAnswer;
+use crate::router::Router;
+use futures_util::future::join_all;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_base::limits::{CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_SEARCH_TIMEOUT_S};
+use troupe_causality::Item;
+use troupe_shard::{UnknownCause, Watched, WriteError};
+use troupe_store::range::KeyRange;
+
+/// What takes compete for.
+#[derive(Clone)]
+pub(super) struct TakeSource {
+    partition: Partition,
+    /// `None` for the partition's jobs.
+    range: Option<KeyRange>,
+}
+
+/// Equal for takes of the same source.
+pub(super) type SourceKey = (WireWatched<'static>, bool);
+
+/// The takes that wait for candidates at this node. Each entry has a task. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct TakeQueues(Arc<Mutex<BTreeMap<SourceKey, VecDeque<WaitingTake>>>>);
+
+struct WaitingTake {
+    transaction: Arc<Transaction>,
+    items_max: usize,
+    waits_for_disk: bool,
+    /// How often it was the first of a batch.
+    attempts: usize,
+    answer: oneshot::Sender<RequestOutcome>,
+}
+
+impl TakeSource {
+    pub(super) fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
+        let range = if let TakeKind::Delete(range) = kind { Some(range.clone()) } else { None };
+        TakeSource { partition: partition.clone(), range }
+    }
+
+    pub(super) fn key(&self) -> SourceKey {
+        (WireWatched::of(&self.watched()), self.is_of_jobs())
+    }
+
+    pub(super) fn is_of_jobs(&self) -> bool {
+        self.range.is_none()
+    }
+
+    /// Every key that a take may ever get.
+    pub(super) fn watched(&self) -> Watched {
+        Watched::Range(self.partition.hash, self.range_at(WallMs(u64::MAX)))
+    }
+
+    /// Reads up to `wanted` keys that can be taken at `now`. It ends with the first page that has one.
+    pub(super) async fn candidates(
+        &self,
+        router: &Router,
+        now: WallMs,
+        wanted: usize,
+    ) -> Result<TakeCandidates, ReadError> {
+        let reader_of =
+            |range| ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(wanted as u64));
+        let (mut range, limits, mut keys) = (self.range_at(now), PageLimits::default(), Vec::new());
+        let mut reader = reader_of(range.clone());
+        loop {
+            let emit = &mut |key: &str, _: &Item<'_>| {
+                if !self.is_of_jobs() || JobKey::parse(key).is_some() {
+                    keys.extend(SortKey::new(key));
+                }
+            };
+            let (partition, budget) = (&self.partition, &mut PageBudget::new(limits));
+            let read = range_read::shell::read_one(
+                router,
+                partition,
+                &mut reader,
+                limits,
+                BeforeAnswer,
+                budget,
+                emit,
+            );
+            match read.await? {
+                ReadProgress::End => return Ok(TakeCandidates { keys, has_more: false }),
+                _ if !keys.is_empty() => return Ok(TakeCandidates { keys, has_more: true }),
+                // Other items lie among the jobs.
+                ReadProgress::Limit(next) => {
+                    range.begin_at(&next);
+                    reader = reader_of(range.clone());
+                }
+                ReadProgress::More => {}
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn range_at(&self, now: WallMs) -> KeyRange {
+        self.range.clone().unwrap_or_else(|| JobKey::due_range(now))
+    }
+}
+
+impl TakeQueues {
+    /// Puts a take in line. Dropping the receiver withdraws it, unless it is proposed already.
+    pub(super) fn enqueue(
+        &self,
+        router: &Arc<Router>,
+        leaders: &LeaderQueues,
+        transaction: &Arc<Transaction>,
+        query: &TakeQuery,
+        waits_for_disk: bool,
+    ) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
+        let source = TakeSource::new(&transaction.partition, &query.kind);
+        let mut lines = self.lines();
+        let line = lines.entry(source.key()).or_insert_with(|| {
+            let task = self.clone().serve(Arc::clone(router), leaders.clone(), source);
+            router.shards().spawn_beside(transaction.partition.shard(), task);
+            VecDeque::new()
+        });
+        if line.len() >= CONDITIONAL_QUEUE_MAX {
+            return Err(WriteError::Contended);
+        }
+        let ((answer, answered), transaction) = (oneshot::channel(), Arc::clone(transaction));
+        line.push_back(WaitingTake {
+            transaction,
+            items_max: query.items_max,
+            waits_for_disk,
+            attempts: 0,
+            answer,
+        });
+        Ok(answered)
+    }
+
+    async fn serve(self, router: Arc<Router>, leaders: LeaderQueues, source: TakeSource) {
+        let (key, mut batch) = (source.key(), Vec::new());
+        while let Some(wanted) = self.fill(&key, &mut batch) {
+            let read = source.candidates(&router, leaders.job_time(&router), wanted);
+            let candidates = match timeout(Duration::from_secs(TAKE_SEARCH_TIMEOUT_S), read).await {
+                Ok(Ok(candidates)) => Ok(Arc::new(candidates)),
+                Ok(Err(ReadError::Store(error))) => Err(error.into()),
+                Ok(Err(_)) | Err(_) => Err(WriteError::NoCoordinator),
+            };
+            let attempts = batch.into_iter().map(|take| {
+                let queued = candidates.clone().and_then(|candidates| {
+                    shell::enqueue(
+                        &router,
+                        &leaders,
+                        &take.transaction,
+                        Some(candidates),
+                        take.waits_for_disk,
+                    )
+                });
+                take.finish(queued)
+            });
+            batch = join_all(attempts).await.into_iter().flatten().collect();
+        }
+    }
+
+    /// Adds waiting takes to `batch`, and returns how many items they want. If there is no take, the task has to end.
+    fn fill(&self, key: &SourceKey, batch: &mut Vec<WaitingTake>) -> Option<usize> {
+        let mut lines = self.lines();
+        let line = lines.get_mut(key)?;
+        line.retain(|take| !take.answer.is_closed());
+        batch.extend(line.drain(..line.len().min(TAKE_ITEMS_MAX - batch.len())));
+        let Some(first) = batch.first_mut() else {
+            lines.remove(key);
+            return None;
+        };
+        first.attempts += 1;
+        Some(batch.iter().map(|take| take.items_max).sum::<usize>().min(TAKE_ITEMS_MAX))
+    }
+
+    fn lines(&self) -> MutexGuard<'_, BTreeMap<SourceKey, VecDeque<WaitingTake>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl WaitingTake {
+    /// Passes the leader's outcome on. Returns the take if it needs new candidates.
+    async fn finish(
+        mut self,
+        queued: Result<oneshot::Receiver<RequestOutcome>, WriteError>,
+    ) -> Option<WaitingTake> {
+        let decided = async { queued?.await.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))) };
+        let outcome = tokio::select! {
+            biased;
+            () = self.answer.closed() => return None,
+            outcome = decided => outcome,
+        };
+        if outcome == Err(WriteError::Contended) && self.attempts < TAKE_ATTEMPTS_MAX {
+            return Some(self);
+        }
+        // The client may have hung up.
+        let _ = self.answer.send(outcome);
+        None
+    }
+}

@@ -1,0 +1,65 @@
+//! The receipts of writes, and writes that repeat a value.
+
+use super::writes::item_write;
+use super::*;
+use proptest::prelude::*;
+use troupe_base::ids::WriterId;
+
+#[test]
+fn receipts_come_in_the_order_of_the_client_and_only_on_request() {
+    let writes = ["b", "a", "b"].map(|key| item_write(key, &Context::empty(), b"v"));
+    let times = |wants_receipts| {
+        let plan = WritePlan { wants_receipts, ..sole_plan() };
+        let receipts = shard().stage(NOW, &writes, plan, &mut |_| Ok(None)).unwrap().take_receipts();
+        let time = |receipt: &Receipt| receipt.context.pairs().first().map(|pair| pair.1);
+        receipts.iter().map(time).collect::<Vec<_>>()
+    };
+    assert_eq!(times(true), [Some(1_001), Some(1_000), None], "the second write to b has not seen the first");
+    assert_eq!(times(false), []);
+}
+
+proptest! {
+    /// Each step is a client, the writer id that coordinates it, whether it reads first, and whether it deletes.
+    #[test]
+    fn a_receipt_covers_no_value_of_another_writer(
+        steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
+    ) {
+        let writes: Vec<ItemWrite> = steps.iter().map(|_| item_write("k", &Context::empty(), b"v")).collect();
+        let (mut item, mut tokens) = (Item::empty(), [Context::empty(), Context::empty(), Context::empty()]);
+        for ((time, (client, writer, reads, deletes)), write) in (1..).zip(steps).zip(writes) {
+            let context = if reads { item.token_context() } else { tokens[client].clone() };
+            let value = if deletes { Value::Tombstone } else { write.value.clone() };
+            let write = ItemWrite { context, value, ..write };
+            let mut new = item.clone();
+            let mint = |_: &Context, _: &Item<'_>| Dot { writer: WriterId(writer), time };
+            let dot = write.apply(&mut new, &ShardLimits::default(), NOW.into(), mint).unwrap();
+            let receipt = write.receipt(dot, &new);
+            let others: Vec<Dot> =
+                new.siblings().filter(|(other, value)| *other != dot && value.bytes().is_some()).map(|(dot, _)| dot).collect();
+            prop_assert!(others.iter().all(|other| !receipt.context.covers(*other)));
+            prop_assert_eq!(receipt.context.covers(dot), others.iter().all(|other| other.writer != dot.writer));
+            if new.sibling_count() == 1 {
+                prop_assert_eq!((&receipt.context, receipt.etag), (&new.token_context(), new.etag()));
+            } else if !others.is_empty() {
+                prop_assert_ne!(receipt.etag, new.etag());
+            }
+            (tokens[client], item) = (receipt.context, new.into_owned());
+        }
+    }
+}
+
+#[test]
+fn a_heartbeat_that_repeats_its_value_is_never_refused() {
+    let limits = ShardLimits { concurrent_values_max: 2, ..ShardLimits::default() };
+    let beat = |item: &Item<'static>, time, bytes: &'static [u8], until| {
+        let value = Value::until(bytes.into(), troupe_causality::Expiry::at_ms(until * 1000));
+        let write = ItemWrite { value, ..item_write("k", &Context::empty(), b"") };
+        let mut new = item.borrowed();
+        write.apply(&mut new, &limits, NOW.into(), |_, _| Dot { writer: WriterId(1), time })?;
+        Ok::<_, WriteError>(new.into_owned())
+    };
+    let item = (1..=6).fold(Item::empty(), |item, time| beat(&item, time, b"up", 100 + time).unwrap());
+    assert_eq!(item.sibling_count(), 2);
+    assert!(beat(&item, 7, b"other", 200).is_err(), "the live values differ from it");
+    assert!(beat(&item, 7, b"up", 50).is_err(), "the live values last longer");
+}
