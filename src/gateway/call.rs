@@ -21,8 +21,10 @@ pub enum Call {
     DeleteBatch,
     /// The changes of a range, as soon as there are any.
     PollRange,
-    /// The first items of a range, which are deleted in the same step.
+    /// The first items of a range, which are deleted or leased in the same step.
     Take,
+    /// Reads, checks and changes in one partition, as one step.
+    Transact,
     /// The changes of partitions or of a bucket, as a stream of events.
     Watch,
 }
@@ -37,7 +39,7 @@ pub enum Access {
 }
 
 impl Call {
-    /// The permission that the call takes.
+    /// The permission that the call takes. A Transact without writes takes only that to read.
     pub(crate) fn access(self) -> Access {
         match self {
             Call::ReadItem
@@ -46,13 +48,16 @@ impl Call {
             | Call::Watch
             | Call::ReadBatch
             | Call::PollRange => Access::Read,
-            Call::InsertItem | Call::DeleteItem | Call::InsertBatch | Call::DeleteBatch | Call::Take => {
-                Access::Write
-            }
+            Call::InsertItem
+            | Call::DeleteItem
+            | Call::InsertBatch
+            | Call::DeleteBatch
+            | Call::Take
+            | Call::Transact => Access::Write,
         }
     }
 
-    /// Whether it waits for changes.
+    /// Whether it always waits for changes. A take waits only if its body says so.
     pub(crate) fn is_poll(self) -> bool {
         matches!(self, Call::PollItem | Call::PollRange | Call::Watch)
     }

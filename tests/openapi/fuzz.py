@@ -55,7 +55,11 @@ def filter_case(context, case):
 @schemathesis.hook
 def before_call(context, case, kwargs):
     kwargs["auth"] = authenticate
-    case.path_parameters["bucket"] = os.environ["K2V_BUCKET"]
+    if "{bucket}" in case.path:
+        case.path_parameters["bucket"] = os.environ["K2V_BUCKET"]
+    wait = case.body.get("wait") if isinstance(case.body, dict) else None
+    if type(wait) in (int, float) and 0 < wait <= 600:
+        case.body["wait"] = 0.01
     # Schemathesis may reuse a token or a marker of an earlier response, and the poll would then wait for minutes.
     for fields in case.query, case.body:
         if isinstance(fields, dict) and (fields.get("causality_token") or fields.get("seenMarker")):

@@ -78,6 +78,14 @@ def batches():
     assert deleted.deleted_items == 1
 
 
+def transactions():
+    ops = [models.OperationQuery(sk="n", add=2, get=True, ttl=60.5), models.OperationQuery(sk="job", enqueue="eA==")]
+    added, _ = call("transact", 200, "generated jobs", body=models.TransactQuery(ops=ops)).parsed.results
+    assert (check_fields(added).to_dict()["sum"], added.v) == (2, [])
+    [job] = call("take", 200, "generated jobs", body=models.TakeQuery(lease=60, wait=1)).parsed.items
+    assert (check_fields(job).name, job.attempts) == ("job", 1)
+
+
 def watch():
     # The generated function would wait for the end of the response, so only its request is used.
     for request in [
@@ -93,6 +101,8 @@ def watch():
 
 single_items()
 batches()
+transactions()
 watch()
+assert check_fields(operation("read_limits").sync(client=client)).sort_key_bytes_max == 1024
 assert not unused, f"not called: {unused}"
 print("the generated client makes every call")

@@ -4,21 +4,20 @@
 use super::limits::{ITEMS_BYTES_MAX, SCANNED_PAGES_MAX};
 use actix_web::HttpResponse;
 use std::hash::{Hash, Hasher};
-use std::sync::Arc;
 use troupe_base::ids::{BucketId, ItemKey, Partition, SortKey};
 use troupe_base::limits::PAGE_BYTES_MAX;
-use troupe_causality::{Context, ETag, Expiry, Item, Value};
+use troupe_causality::{ETag, Expiry, Item, Value};
 use troupe_control::Control;
 use troupe_gateway::budget::Share;
 use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_open, checked_value};
-use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry};
+use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
 use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
 use troupe_replication::Replicas;
 use troupe_replication::index::shell::IndexEntry;
 use troupe_replication::poll::shell::QuorumSubscription;
 use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
-use troupe_shard::{Condition, ItemWrite, Watched};
+use troupe_shard::{Condition, Watched};
 use troupe_store::counters::PartitionCounters;
 
 /// The items of all buckets.
@@ -168,14 +167,8 @@ impl ConsoleItems {
             .bytes
             .map_or(Ok(Value::Tombstone), |bytes| checked_value(bytes, expiry, self.value_bytes_max))?;
         check_still_open(&self.control, partition.bucket).map_err(|_| ApiError::BucketClosing)?;
-        let write = ItemWrite {
-            partition: partition.clone(),
-            sort_key: sort_key.clone(),
-            context: Context::empty(),
-            value,
-            condition: Some(Condition::Matches(etag)),
-        };
-        self.replicas.write(&self.replicas.layout(), partition.shard(), Arc::new(vec![write])).await?;
+        let write = set_if(sort_key.clone(), Condition::Matches(etag), value);
+        self.replicas.transact(transaction_of(partition.clone(), None, vec![write])).await?;
         check_still_open(&self.control, partition.bucket)
     }
 

@@ -143,7 +143,6 @@ impl PartitionPlan<'_> {
                 let expiry = expiry(&value);
                 Value::until(value.bytes.into(), expiry)
             }),
-            condition: None,
         }));
     }
 }

@@ -10,10 +10,10 @@ use actix_web::http::header::{
 };
 use troupe_control::CorsRule;
 
-/// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, or know
-/// whether a write may be repeated.
-const ALWAYS_EXPOSED: [&str; 5] =
-    ["x-garage-causality-token", "etag", "x-troupe-etag", "x-troupe-expires", "x-troupe-applied"];
+/// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, know
+/// whether a write may be repeated, or correct the time in its request ids.
+const ALWAYS_EXPOSED: [&str; 6] =
+    ["x-garage-causality-token", "etag", "x-troupe-etag", "x-troupe-expires", "x-troupe-applied", "date"];
 
 /// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(header(ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization, X-Amz-Date"));
         assert_eq!(
             header(ACCESS_CONTROL_EXPOSE_HEADERS),
-            Some("X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied")
+            Some("X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date")
         );
         assert_eq!(header(ACCESS_CONTROL_MAX_AGE), Some("60"));
     }

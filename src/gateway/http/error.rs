@@ -5,6 +5,7 @@ use super::json::{push_number, push_string};
 use super::k2v::accept::NotAcceptable;
 use super::k2v::item_version::ItemVersion;
 use super::k2v::listing::ListingError;
+use super::limits::REQUEST_ID_DIGITS;
 use super::query::QueryError;
 use super::route::RouteError;
 use super::sigv4::{Mismatch, SigV4Error};
@@ -21,6 +22,9 @@ use troupe_causality::{MarkerError, TokenError};
 use troupe_replication::ReadError;
 use troupe_shard::{PollError, WriteError};
 
+const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");
+const KEY_TOO_LONG: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "KeyTooLong");
+const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
 const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED, "PreconditionFailed");
 
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
@@ -54,8 +58,8 @@ pub enum ApiError {
     /// The item is not what the request's condition expects.
     #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
     PreconditionFailed(ItemVersion),
-    /// Items of a batch are not what their conditions expect. `failed` is the JSON list that names them.
-    #[error("the items in 'failed' are not what their conditions expect: nothing of the batch was stored")]
+    /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that names them.
+    #[error("the items in 'failed' are not what the request expects: nothing of it was stored")]
     BatchPreconditionFailed { failed: Vec<u8> },
     /// The field `if` of a batch item is no condition.
     #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
@@ -132,7 +136,7 @@ pub enum ApiError {
     #[error("element {at} of the list, counted from 0: {cause}")]
     Element { at: usize, cause: Box<ApiError> },
     /// The value of a batch item is not base64.
-    #[error("'v' is not base64 (standard alphabet, with padding)")]
+    #[error("the value is not base64 (standard alphabet, with padding)")]
     Base64,
     /// More elements than one request may have.
     #[error("a list may have at most {elements_max} elements: send several")]
@@ -198,9 +202,38 @@ pub enum ApiError {
     /// A take asks for no items, or for too many.
     #[error("the 'limit' of a take must be 1 to {TAKE_ITEMS_MAX}")]
     TakeLimit,
-    /// The deletion of a take was not acknowledged.
-    #[error("the outcome of the take is unknown: items may have been deleted without being returned")]
-    TakeUnknown(WriteError),
+    /// A transaction, a take or a conditional write was not acknowledged.
+    #[error(
+        "the request may or may not have taken effect: if it has an id, send it again to get its outcome"
+    )]
+    TransactionUnknown(WriteError),
+    /// The body of a Transact breaks a rule.
+    #[error("a transaction must {rule}")]
+    Transaction { rule: &'static str },
+    /// The fields of an operation do not go together.
+    #[error("the operation is invalid: {rule}")]
+    Operation { rule: &'static str },
+    /// A field or a parameter is not what it should be.
+    #[error("'{name}' {rule}")]
+    Field { name: &'static str, rule: &'static str },
+    /// A duration is out of bounds.
+    #[error("'{name}' must be {min} to {max} seconds")]
+    Duration { name: &'static str, min: String, max: String },
+    /// The name would not fit into the job's sort key.
+    #[error("the name of a job may have at most {bytes_max} bytes")]
+    JobNameTooLong { bytes_max: usize },
+    /// The request id is malformed.
+    #[error(
+        "'id' must be the time in Unix milliseconds, '-', and {} to {} random hex digits",
+        REQUEST_ID_DIGITS.start(), REQUEST_ID_DIGITS.end()
+    )]
+    RequestId,
+    /// The outcome would have to be kept for too long.
+    #[error("the time in 'id' is too far ahead of the node's, which the header 'date' has: nothing was done")]
+    RequestIdTooNew,
+    /// A plain write has no recorded outcome.
+    #[error("'id' needs a condition, because a plain write takes effect each time it is sent: use Transact")]
+    IdWithoutCondition,
     /// Part of a batch was stored.
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
@@ -216,8 +249,6 @@ impl ApiError {
     /// The HTTP status and the code in the body.
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         use ApiError as E;
-        const INVALID: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "InvalidRequest");
-        const UNAVAILABLE: (StatusCode, &str) = (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable");
         match self {
             E::Signature(error) => signature_status(error),
             E::Mismatch(Mismatch::Host { .. }) => (StatusCode::FORBIDDEN, "HostRewritten"),
@@ -229,29 +260,22 @@ impl ApiError {
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
-            E::Route(error) => match error {
-                RouteError::Path(error) => percent_status(*error),
-                RouteError::NoBucket
-                | RouteError::NoPartition
-                | RouteError::Keywords
-                | RouteError::Take
-                | RouteError::Watch
-                | RouteError::BatchOnPartition { .. }
-                | RouteError::Method { .. } => INVALID,
-            },
-            E::Query(error) => match error {
-                QueryError::Encoding(error) => percent_status(*error),
-                QueryError::Repeated { .. } | QueryError::KeywordValue { .. } => INVALID,
-            },
+            E::Route(RouteError::Path(error)) | E::Query(QueryError::Encoding(error)) => {
+                percent_status(*error)
+            }
             E::Key(error) | E::Listing(ListingError::Key(error)) => match error {
                 KeyError::Empty(_) => INVALID,
-                KeyError::TooLong { .. } => (StatusCode::BAD_REQUEST, "KeyTooLong"),
+                KeyError::TooLong { .. } => KEY_TOO_LONG,
             },
             E::Token(_) | E::DeletionWithGarageToken => (StatusCode::BAD_REQUEST, "CausalityToken"),
+            E::JobNameTooLong { .. } => KEY_TOO_LONG,
+            E::RequestIdTooNew => (StatusCode::BAD_REQUEST, "RequestIdTooNew"),
             E::BodyNotText => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
             E::NotAcceptable(_) => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
             E::Element { cause, .. } => cause.status_and_code(),
-            E::Parameter { .. }
+            E::Route(_)
+            | E::Query(_)
+            | E::Parameter { .. }
             | E::Header { .. }
             | E::UnusedParameter { .. }
             | E::UnusedHeader { .. }
@@ -259,15 +283,17 @@ impl ApiError {
             | E::TokenAndCondition
             | E::ExpiringDeletion
             | E::Marker(_)
-            | E::Listing(
-                ListingError::StartOutsidePrefix { .. }
-                | ListingError::SingleItem
-                | ListingError::EmptyPrefix,
-            )
+            | E::Listing(_)
             | E::Json(_)
             | E::Base64
             | E::IfField
             | E::TakeLimit
+            | E::Transaction { .. }
+            | E::Operation { .. }
+            | E::Field { .. }
+            | E::Duration { .. }
+            | E::RequestId
+            | E::IdWithoutCondition
             | E::WatchedPartitions
             | E::ConditionalBatch { .. }
             | E::TooManyElements { .. }
@@ -288,7 +314,7 @@ impl ApiError {
             | E::ShareUsedUp
             | E::AnswersBusy
             | E::BodyThread(_)
-            | E::TakeUnknown(_)
+            | E::TransactionUnknown(_)
             | E::PartlyWritten
             | E::BatchCutOff
             | E::PartlyDeleted => UNAVAILABLE,
@@ -327,7 +353,7 @@ impl ApiError {
         if let ApiError::Read(ReadError::Store(error)) = self {
             return Some(error.to_string());
         }
-        if let ApiError::Write(error) | ApiError::TakeUnknown(error) = self {
+        if let ApiError::Write(error) | ApiError::TransactionUnknown(error) = self {
             return std::error::Error::source(error).map(ToString::to_string);
         }
         None
@@ -403,7 +429,11 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
         WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
         WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+        WriteError::IdReused => (StatusCode::BAD_REQUEST, "RequestIdReused"),
+        WriteError::IdExpired => (StatusCode::CONFLICT, "RequestIdExpired"),
         WriteError::Overloaded
+        | WriteError::AnswerTooLarge { .. }
+        | WriteError::TooManyOutcomes
         | WriteError::NotHere
         | WriteError::Stopping
         | WriteError::NoLayout

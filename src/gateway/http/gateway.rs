@@ -34,7 +34,7 @@ use super::sigv4::{
 use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Owner, Share};
-use crate::call::Call;
+use crate::call::{Access, Call};
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use crate::metrics::{Activity, CallKind, Denials, Top};
 use actix_http::{Request, Response};
@@ -50,7 +50,7 @@ use std::sync::Arc;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::SORT_KEY_BYTES_MAX;
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
 use troupe_base::request_timing::set_current_key;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
@@ -96,6 +96,26 @@ struct Trail {
     share: Option<Share>,
 }
 
+impl Trail {
+    /// Follows what a call has found in its body.
+    fn revise(
+        &mut self,
+        outcome: Outcome,
+        request: &HttpRequest,
+        requester: &Requester,
+    ) -> Result<Outcome, ApiError> {
+        if let Outcome::Revised { grant, is_poll, .. } = &outcome {
+            self.grant = Some(grant.clone());
+            if *is_poll {
+                edge::claim(request, requester.principal(), Purpose::Poll)
+                    .map_err(|ShareUsedUp| ApiError::ShareUsedUp)?;
+                (self.is_poll, self.share) = (true, None);
+            }
+        }
+        Ok(outcome)
+    }
+}
+
 /// How a request ended, for the log.
 pub(crate) struct ServedRequest {
     pub(crate) response: HttpResponse,
@@ -124,7 +144,7 @@ impl Gateway {
         let echo = echo_of(request.headers());
         let outcome = match begun {
             Ok(Outcome::Now(response)) => Ok(response),
-            Ok(Outcome::Later(later)) => {
+            Ok(Outcome::Later(later) | Outcome::Revised { answer: later, .. }) => {
                 // The headers share the connection's read buffer, which can be used again once they are gone.
                 request.headers_mut().clear();
                 if trail.is_poll {
@@ -240,7 +260,7 @@ impl Gateway {
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
         trail.share = (!call.is_poll()).then_some(body.share);
-        begun
+        trail.revise(begun?, request, &requester)
     }
 
     /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
@@ -354,7 +374,7 @@ impl Gateway {
         };
         match call {
             Call::InsertItem => (value, ApiError::ValueTooLarge { bytes_max: value }),
-            Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange => {
+            Call::InsertBatch | Call::ReadBatch | Call::DeleteBatch | Call::PollRange | Call::Transact => {
                 (body, ApiError::BodyTooLarge { bytes_max: body })
             }
             Call::Watch => {
@@ -407,6 +427,8 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
     let elements = |max: usize| memchr_iter(b'{', body).count().min(max + 1);
     match call {
         Call::InsertBatch => body.len() + elements(BATCH_ITEMS_MAX) * ELEMENT_BYTES,
+        // Each operation also has a result, which repeats its key.
+        Call::Transact => 2 * (body.len() + elements(CONDITIONAL_ITEMS_MAX) * ELEMENT_BYTES),
         Call::ReadBatch | Call::DeleteBatch => {
             let queries = elements(BATCH_QUERIES_MAX);
             // The texts are kept for the echo, and become two bounds of at most a key's length.
@@ -442,10 +464,17 @@ impl<'a> Routed<'a> {
 
     /// A partition in the path is checked here already, so that the body of a forbidden request is not read.
     fn grant(&self, control: &ControlSnapshot, requester: &Requester) -> Result<Grant, ApiError> {
-        let grant = Grant::new(control, requester, &self.target.bucket, self.call.access())?;
-        if let Some(key) = self.target.partition_key.as_deref().filter(|key| !key.is_empty()) {
-            grant.admit(key)?;
+        let grant = |access| -> Result<Grant, ApiError> {
+            let grant = Grant::new(control, requester, &self.target.bucket, access)?;
+            if let Some(key) = self.target.partition_key.as_deref().filter(|key| !key.is_empty()) {
+                grant.admit(key)?;
+            }
+            Ok(grant)
+        };
+        match grant(self.call.access()) {
+            // Its body may turn out to hold only reads.
+            Err(error) if self.call == Call::Transact => grant(Access::Read).or(Err(error)),
+            granted => granted,
         }
-        Ok(grant)
     }
 }

@@ -134,6 +134,24 @@ impl Grant {
             requester.policy.as_deref().is_none_or(|policy| named(policy) == Some(bucket.id))
         };
         let bucket = control.resolve_bucket(name, key).filter(is_delegated);
+        Grant::on(bucket, requester, key, access)
+    }
+
+    /// The same requester's permission for the same bucket and `access`.
+    pub(super) fn for_access(&self, control: &ControlSnapshot, access: Access) -> Result<Grant, ApiError> {
+        if access == self.terms.access {
+            return Ok(self.clone());
+        }
+        let requester = &self.terms.requester;
+        Grant::on(control.bucket(self.bucket()), requester, requester.live_key(control)?, access)
+    }
+
+    fn on(
+        bucket: Option<&Bucket>,
+        requester: &Requester,
+        key: &AccessKey,
+        access: Access,
+    ) -> Result<Grant, ApiError> {
         let prefix = requester.authorise(key, bucket, access)?;
         let bucket = bucket.ok_or(ApiError::Forbidden { needed: access })?.id;
         let read_prefix = match access {
@@ -205,6 +223,11 @@ impl Grant {
     pub(crate) fn partition_range(&self, listing: &Listing) -> Result<KeyRange, ApiError> {
         self.partition_prefix(listing.prefix.as_deref().unwrap_or_default())?;
         Ok(listing.range_within(&self.terms.prefix)?)
+    }
+
+    /// Whether [`Grant::require_read`] would succeed.
+    pub(super) fn may_read(&self) -> bool {
+        self.terms.read_prefix.as_deref().is_some_and(|prefix| self.check_used(prefix, Access::Read).is_ok())
     }
 
     /// Makes a write need the permission to read as well, for the partitions that it names before and after this call.

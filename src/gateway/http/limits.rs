@@ -1,5 +1,6 @@
 //! The bounds of the HTTP gateway: why this number, and what a client sees at the limit.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Longest body that is read for a call that needs none, only to check it against its signed digest. It
@@ -47,8 +48,15 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
 
 /// Bytes that a take expects of each item that it asks for, up to those of one page, and reserves for its response. If the
-/// first item is larger, the take reserves more and starts again.
-pub(crate) const TAKE_BYTES_PER_ITEM: usize = 32 << 10;
+/// first item is larger, the take reserves more and starts again. The bytes of one item need no share of the budget.
+pub(crate) const TAKE_BYTES_PER_ITEM: usize = 16 << 10;
+
+/// Bytes that a transaction expects of each operation that returns values or a job's key. If they are more, it reserves
+/// more and starts again.
+pub(crate) const RESULT_BYTES_ESTIMATE: usize = 1 << 10;
+
+/// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide. Outside it: 400.
+pub(crate) const REQUEST_ID_DIGITS: RangeInclusive<usize> = 24..=64;
 
 /// The timeout of a poll that names none, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
@@ -56,7 +64,7 @@ pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
 /// The shortest wait of a poll in seconds: a shorter one is raised to it.
 pub(crate) const POLL_TIMEOUT_S_MIN: u64 = 1;
 
-/// The longest wait of a poll in seconds: a longer one is lowered to it.
+/// The longest wait of a poll in seconds: a longer one is lowered to it. A take that asks for more gets 400.
 pub(crate) const POLL_TIMEOUT_S_MAX: u64 = 600;
 
 /// Partitions that one watch may list. Each adds a seen marker to the event id: with three replicas, the id stays below
@@ -140,6 +148,9 @@ mod tests {
         check(page, "a large answer or a poll's that waits for room", &[SHARE_TIMEOUT.as_secs()]);
         check(page, "items of an InsertBatch", &[BATCH_ITEMS_MAX as u64]);
         check(page, "items of an InsertBatch with a condition", &[CONDITIONAL_ITEMS_MAX as u64]);
+        check(page, "operations of a Transact", &[CONDITIONAL_ITEMS_MAX as u64]);
+        check(page, "name of a job", &[troupe_replication::transact::JobKey::NAME_BYTES_MAX as u64]);
+        check(page, "`delay`, `lease`", &[troupe_base::limits::JOB_DELAY_MS_MAX / 86_400_000]);
         let take = [TAKE_ITEMS_MAX as u64, PAGE_BYTES_MAX as u64 >> 10];
         check(page, "items of a take", &take);
         check(page, "queries of a ReadBatch or DeleteBatch", &[BATCH_QUERIES_MAX as u64]);

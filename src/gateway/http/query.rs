@@ -24,6 +24,8 @@ pub struct Query<'a> {
     pub(crate) has_delete: bool,
     pub(crate) has_poll_range: bool,
     pub(crate) has_take: bool,
+    pub(crate) has_transact: bool,
+    pub(crate) id: Option<Cow<'a, str>>,
     pub(crate) has_tokens: bool,
     /// The names that are none of the above.
     others: BTreeSet<Cow<'a, str>>,
@@ -68,6 +70,8 @@ impl<'a> Query<'a> {
                 "delete" => raise(&mut query.has_delete, "delete", value)?,
                 "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
                 "take" => raise(&mut query.has_take, "take", value)?,
+                "transact" => raise(&mut query.has_transact, "transact", value)?,
+                "id" => fill(&mut query.id, value)?,
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !query.others.insert(name.clone()),
             };
@@ -98,6 +102,8 @@ impl<'a> Query<'a> {
             ("delete", self.has_delete),
             ("poll_range", self.has_poll_range),
             ("take", self.has_take),
+            ("transact", self.has_transact),
+            ("id", self.id.is_some()),
             ("tokens", self.has_tokens),
         ];
         let known = known.into_iter().filter_map(|(name, is_given)| is_given.then_some(name));

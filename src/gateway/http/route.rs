@@ -29,13 +29,11 @@ pub enum RouteError {
     /// Two keywords that contradict each other.
     #[error("the query says both 'search' and 'delete': send one of them")]
     Keywords,
-    /// `?take` on another call.
-    #[error(
-        "'take' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?take"
-    )]
-    Take,
+    /// `?take` or `?transact` on another call.
+    #[error("'{0}' needs POST on a partition, and no other keyword: send POST /<bucket>/<partition key>?{0}")]
+    PostOnPartition(&'static str),
     /// A batch was sent to a partition.
-    #[error("{method} on a partition needs '?poll_range' or '?take': send a batch to /<bucket>")]
+    #[error("{method} on a partition needs '?poll_range', '?take' or '?transact': send a batch to /<bucket>")]
     BatchOnPartition { method: String },
     /// A watch with another method, or of a path that names a partition.
     #[error("'?watch' needs GET or POST /<bucket>, and no other keyword: name partitions in 'partitions'")]
@@ -72,8 +70,12 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
     };
     let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
     match (method, has_partition) {
+        ("POST", true) if query.has_transact && !query.has_take && !query.has_watch && !has_other_keyword => {
+            Ok(Call::Transact)
+        }
+        _ if query.has_transact => Err(RouteError::PostOnPartition("transact")),
         ("POST", true) if query.has_take && !query.has_watch && !has_other_keyword => Ok(Call::Take),
-        _ if query.has_take => Err(RouteError::Take),
+        _ if query.has_take => Err(RouteError::PostOnPartition("take")),
         ("GET" | "POST", false) if query.has_watch && !has_other_keyword => Ok(Call::Watch),
         _ if query.has_watch => Err(RouteError::Watch),
         ("GET" | "HEAD", true) if query.causality_token.is_some() => Ok(Call::PollItem),
@@ -120,6 +122,7 @@ mod tests {
         check("GET /b/?prefix=x", Ok(Call::ReadIndex));
         check("GET /b?watch=&prefix=x", Ok(Call::Watch));
         check("POST /b?watch", Ok(Call::Watch));
+        check("POST /b/pk?transact", Ok(Call::Transact));
         check("POST /b", Ok(Call::InsertBatch));
         check("SEARCH /b", Ok(Call::ReadBatch));
         check("POST /b?search", Ok(Call::ReadBatch));
@@ -140,6 +143,8 @@ mod tests {
         check("HEAD /b?watch", Err(RouteError::Watch));
         check("POST /b?watch&delete", Err(RouteError::Watch));
         check("GET /b/pk?watch", Err(RouteError::Watch));
+        check("PUT /b/pk?transact", Err(RouteError::PostOnPartition("transact")));
+        check("POST /b/pk?transact&take", Err(RouteError::PostOnPartition("transact")));
         check("PUT /b", Err(RouteError::NoPartition));
         check("SEARCH /b?poll_range", Err(RouteError::NoPartition));
         check("POST /b?search&delete", Err(RouteError::Keywords));

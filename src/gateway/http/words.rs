@@ -16,28 +16,40 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
-const NAMES: [&str; 32] = [
+const NAMES: [&str; 47] = [
+    "add",
     "causalitytoken",
     "conflictsonly",
     "ct",
+    "delay",
     "delete",
     "end",
+    "enqueue",
     "etag",
     "etags",
     "expires",
+    "get",
+    "id",
     "if",
     "ifmatch",
     "ifnonematch",
+    "keysonly",
     "lasteventid",
+    "lease",
     "limit",
+    "max",
+    "min",
+    "ops",
     "partitionkey",
     "partitions",
     "pk",
     "pollrange",
     "prefix",
+    "requeue",
     "reverse",
     "search",
     "seenmarker",
+    "set",
     "singleitem",
     "sk",
     "sortkey",
@@ -46,8 +58,11 @@ const NAMES: [&str; 32] = [
     "timeout",
     "tokens",
     "tombstones",
+    "touch",
+    "transact",
     "ttl",
     "v",
+    "wait",
     "watch",
 ];
 
@@ -100,15 +115,17 @@ fn is_of_signers(name: &str) -> bool {
 
 fn parameters(call: Call, method: &str) -> &'static [&'static str] {
     match call {
-        Call::ReadItem | Call::DeleteItem => &["sort_key"],
+        Call::ReadItem => &["sort_key"],
+        Call::DeleteItem => &["sort_key", "id"],
         Call::PollItem => &["sort_key", "causality_token", "timeout"],
-        Call::InsertItem => &["sort_key", "ttl", "expires"],
+        Call::InsertItem => &["sort_key", "ttl", "expires", "id"],
         Call::ReadIndex => &["prefix", "start", "end", "limit", "reverse"],
-        Call::InsertBatch => &["tokens"],
+        Call::InsertBatch => &["tokens", "id"],
         Call::ReadBatch => &["search"],
         Call::DeleteBatch => &["delete"],
         Call::PollRange => &["poll_range"],
         Call::Take => &["take"],
+        Call::Transact => &["transact"],
         Call::Watch if method == "POST" => &["watch"],
         Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
     }
@@ -126,7 +143,8 @@ fn takes_header(call: Call, name: &HeaderName) -> bool {
         | Call::InsertBatch
         | Call::DeleteBatch
         | Call::PollRange
-        | Call::Take => false,
+        | Call::Take
+        | Call::Transact => false,
     }
 }
 

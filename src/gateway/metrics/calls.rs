@@ -18,7 +18,7 @@ pub enum CallKind {
 }
 
 /// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "ReadItem",
     "PollItem",
     "InsertItem",
@@ -32,6 +32,7 @@ const NAMES: [&str; 13] = [
     "Unknown",
     "Take",
     "Watch",
+    "Transact",
 ];
 
 impl CallKind {
@@ -55,6 +56,7 @@ impl CallKind {
             CallKind::Options => 9,
             CallKind::Unknown => 10,
             CallKind::Call(Call::Watch) => 12,
+            CallKind::Call(Call::Transact) => 13,
         }
     }
 }

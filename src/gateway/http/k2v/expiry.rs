@@ -26,7 +26,7 @@ pub fn requested_expiry(
         (None, Some(expires)) => (Expiry::at_ms(expires), "expires", EXPIRES_RULE),
         (Some(_), Some(_)) => (None, "ttl", "cannot be combined with 'expires': send one of them"),
     };
-    expiry.map(Some).ok_or(ApiError::Parameter { name, rule })
+    expiry.map(Some).ok_or(ApiError::Field { name, rule })
 }
 
 /// [`requested_expiry`] for the parameters of a query string.
@@ -43,20 +43,31 @@ pub(super) fn expiry_of_query(
 
 /// The value of [`EXPIRES_HEADER`]; `None` if no value of the item expires.
 pub(super) fn expires_header(item: &Item<'_>) -> Option<HeaderValue> {
-    HeaderValue::try_from(listed(item, "never")?).ok()
+    item.next_expiry()?;
+    HeaderValue::try_from(listed(item.values(), "never")?).ok()
 }
 
-/// Appends `,"expires":[1798761600,null,…]` if a value of the item expires.
-pub(super) fn push_expiries(out: &mut Vec<u8>, item: &Item<'_>) {
-    if let Some(list) = listed(item, "null") {
-        out.extend_from_slice(format!(r#","expires":[{list}]"#).as_bytes());
+/// Appends `,"expires":1798761600.123` if there is an expiry.
+pub(super) fn push_expiry(out: &mut Vec<u8>, expiry: Option<Expiry>) {
+    if let Some(expiry) = expiry {
+        out.extend_from_slice(format!(r#","expires":{}"#, Seconds::from_ms(expiry.unix_ms())).as_bytes());
     }
 }
 
-/// The expiries of the distinct values in their order, separated by commas; `None` if there is none.
-fn listed(item: &Item<'_>, never: &str) -> Option<String> {
-    item.next_expiry()?;
-    let expiries: Vec<Option<Expiry>> = item.values().into_iter().map(Value::expiry).collect();
+/// Appends `,"<name>":[1798761600,null,…]` if one of the values expires.
+pub(super) fn push_expiries<'v>(
+    out: &mut Vec<u8>,
+    name: &str,
+    values: impl IntoIterator<Item = &'v Value<'v>>,
+) {
+    if let Some(list) = listed(values, "null") {
+        out.extend_from_slice(format!(r#","{name}":[{list}]"#).as_bytes());
+    }
+}
+
+/// The expiries of the values in their order, separated by commas; `None` if there is none.
+fn listed<'v>(values: impl IntoIterator<Item = &'v Value<'v>>, never: &str) -> Option<String> {
+    let expiries: Vec<Option<Expiry>> = values.into_iter().map(Value::expiry).collect();
     let text = |expiry: &Option<Expiry>| {
         expiry.map_or_else(|| never.to_owned(), |at| Seconds::from_ms(at.unix_ms()).to_string())
     };

@@ -1,22 +1,22 @@
 //! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
-//! with a condition has only one part, so it happens as a whole or not at all.
+//! with a condition goes to its partition's leader, and happens as a whole or not at all.
 
 use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
 use super::request::{Nullable, Text, parse_list};
-use super::rules::checked_value;
+use super::request_id::idempotency;
+use super::rules::decoded_value;
 use super::seconds::Seconds;
 use super::service::{Admitted, JSON, Outcome, Service};
-use crate::http::base64::BASE64;
+use super::transactor::{set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::json::push_string;
+use crate::http::json::push_list;
 use crate::http::limits::BATCH_ITEMS_MAX;
 use crate::http::preconditions::parse_condition;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
-use base64::Engine;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,23 +24,21 @@ use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::{Partition, ShardIndex, SortKey};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
-use troupe_shard::{BatchPart, ItemWrite, Receipt, WriteError};
+use troupe_replication::transact::{ItemAction, ItemOperation, Transaction};
+use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = request.control.token_key.clone();
     let ttl_start = service.replicas.time().read().ttl_start;
     let (key, bytes_max) = (tokens.clone(), service.value_bytes_max);
-    let InsertBatch { writes, order, is_conditional } =
-        request.parse(move |body, grant| parse_insert_batch(body, grant, &key, bytes_max, ttl_start)).await?;
-    if is_conditional {
-        request.grant.require_read()?;
-        // The holder of the URL could otherwise replace values that it has not seen.
-        if request.is_body_open {
-            return Err(ApiError::ConditionalBatch {
-                rule: "be signed: presign the URL with the hash of its body",
-            });
-        }
-    }
+    let id = request.query.id.as_deref().map(str::to_owned);
+    let parse = move |body: &[u8], grant: &Grant| {
+        parse_insert_batch(body, id.as_deref(), grant, &key, bytes_max, ttl_start)
+    };
+    let PlainBatch { writes, order } = match request.parse(parse).await? {
+        InsertBatch::Plain(batch) => batch,
+        InsertBatch::Conditional(transaction) => return serve_conditional(service, request, transaction),
+    };
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
@@ -62,13 +60,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         };
         grant.check(&control)?;
         let answered = if wants_tokens { parts.clone() } else { Vec::new() };
-        let receipts = match parts.first() {
-            Some(part) if is_conditional => {
-                let written = replicas.write(&layout, part.shard, Arc::clone(&part.writes)).await;
-                vec![written.map_err(|error| refusal(error, &part.writes[0].partition, &tokens))?]
-            }
-            Some(_) | None => outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?,
-        };
+        let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
         if running.is_some_and(|batch| batch.was_cut_off()) {
             return Err(ApiError::BatchCutOff);
         }
@@ -81,15 +73,56 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     })
 }
 
+fn serve_conditional(
+    service: &Service,
+    request: &Admitted<'_>,
+    mut transaction: Arc<Transaction>,
+) -> Result<Outcome, ApiError> {
+    request.grant.require_read()?;
+    // The holder of the URL could otherwise replace values that it has not seen.
+    if request.is_body_open {
+        return Err(ApiError::ConditionalBatch {
+            rule: "be signed: presign the URL with the hash of its body",
+        });
+    }
+    transaction.operations().iter().for_each(|_| request.count(Some(&transaction.partition)));
+    let (transactor, tokens) = (service.transactor(&request.grant), request.control.token_key.clone());
+    let wants_tokens = request.query.has_tokens;
+    Outcome::later(async move {
+        let outcome = transactor.run(&mut transaction).await;
+        let (results, _) =
+            outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
+        if !wants_tokens {
+            return Ok(HttpResponse::NoContent().finish());
+        }
+        let mut body = Vec::new();
+        push_list(&mut body, transaction.operations().iter().zip(results), |out, (operation, result)| {
+            let Receipt { context, etag } = result.receipt;
+            out.push(b'{');
+            ItemVersion::seal(transaction.partition.hash, &operation.sort_key, &context, etag, &tokens)
+                .push_fields(out);
+            out.push(b'}');
+        });
+        Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body))
+    })
+}
+
 /// A batch, validated.
+#[derive(Debug)]
+pub enum InsertBatch {
+    /// No item has a condition.
+    Plain(PlainBatch),
+    /// An item has a condition.
+    Conditional(Arc<Transaction>),
+}
+
+/// A batch without conditions.
 #[derive(Debug, Default)]
-pub struct InsertBatch {
+pub struct PlainBatch {
     /// The writes of each shard, in the client's order.
     writes: BTreeMap<ShardIndex, Vec<ItemWrite>>,
     /// The shard of each item, in the client's order.
     order: Vec<ShardIndex>,
-    /// Whether any item has a condition. All items then lie in one partition.
-    is_conditional: bool,
 }
 
 /// One write of a batch. Unknown fields are refused: with a misspelt `v`, it would delete.
@@ -120,19 +153,20 @@ pub(super) struct InsertItem<'b> {
 /// Reads and validates the whole body. Times to live count from `ttl_start`.
 pub fn parse_insert_batch(
     body: &[u8],
+    id: Option<&str>,
     grant: &Grant,
     tokens: &TokenKey,
     value_bytes_max: usize,
     ttl_start: TtlStart,
 ) -> Result<InsertBatch, ApiError> {
     let items: Vec<InsertItem<'_>> = parse_list(body, BATCH_ITEMS_MAX)?;
-    let mut batch = InsertBatch {
-        is_conditional: items.iter().any(|item| item.condition.is_some()),
-        ..InsertBatch::default()
-    };
-    if batch.is_conditional {
+    let is_conditional = items.iter().any(|item| item.condition.is_some());
+    if is_conditional {
         check_conditional(&items)?;
+    } else if id.is_some() {
+        return Err(ApiError::IdWithoutCondition);
     }
+    let (mut batch, mut operations) = (PlainBatch::default(), Vec::new());
     let mut last: Option<Partition> = None;
     for (at, item) in items.iter().enumerate() {
         let in_element = |cause: ApiError| ApiError::Element { at, cause: Box::new(cause) };
@@ -153,12 +187,32 @@ pub fn parse_insert_batch(
             }
             None => Context::empty(),
         };
-        let write = ItemWrite { sort_key, context, value, partition: partition.clone(), condition };
-        batch.order.push(partition.shard());
-        batch.writes.entry(partition.shard()).or_default().push(write);
+        let write = ItemWrite { sort_key, context, value, partition: partition.clone() };
+        if is_conditional {
+            operations.push(operation(write, condition));
+        } else {
+            batch.order.push(partition.shard());
+            batch.writes.entry(partition.shard()).or_default().push(write);
+        }
         last = Some(partition);
     }
-    Ok(batch)
+    let Some(partition) = last.filter(|_| is_conditional) else { return Ok(InsertBatch::Plain(batch)) };
+    let once = idempotency(id, grant.key, partition.hash, &[b"InsertBatch", body])?;
+    Ok(InsertBatch::Conditional(transaction_of(partition, once, operations)))
+}
+
+/// An item of a batch with conditions. Without a condition of its own, it replaces only what its token covers.
+fn operation(write: ItemWrite, condition: Option<Condition>) -> ItemOperation {
+    let ItemWrite { sort_key, context, value, .. } = write;
+    match condition {
+        Some(condition) => set_if(sort_key, condition, value),
+        None => ItemOperation {
+            sort_key,
+            condition,
+            wants_values: false,
+            action: Some(ItemAction::Insert(context, value)),
+        },
+    }
 }
 
 fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
@@ -176,24 +230,6 @@ fn check_conditional(items: &[InsertItem<'_>]) -> Result<(), ApiError> {
     } else {
         Ok(())
     }
-}
-
-/// The error of a batch with conditions: `[{"pk":…,"sk":…,"ct":…,"etag":…},…]` if they failed.
-fn refusal(error: WriteError, partition: &Partition, tokens: &TokenKey) -> ApiError {
-    let WriteError::ConditionFailed(items) = error else { return error.into() };
-    let mut failed = vec![b'['];
-    for (at, item) in items.iter().enumerate() {
-        failed.extend_from_slice(if at > 0 { br#",{"pk":"# } else { br#"{"pk":"# });
-        push_string(&mut failed, partition.key.as_str());
-        failed.extend_from_slice(br#","sk":"#);
-        push_string(&mut failed, item.sort_key.as_str());
-        failed.push(b',');
-        ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens)
-            .push_fields(&mut failed);
-        failed.push(b'}');
-    }
-    failed.push(b']');
-    ApiError::BatchPreconditionFailed { failed }
 }
 
 /// `[{"ct":…,"etag":…},…]` in the client's order. `receipts` has a list for each of `parts`. `None` if one is too short.
@@ -237,11 +273,7 @@ fn value(
     let Nullable::Given(base64) = base64 else {
         return if expiry.is_some() { Err(ApiError::ExpiringDeletion) } else { Ok(Value::Tombstone) };
     };
-    if base64.0.len() / 4 * 3 > bytes_max + 2 {
-        return Err(ApiError::ValueTooLarge { bytes_max });
-    }
-    let bytes = BASE64.decode(base64.0.as_bytes()).map_err(|_| ApiError::Base64)?;
-    checked_value(bytes, expiry, bytes_max)
+    decoded_value(&base64.0, expiry, bytes_max)
 }
 
 #[cfg(test)]
@@ -252,14 +284,12 @@ mod tests {
     use troupe_shard::UnknownCause;
     use troupe_store::lane::PersistError;
 
-    fn parse(body: &str) -> Result<InsertBatch, ApiError> {
-        parse_insert_batch(
-            body.as_bytes(),
-            &Grant::unrestricted(BucketId([0; 32])),
-            &TokenKey::new(&[1; 32]),
-            4,
-            TtlStart::default(),
-        )
+    fn parse(body: &str) -> Result<PlainBatch, ApiError> {
+        let (grant, tokens) = (Grant::unrestricted(BucketId([0; 32])), TokenKey::new(&[1; 32]));
+        match parse_insert_batch(body.as_bytes(), None, &grant, &tokens, 4, TtlStart::default())? {
+            InsertBatch::Plain(batch) => Ok(batch),
+            InsertBatch::Conditional(_) => panic!("{body} has no condition"),
+        }
     }
 
     fn check_refused(body: &str, is_expected: fn(&ApiError) -> bool) {
@@ -271,7 +301,7 @@ mod tests {
     #[actix_web::test]
     async fn sealing_many_tokens_lets_other_tasks_run() {
         let body = vec![r#"{"pk":"p","sk":"a"}"#; 2 * PAGE_ITEMS_MAX + 1].join(",");
-        let InsertBatch { writes, order, .. } = parse(&format!("[{body}]")).unwrap();
+        let PlainBatch { writes, order } = parse(&format!("[{body}]")).unwrap();
         let parts: Vec<_> =
             writes.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) }).collect();
         let receipt = |_| Receipt { context: Context::empty(), etag: Item::empty().etag() };

@@ -2,47 +2,58 @@
 
 use super::expiry::push_expiries;
 use super::item_version::push_etag;
-use crate::http::json::{push_base64, push_string};
+use crate::http::json::{push_base64, push_list, push_string};
 use troupe_base::ids::PartitionHash;
 use troupe_causality::{Item, TokenKey, Value};
 
 /// Appends `["<base64>"|null,…]`: every distinct value once.
 pub(crate) fn push_values(out: &mut Vec<u8>, item: &Item<'_>) {
-    out.push(b'[');
     if item.sibling_count() == 1 {
         // Almost every item: nothing to compare, nothing to allocate.
-        item.siblings().for_each(|(_, value)| push_value(out, value));
+        push_list(out, item.siblings().map(|(_, value)| value), push_value);
     } else {
-        for (at, value) in item.values().into_iter().enumerate() {
-            if at > 0 {
-                out.push(b',');
-            }
-            push_value(out, value);
-        }
+        push_list(out, item.values(), push_value);
     }
-    out.push(b']');
 }
 
-/// Appends `{"sk":…,"ct":…,"v":[…]}`, and `"etag"` as well if `with_etag`, and `"expires"` if a value expires.
+/// Appends `,"v":[…]` for the values that a transaction returns, and the field `expiries` if one of them expires.
+pub(super) fn push_live_values(out: &mut Vec<u8>, values: &[Value<'_>], expiries: &str) {
+    out.extend_from_slice(br#","v":"#);
+    push_list(out, values, push_value);
+    push_expiries(out, expiries, values);
+}
+
+/// Which optional fields a listed item has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ItemFields {
+    pub(crate) etag: bool,
+    pub(crate) values: bool,
+}
+
+/// Appends `{"sk":…,"ct":…,"etag":…,"v":[…]}`, with `"expires"` if a value expires.
 pub(crate) fn push_item(
     out: &mut Vec<u8>,
     partition: PartitionHash,
     sort_key: &str,
     item: &Item<'_>,
     tokens: &TokenKey,
-    with_etag: bool,
+    fields: ItemFields,
 ) {
     out.extend_from_slice(br#"{"sk":"#);
     push_string(out, sort_key);
     out.extend_from_slice(br#","ct":""#);
     out.extend_from_slice(tokens.seal_item(partition, sort_key, item).as_bytes());
     out.push(b'"');
-    if with_etag {
+    if fields.etag {
         push_etag(out, item.etag());
     }
-    out.extend_from_slice(br#","v":"#);
-    push_values(out, item);
-    push_expiries(out, item);
+    if fields.values {
+        out.extend_from_slice(br#","v":"#);
+        push_values(out, item);
+    }
+    if item.next_expiry().is_some() {
+        push_expiries(out, "expires", item.values());
+    }
     out.push(b'}');
 }
 
@@ -90,7 +101,7 @@ mod tests {
         let item = item(&[Some("a")]);
         let mut out = Vec::new();
         let partition = PartitionHash([3; 16]);
-        push_item(&mut out, partition, "k\"/é", &item, &tokens, false);
+        push_item(&mut out, partition, "k\"/é", &item, &tokens, ItemFields { etag: false, values: true });
         let token = tokens.seal_token(partition, "k\"/é", &item.token_context());
         let expected = format!(r#"{{"sk":"k\"/é","ct":"{token}","v":["YQ=="]}}"#);
         assert_eq!(String::from_utf8(out).unwrap(), expected);

@@ -22,12 +22,15 @@ mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
+mod request_id;
 pub mod rules;
 mod seconds;
 mod service;
 mod take;
 #[cfg(test)]
 mod tests;
+mod transact;
+mod transactor;
 mod watch;
 
 pub use accept::Accept;
@@ -41,6 +44,8 @@ pub use read_index::parse_read_index;
 pub use seconds::Seconds;
 pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
+pub use transact::parse_transact;
+pub use transactor::{set_if, transaction_of};
 pub use watch::{BucketEventId, WatchQuery};
 
 use super::error::ApiError;
@@ -59,6 +64,7 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Call::ReadBatch => read_batch::serve(service, request).await,
         Call::DeleteBatch => delete_batch::serve(service, request).await,
         Call::Take => take::serve(service, request),
+        Call::Transact => transact::serve(service, request).await,
         Call::Watch => watch::serve(service, request),
         Call::PollRange => poll_range::serve(service, request).await,
     }

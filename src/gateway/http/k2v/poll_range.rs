@@ -8,7 +8,7 @@
 //! marker is aging is answered with a new one, even without items.
 
 use super::garage_tokens::seen_range;
-use super::item_json::push_item;
+use super::item_json::{ItemFields, push_item};
 use super::listing::Listing;
 use super::pages::{PageEnd, Pages, json_response_from, next_page};
 use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
@@ -146,7 +146,14 @@ impl Pages for ChangedItems {
                 if std::mem::replace(has_items, true) {
                     out.push(b',');
                 }
-                push_item(out, *partition, sort_key, item, tokens, *with_etags);
+                push_item(
+                    out,
+                    *partition,
+                    sort_key,
+                    item,
+                    tokens,
+                    ItemFields { etag: *with_etags, values: true },
+                );
             }
         };
         if !changes.next_page(item_bytes_max, &mut emit).await? {

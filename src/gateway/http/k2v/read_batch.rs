@@ -1,6 +1,6 @@
 //! ReadBatch: many ranges, read page by page while they are sent.
 
-use super::item_json::push_item;
+use super::item_json::{ItemFields, push_item};
 use super::listing::{Listing, push_bounds, push_tail, single_item};
 use super::pages::{PageEnd, Pages, json_response};
 use super::request::{null_is_false, parse_list, range_query};
@@ -52,6 +52,9 @@ range_query! {
         /// Whether each item has its `etag`.
         #[serde(default, deserialize_with = "null_is_false")]
         etags: bool,
+        /// Whether the items come without `v`.
+        #[serde(default, deserialize_with = "null_is_false")]
+        keys_only: bool,
     }
 }
 
@@ -64,7 +67,7 @@ pub struct ReadQuery {
     is_single_item: bool,
     conflicts_only: bool,
     with_tombstones: bool,
-    with_etags: bool,
+    fields: ItemFields,
 }
 
 /// Reads and validates the whole body.
@@ -87,7 +90,7 @@ impl ReadQuery {
             is_single_item: query.single_item,
             conflicts_only: query.conflicts_only,
             with_tombstones: query.tombstones,
-            with_etags: query.etags,
+            fields: ItemFields { etag: query.etags, values: !query.keys_only },
         })
     }
 
@@ -165,14 +168,7 @@ impl ReadBatchPages {
             if std::mem::replace(&mut has_items[member], true) {
                 json.push(b',');
             }
-            push_item(
-                json,
-                partition.hash,
-                sort_key,
-                item,
-                &self.tokens,
-                self.queries[group[member]].with_etags,
-            );
+            push_item(json, partition.hash, sort_key, item, &self.tokens, self.queries[group[member]].fields);
         };
         // The group has a budget of its own, so that the end of a page does not split it.
         let mut own = PageBudget::new(limits);

@@ -193,6 +193,16 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for OwnFields<A> {
     }
 }
 
+/// A field that is a list of at most `MAX` objects.
+pub(super) struct List<T, const MAX: usize>(pub(super) Vec<T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let list = BoundedList { elements_max: MAX, element: PhantomData }.deserialize(deserializer)?;
+        list.map(List).ok_or_else(|| D::Error::custom(ApiError::TooManyElements { elements_max: MAX }))
+    }
+}
+
 struct BoundedList<T> {
     elements_max: usize,
     element: PhantomData<T>,

@@ -1,6 +1,8 @@
 //! The rules of K2V that do not depend on a request or an access key. The calls and the console both apply them.
 
+use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
+use base64::Engine;
 use std::borrow::Cow;
 use troupe_base::ids::BucketId;
 use troupe_causality::{Expiry, Value};
@@ -34,4 +36,16 @@ pub fn checked_value(
         return Err(ApiError::ValueTooLarge { bytes_max });
     }
     Ok(Value::until(Cow::Owned(bytes), expiry))
+}
+
+/// [`checked_value`] for a value in a JSON body.
+pub(super) fn decoded_value(
+    base64: &str,
+    expiry: Option<Expiry>,
+    bytes_max: usize,
+) -> Result<Value<'static>, ApiError> {
+    if base64.len() / 4 * 3 > bytes_max + 2 {
+        return Err(ApiError::ValueTooLarge { bytes_max });
+    }
+    checked_value(BASE64.decode(base64).map_err(|_| ApiError::Base64)?, expiry, bytes_max)
 }

@@ -1,7 +1,10 @@
 //! Times as the API writes them: seconds with up to three decimals.
 
+use crate::http::error::ApiError;
+use serde::de::{Error, IntoDeserializer, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// A duration, or a time since 1970. A fraction of a millisecond is rounded up, so that nothing ends early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +20,15 @@ impl Seconds {
 
     pub(super) fn ms(self) -> u64 {
         self.ms
+    }
+
+    /// The milliseconds of the field `name`, unless they are out of bounds.
+    pub(super) fn ms_within(self, name: &'static str, bounds: RangeInclusive<u64>) -> Result<u64, ApiError> {
+        if bounds.contains(&self.ms) {
+            return Ok(self.ms);
+        }
+        let [min, max] = [bounds.start(), bounds.end()].map(|ms| Seconds::from_ms(*ms).to_string());
+        Err(ApiError::Duration { name, min, max })
     }
 
     /// Reads digits with an optional fraction. A number that is too large saturates, and so exceeds every limit.
@@ -38,7 +50,7 @@ impl<'de> Deserialize<'de> for Seconds {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Seconds, D::Error> {
         // A float prints as the client wrote it, up to 15 digits. Multiplying it would turn 2.007 s into 2,008 ms.
         Seconds::parse(&f64::deserialize(deserializer)?.to_string())
-            .ok_or_else(|| serde::de::Error::custom("a number of seconds may not be negative"))
+            .ok_or_else(|| Error::custom("a number of seconds may not be negative"))
     }
 }
 
@@ -47,6 +59,43 @@ impl fmt::Display for Seconds {
         match (self.ms / 1000, self.ms % 1000) {
             (whole, 0) => write!(f, "{whole}"),
             (whole, ms) => write!(f, "{whole}.{ms:03}"),
+        }
+    }
+}
+
+/// A time since 1970, or `None` for the text `"never"`.
+#[derive(Clone, Copy)]
+pub(super) struct SecondsOrNever(pub(super) Option<Seconds>);
+
+// An untagged enum would first copy whatever the field holds, at many times its length.
+impl<'de> Deserialize<'de> for SecondsOrNever {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SecondsOrNever, D::Error> {
+        deserializer.deserialize_any(SecondsOrNeverVisitor).map(SecondsOrNever)
+    }
+}
+
+struct SecondsOrNeverVisitor;
+
+impl Visitor<'_> for SecondsOrNeverVisitor {
+    type Value = Option<Seconds>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("seconds since 1970, or \"never\"")
+    }
+
+    fn visit_u64<E: Error>(self, seconds: u64) -> Result<Self::Value, E> {
+        Seconds::deserialize(seconds.into_deserializer()).map(Some)
+    }
+
+    fn visit_f64<E: Error>(self, seconds: f64) -> Result<Self::Value, E> {
+        Seconds::deserialize(seconds.into_deserializer()).map(Some)
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        if text == "never" {
+            Ok(None)
+        } else {
+            Err(E::invalid_value(Unexpected::Other("another text"), &self))
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
+use super::request_id::idempotency;
+use super::transactor::{Transactor, set_if, transaction_of};
 use crate::budget::Budget;
-use crate::call::Call;
+use crate::call::{Access, Call};
 use crate::http::body::process;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -24,7 +26,7 @@ use troupe_base::job::Stop;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_replication::Replicas;
-use troupe_shard::{Condition, ItemWrite, UnknownCause, WriteError};
+use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -78,6 +80,8 @@ pub(crate) enum Outcome {
     Now(HttpResponse),
     /// It waits for replicas. It holds nothing of the request that it does not need: polls wait long.
     Later(LocalBoxFuture<'static, Result<HttpResponse, ApiError>>),
+    /// As [`Outcome::Later`], for a call whose body decides which permission it needs, or whether it is a poll.
+    Revised { grant: Grant, is_poll: bool, answer: LocalBoxFuture<'static, Result<HttpResponse, ApiError>> },
 }
 
 impl Outcome {
@@ -92,7 +96,12 @@ impl Outcome {
 impl Admitted<'_> {
     /// Counts one operation on a partition, or on the bucket's index.
     pub(super) fn count(&self, partition: Option<&Partition>) {
-        self.top.count(self.grant.key, self.grant.bucket(), partition, self.call.access());
+        self.count_as(partition, self.call.access());
+    }
+
+    /// [`Admitted::count`] for a call that may read or write.
+    pub(super) fn count_as(&self, partition: Option<&Partition>, access: Access) {
+        self.top.count(self.grant.key, self.grant.bucket(), partition, access);
         if let Some(partition) = partition {
             self.first_partition.get_or_init(|| partition.clone());
         }
@@ -144,6 +153,16 @@ impl Service {
         ResponseBudget::new(&self.answers, request.grant.key)
     }
 
+    /// Runs transactions with this permission.
+    pub(super) fn transactor(&self, grant: &Grant) -> Transactor {
+        Transactor {
+            replicas: self.replicas.clone(),
+            control: self.control.clone(),
+            grant: grant.clone(),
+            memory: ResponseBudget::new(&self.answers, grant.key),
+        }
+    }
+
     /// The replicas, as the request wants them read.
     pub(super) fn readers(&self, request: &Admitted<'_>) -> Result<Replicas, ApiError> {
         let mut values = request.head.headers().get_all(NON_MONOTONIC_HEADER).map(HeaderValue::as_bytes);
@@ -164,33 +183,70 @@ impl Service {
         condition: Option<Condition>,
         value: Value<'static>,
     ) -> Result<Outcome, ApiError> {
+        if let Some(condition) = condition {
+            return self.write_item_if(request, condition, value);
+        }
+        if request.query.id.is_some() {
+            return Err(ApiError::IdWithoutCondition);
+        }
         let (partition, sort_key) = request.item()?;
         let tokens = request.control.token_key.clone();
-        if condition.is_some() {
-            // The outcome of a condition tells what the item is.
-            request.grant.require_read()?;
-        }
         let context = match request.token()? {
-            Some(_) if condition.is_some() => return Err(ApiError::TokenAndCondition),
             Some(token) => write_context(&tokens, partition.hash, &sort_key, token, &value)?,
             None => Context::empty(),
         };
         let shard = partition.shard();
         let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
-        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value, condition }]);
+        let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
         Outcome::later(async move {
-            let ItemWrite { partition, sort_key, .. } = &writes[0];
-            let version = |context, etag| ItemVersion::seal(partition.hash, sort_key, context, etag, &tokens);
-            match replicas.write(&layout, shard, Arc::clone(&writes)).await.as_deref() {
-                Ok([receipt]) => {
-                    Ok(version(&receipt.context, receipt.etag).response(StatusCode::NO_CONTENT).finish())
+            let receipts = replicas.write(&layout, shard, Arc::clone(&writes)).await?;
+            // Only a faulty peer sends no receipt.
+            let Receipt { context, etag } =
+                receipts.first().ok_or(WriteError::Unknown(UnknownCause::Remote))?;
+            let version =
+                ItemVersion::seal(writes[0].partition.hash, &writes[0].sort_key, context, *etag, &tokens);
+            Ok(version.response(StatusCode::NO_CONTENT).finish())
+        })
+    }
+
+    fn write_item_if(
+        &self,
+        request: &Admitted<'_>,
+        condition: Condition,
+        value: Value<'static>,
+    ) -> Result<Outcome, ApiError> {
+        let (partition, sort_key) = request.item()?;
+        // The outcome of a condition tells what the item is.
+        request.grant.require_read()?;
+        if request.token()?.is_some() {
+            return Err(ApiError::TokenAndCondition);
+        }
+        let (query, hash) = (&request.query, partition.hash);
+        let expected: &[u8] = match condition {
+            Condition::Absent => b"absent",
+            Condition::Exists => b"exists",
+            Condition::Matches(etag) => &etag.to_ascii(),
+        };
+        let [ttl, expires] =
+            [&query.ttl, &query.expires].map(|word| word.as_deref().unwrap_or_default().as_bytes());
+        let method = request.head.method().as_str().as_bytes();
+        let content = [method, sort_key.as_str().as_bytes(), expected, ttl, expires, &request.body[..]];
+        let once = idempotency(query.id.as_deref(), request.grant.key, hash, &content)?;
+        let mut transaction =
+            transaction_of(partition, once, vec![set_if(sort_key.clone(), condition, value)]);
+        let (transactor, tokens) = (self.transactor(&request.grant), request.control.token_key.clone());
+        Outcome::later(async move {
+            let version =
+                |context: &Context, etag| ItemVersion::seal(hash, &sort_key, context, etag, &tokens);
+            match transactor.run(&mut transaction).await {
+                Ok((results, _)) => {
+                    let Receipt { context, etag } = &results[0].receipt;
+                    Ok(version(context, *etag).response(StatusCode::NO_CONTENT).finish())
                 }
-                // Only a faulty peer sends another number of receipts.
-                Ok(_) => Err(WriteError::Unknown(UnknownCause::Remote).into()),
-                Err(WriteError::ConditionFailed(failed)) if failed.len() == 1 => {
+                Err(ApiError::Write(WriteError::ConditionFailed(failed))) if failed.len() == 1 => {
                     Err(ApiError::PreconditionFailed(version(&failed[0].context, failed[0].etag)))
                 }
-                Err(error) => Err(error.clone().into()),
+                Err(error) => Err(error),
             }
         })
     }

@@ -1,44 +1,111 @@
-//! Take: returns the first items of a range and deletes them in one step. The memory for the response is reserved first,
-//! because the response is the only copy of what was deleted.
+//! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in one step. It can wait until
+//! there are any.
 
+use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
+use super::request_id::idempotency;
+use super::seconds::Seconds;
 use super::service::{Admitted, JSON, Outcome, Service};
+use super::transactor::Transactor;
 use crate::http::error::ApiError;
-use crate::http::json::{push_base64, push_optional_number, push_string};
-use crate::http::limits::TAKE_BYTES_PER_ITEM;
-use crate::http::response_budget::settle;
+use crate::http::grant::Grant;
+use crate::http::json::{push_list, push_number, push_string};
+use crate::http::limits::{POLL_TIMEOUT_S_MAX, TAKE_BYTES_PER_ITEM};
+use crate::http::response_budget::settle_any;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
+use std::sync::Arc;
+use std::time::Duration;
 use troupe_base::ids::{Partition, SortKey};
-use troupe_base::limits::{PAGE_BYTES_MAX, TAKE_ITEMS_MAX};
-use troupe_causality::{Expiry, Item, Value};
+use troupe_base::job::Stop;
+use troupe_base::limits::{JOB_DELAY_MS_MAX, PAGE_BYTES_MAX, TAKE_ITEMS_MAX};
 use troupe_replication::ReadError;
-use troupe_replication::take::{TakeQuery, Taken};
+use troupe_replication::transact::{
+    Idempotency, JobKey, OperationResult, TakeKind, TakeQuery, Transaction, TransactionBody,
+};
+use troupe_shard::PollError;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.grant.require_read()?;
-    let mut query = parse_take(request.body, request.partition()?)?;
-    let (replicas, control) = (service.replicas.clone(), service.control.clone());
-    let (memory, grant) = (service.response_budget(request), request.grant.clone());
-    Outcome::later(async move {
+    let take = parse_take(request.body, &request.grant, request.partition()?)?;
+    let is_poll = !take.wait.is_zero();
+    let answer = Box::pin(take.run(service.transactor(&request.grant), service.stopping.clone()));
+    Ok(Outcome::Revised { grant: request.grant.clone(), is_poll, answer })
+}
+
+/// A take, validated.
+#[derive(Debug)]
+pub struct RequestedTake {
+    partition: Partition,
+    once: Option<Idempotency>,
+    kind: TakeKind,
+    items_max: usize,
+    wait: Duration,
+}
+
+impl RequestedTake {
+    /// A wait ends with one more attempt. It records the empty answer, so that no other copy of the request takes an item
+    /// afterwards, or it finds what such a copy has taken.
+    async fn run(self, transactor: Transactor, stopping: Stop) -> Result<HttpResponse, ApiError> {
+        let mut deadline = std::pin::pin!(tokio::time::sleep(transactor.grant.shorten(self.wait)));
+        let mut waiter =
+            (!self.wait.is_zero()).then(|| transactor.replicas.take_waiter(&self.partition, &self.kind));
         loop {
-            let share = memory.item(query.bytes_max).await?;
-            grant.check(&control)?;
-            match replicas.take(&query).await {
-                Ok(Taken::Items(items)) => {
-                    let response =
-                        HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer(&items));
-                    return Ok(settle(response, share));
-                }
-                Ok(Taken::TooLarge(bytes)) if bytes > query.bytes_max => query.bytes_max = bytes,
-                Ok(Taken::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes).into()),
-                Err(error) if error.is_certainly_not_stored() => return Err(error.into()),
-                Err(error) => return Err(ApiError::TakeUnknown(error)),
+            // On the heap, so that a take is small while it waits.
+            let (items, share) = Box::pin(transactor.run(&mut self.transaction(waiter.is_some()))).await?;
+            let Some(waiting) = waiter.as_mut().filter(|_| items.is_empty()) else {
+                let response =
+                    HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(self.answer(&items));
+                return Ok(settle_any(response, share));
+            };
+            drop(share);
+            let ready = tokio::select! {
+                biased;
+                () = &mut deadline => None,
+                () = stopping.wait() => None,
+                ready = waiting.ready() => Some(ready),
+            };
+            match ready {
+                None | Some(Err(ReadError::Poll(PollError::Stopping))) => waiter = None,
+                Some(ready) => ready?,
             }
         }
-    })
+    }
+
+    fn transaction(&self, will_wait: bool) -> Arc<Transaction> {
+        Arc::new(Transaction {
+            partition: self.partition.clone(),
+            once: self.once,
+            body: TransactionBody::Take(TakeQuery {
+                kind: self.kind.clone(),
+                items_max: self.items_max,
+                will_wait,
+            }),
+            answer_bytes_max: (self.items_max * TAKE_BYTES_PER_ITEM).min(PAGE_BYTES_MAX),
+        })
+    }
+
+    /// `{"items":[{"sk":…,"v":[…]},…]}`. A leased job also has `"name"` and `"attempts"`.
+    fn answer(&self, items: &[OperationResult]) -> Vec<u8> {
+        let mut out = br#"{"items":"#.to_vec();
+        push_list(&mut out, items, |out, item| {
+            let sort_key = item.sort_key.as_ref().map_or("", SortKey::as_str);
+            out.extend_from_slice(br#"{"sk":"#);
+            push_string(out, sort_key);
+            if let (TakeKind::Lease { .. }, Some(job)) = (&self.kind, JobKey::parse(sort_key)) {
+                out.extend_from_slice(br#","name":"#);
+                push_string(out, job.name);
+                out.extend_from_slice(br#","attempts":"#);
+                push_number(out, job.attempts.into());
+            }
+            push_live_values(out, &item.values, "expires");
+            out.push(b'}');
+        });
+        out.push(b'}');
+        out
+    }
 }
 
 /// A range to take items from. Unknown fields are refused: a misspelt bound would delete items outside the intended range.
@@ -56,13 +123,19 @@ pub(super) struct RawTake {
     /// Whether keys descend from `start`.
     #[serde(deserialize_with = "null_is_false")]
     reverse: bool,
-    /// Only the item `start`. It forbids the other fields.
+    /// Only the item `start`. It forbids the other bounds and `limit`.
     #[serde(deserialize_with = "null_is_false")]
     single_item: bool,
+    /// Takes jobs that are due, which come back after this time. It forbids a range.
+    lease: Option<Seconds>,
+    /// How long to wait if there is no item.
+    wait: Option<Seconds>,
+    /// Makes a repetition safe.
+    id: Option<String>,
 }
 
 /// Reads and validates the whole body.
-pub fn parse_take(body: &[u8], partition: Partition) -> Result<TakeQuery, ApiError> {
+pub fn parse_take(body: &[u8], grant: &Grant, partition: Partition) -> Result<RequestedTake, ApiError> {
     let take: RawTake = parse(body)?;
     let listing = Listing {
         prefix: take.prefix,
@@ -71,47 +144,21 @@ pub fn parse_take(body: &[u8], partition: Partition) -> Result<TakeQuery, ApiErr
         limit: take.limit,
         reverse: take.reverse,
     };
-    let range = if take.single_item { single_item(&listing)? } else { listing.range_to_delete()? };
+    let kind = match take.lease {
+        None if take.single_item => TakeKind::Delete(single_item(&listing)?),
+        None => TakeKind::Delete(listing.range_to_delete()?),
+        Some(_) if take.single_item || listing != (Listing { limit: take.limit, ..Listing::default() }) => {
+            return Err(ApiError::Field {
+                name: "lease",
+                rule: "takes the jobs that are due: send it without a range",
+            });
+        }
+        Some(lease) => TakeKind::Lease { lease_ms: lease.ms_within("lease", 1..=JOB_DELAY_MS_MAX)? },
+    };
     let items_max = usize::try_from(listing.limit.unwrap_or(1)).ok();
     let items_max =
         items_max.filter(|items| (1..=TAKE_ITEMS_MAX).contains(items)).ok_or(ApiError::TakeLimit)?;
-    Ok(TakeQuery {
-        partition,
-        range,
-        items_max,
-        bytes_max: (items_max * TAKE_BYTES_PER_ITEM).min(PAGE_BYTES_MAX),
-    })
-}
-
-/// `{"items":[{"sk":…,"v":[…]},…]}`, without tombstones. An item of which a value expires also has `"expires"`.
-fn answer(items: &[(SortKey, Item<'_>)]) -> Vec<u8> {
-    let mut out = br#"{"items":"#.to_vec();
-    push_list(&mut out, items, |out, (sort_key, item)| {
-        let values: Vec<&Value<'_>> =
-            item.values().into_iter().filter(|value| value.bytes().is_some()).collect();
-        out.extend_from_slice(br#"{"sk":"#);
-        push_string(out, sort_key.as_str());
-        out.extend_from_slice(br#","v":"#);
-        push_list(out, &values, |out, value| push_base64(out, value.bytes().unwrap_or_default()));
-        if values.iter().any(|value| value.expiry().is_some()) {
-            out.extend_from_slice(br#","expires":"#);
-            push_list(out, &values, |out, value| {
-                push_optional_number(out, value.expiry().map(Expiry::unix_ms));
-            });
-        }
-        out.push(b'}');
-    });
-    out.push(b'}');
-    out
-}
-
-fn push_list<T>(out: &mut Vec<u8>, elements: &[T], push: impl Fn(&mut Vec<u8>, &T)) {
-    out.push(b'[');
-    for (at, element) in elements.iter().enumerate() {
-        if at > 0 {
-            out.push(b',');
-        }
-        push(out, element);
-    }
-    out.push(b']');
+    let wait_ms = take.wait.map_or(Ok(0), |wait| wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000))?;
+    let once = idempotency(take.id.as_deref(), grant.key, partition.hash, &[b"Take", body])?;
+    Ok(RequestedTake { partition, once, kind, items_max, wait: Duration::from_millis(wait_ms) })
 }

@@ -104,7 +104,7 @@ impl Scene {
         };
         match serve(&self.service, &admitted).await.unwrap() {
             Outcome::Now(response) => Box::pin(std::future::ready(Ok(response))),
-            Outcome::Later(answer) => answer,
+            Outcome::Later(answer) | Outcome::Revised { answer, .. } => answer,
         }
     }
 

@@ -1,6 +1,7 @@
 use crate::call::Access;
+use crate::http::item_limits;
 use crate::http::k2v::request::parse;
-use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take, watch};
+use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take, transact, watch};
 use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
@@ -28,7 +29,9 @@ struct Operation {
 
 fn operations() -> Vec<Operation> {
     let (document, mut operations) = (document(), Vec::new());
-    for (path, methods) in document["paths"].as_object().unwrap() {
+    for (path, methods) in
+        document["paths"].as_object().unwrap().iter().filter(|(path, _)| *path != item_limits::PATH)
+    {
         let (path, keyword) =
             path.split_once('?').map_or((path.as_str(), None), |(path, word)| (path, Some(word)));
         for (method, operation) in methods.as_object().unwrap() {
@@ -113,6 +116,8 @@ fn request_bodies_are_described_with_the_fields_that_are_parsed() {
         ("DeleteQuery", fields_of::<delete_batch::RawQuery>()),
         ("PollQuery", fields_of::<poll_range::RawPoll>()),
         ("TakeQuery", fields_of::<take::RawTake>()),
+        ("TransactQuery", fields_of::<transact::RawTransaction<'_>>()),
+        ("OperationQuery", fields_of::<transact::RawOperation<'_>>()),
         ("WatchQuery", fields_of::<watch::WatchQuery>()),
     ] {
         let described = document["components"]["schemas"][name]["properties"].as_object().unwrap();

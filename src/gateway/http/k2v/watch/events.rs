@@ -9,7 +9,7 @@
 //! The data is JSON, which has no line break. An empty line ends each event.
 
 use crate::http::json::{push_optional, push_string};
-use crate::http::k2v::item_json::push_item;
+use crate::http::k2v::item_json::{ItemFields, push_item};
 use troupe_base::ids::Partition;
 use troupe_causality::{Item, TokenKey};
 
@@ -29,7 +29,7 @@ pub(super) fn push_item_event(
     out.extend_from_slice(b"event: item\ndata: {\"pk\":");
     push_string(out, partition.key.as_str());
     let brace = out.len();
-    push_item(out, partition.hash, sort_key, item, tokens, true);
+    push_item(out, partition.hash, sort_key, item, tokens, ItemFields { etag: true, values: true });
     out[brace] = b',';
     out.extend_from_slice(END);
 }

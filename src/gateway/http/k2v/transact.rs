@@ -1,0 +1,230 @@
+//! Transact: reads, checks and changes of items of one partition, as one step. Its operations decide which permissions it
+//! needs.
+
+use super::expiry::{push_expiry, requested_expiry};
+use super::item_json::push_live_values;
+use super::item_version::ItemVersion;
+use super::request::{List, Nullable, Text, null_is_false, parse};
+use super::request_id::idempotency;
+use super::rules::decoded_value;
+use super::seconds::{Seconds, SecondsOrNever};
+use super::service::{Admitted, JSON, Outcome, Service};
+use super::transactor::{transaction_of, with_failed_items};
+use crate::call::Access;
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::json::{push_bool, push_list, push_string};
+use crate::http::preconditions::parse_condition;
+use crate::http::response_budget::settle_any;
+use actix_web::HttpResponse;
+use actix_web::http::header::CONTENT_TYPE;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use troupe_base::cluster_time::TtlStart;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX};
+use troupe_causality::{TokenKey, Value};
+use troupe_replication::transact::{ItemAction, ItemOperation, JobKey, OperationResult, Transaction};
+use troupe_shard::Receipt;
+
+pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    // The holder of the URL could otherwise read and replace the whole partition.
+    if request.is_body_open {
+        return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
+    }
+    let partition = request.grant.partition(request.target.partition_key.as_deref().unwrap_or_default())?;
+    let (bytes_max, ttl_start) = (service.value_bytes_max, service.replicas.time().read().ttl_start);
+    let mut transaction = request
+        .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, ttl_start))
+        .await?;
+    let access = if transaction.writes() { Access::Write } else { Access::Read };
+    let grant = request.grant.for_access(request.control, access)?;
+    grant.admit(transaction.partition.key.as_str())?;
+    let shows_items = grant.may_read() || transaction.operations().iter().any(reveals_item);
+    if shows_items {
+        grant.require_read()?;
+    }
+    transaction.operations().iter().for_each(|_| request.count_as(Some(&transaction.partition), access));
+    let (transactor, tokens) = (service.transactor(&grant), request.control.token_key.clone());
+    let answer = async move {
+        let outcome = transactor.run(&mut transaction).await;
+        let (results, share) =
+            outcome.map_err(|error| with_failed_items(error, &transaction.partition, &tokens))?;
+        let body = answer(&transaction, &results, shows_items, &tokens);
+        Ok(settle_any(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(body), share))
+    };
+    Ok(Outcome::Revised { grant, is_poll: false, answer: Box::pin(answer) })
+}
+
+/// The body.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawTransaction<'b> {
+    /// Makes a repetition safe.
+    #[serde(borrow, default)]
+    id: Option<Text<'b>>,
+    #[serde(borrow)]
+    ops: List<RawOperation<'b>, CONDITIONAL_ITEMS_MAX>,
+}
+
+/// One operation. Unknown fields are refused: a misspelt `if` or `max` would let a write pass.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawOperation<'b> {
+    /// The sort key; for `enqueue` the job's name.
+    #[serde(borrow)]
+    sk: Text<'b>,
+    /// `absent`, `exists`, or the ETag that the item must have.
+    #[serde(borrow, default, rename = "if")]
+    condition: Option<Text<'b>>,
+    #[serde(default, deserialize_with = "null_is_false")]
+    get: bool,
+    /// `null` is refused, because it deletes in a batch and would do nothing here.
+    #[serde(borrow, default)]
+    set: Nullable<Text<'b>>,
+    #[serde(default, deserialize_with = "null_is_false")]
+    delete: bool,
+    add: Option<i64>,
+    #[serde(default, deserialize_with = "null_is_false")]
+    touch: bool,
+    #[serde(borrow, default)]
+    enqueue: Option<Text<'b>>,
+    #[serde(default, deserialize_with = "null_is_false")]
+    requeue: bool,
+    min: Option<i64>,
+    max: Option<i64>,
+    delay: Option<Seconds>,
+    ttl: Option<Seconds>,
+    expires: Option<SecondsOrNever>,
+}
+
+/// Reads and validates the whole body. Times to live count from `ttl_start`.
+pub fn parse_transact(
+    body: &[u8],
+    grant: &Grant,
+    partition: Partition,
+    value_bytes_max: usize,
+    ttl_start: TtlStart,
+) -> Result<Arc<Transaction>, ApiError> {
+    let RawTransaction { id, ops: List(ops) } = parse(body)?;
+    if ops.is_empty() {
+        return Err(ApiError::Transaction { rule: "have an operation in 'ops'" });
+    }
+    let mut sort_keys = BTreeSet::new();
+    if !ops.iter().all(|raw| raw.enqueue.is_some() || sort_keys.insert(&raw.sk.0)) {
+        return Err(ApiError::Transaction {
+            rule: "name each item once: one operation can check, get and change it",
+        });
+    }
+    let operations = ops.iter().enumerate().map(|(at, raw)| {
+        raw.validate(value_bytes_max, ttl_start)
+            .map_err(|cause| ApiError::Element { at, cause: Box::new(cause) })
+    });
+    let operations = operations.collect::<Result<Vec<_>, _>>()?;
+    let id = id.as_ref().filter(|_| operations.iter().any(|operation| operation.action.is_some()));
+    let once = idempotency(id.map(|id| &*id.0), grant.key, partition.hash, &[b"Transact", body])?;
+    Ok(transaction_of(partition, once, operations))
+}
+
+impl RawOperation<'_> {
+    fn validate(&self, value_bytes_max: usize, ttl_start: TtlStart) -> Result<ItemOperation, ApiError> {
+        if let Some(rule) = self.broken_rule() {
+            return Err(ApiError::Operation { rule });
+        }
+        Ok(ItemOperation {
+            sort_key: SortKey::new(&self.sk.0)?,
+            condition: self.condition.as_ref().map(|text| parse_condition(&text.0)).transpose()?,
+            wants_values: self.get,
+            action: self.action(value_bytes_max, ttl_start)?,
+        })
+    }
+
+    /// Why its fields do not go together. None of them is ever ignored.
+    fn broken_rule(&self) -> Option<&'static str> {
+        let (sets, adds, enqueues) =
+            (self.set != Nullable::Absent, self.add.is_some(), self.enqueue.is_some());
+        let actions = [sets, self.delete, adds, self.touch, enqueues, self.requeue]
+            .into_iter()
+            .filter(|is| *is)
+            .count();
+        let (reads, has_expiry) =
+            (self.get || self.condition.is_some(), self.ttl.is_some() || self.expires.is_some());
+        let rules = [
+            (self.set == Nullable::Null, "'set' needs a value: to delete, send 'delete'"),
+            (actions > 1, "only one of 'set', 'delete', 'add', 'touch', 'enqueue' and 'requeue' is allowed"),
+            (actions == 0 && !reads, "it needs 'if', 'get' or an action"),
+            (!adds && self.min.or(self.max).is_some(), "'min' and 'max' need 'add'"),
+            (self.min.zip(self.max).is_some_and(|(min, max)| min > max), "'min' may not exceed 'max'"),
+            (self.delay.is_some() && !enqueues && !self.requeue, "'delay' needs 'enqueue' or 'requeue'"),
+            (
+                has_expiry && !(sets || adds || self.touch || enqueues),
+                "'ttl' and 'expires' need 'set', 'add', 'touch' or 'enqueue'",
+            ),
+            (self.ttl.is_some() && self.expires.is_some(), "'ttl' cannot be combined with 'expires'"),
+            (self.touch && !has_expiry, "'touch' needs 'ttl' or 'expires', which may be \"never\""),
+            (enqueues && reads, "'enqueue' creates a new item, so it takes neither 'if' nor 'get'"),
+            (
+                self.requeue && JobKey::parse(&self.sk.0).is_none(),
+                "'requeue' needs a job's key as 'sk', not its name",
+            ),
+        ];
+        rules.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
+    }
+
+    fn action(&self, value_bytes_max: usize, ttl_start: TtlStart) -> Result<Option<ItemAction>, ApiError> {
+        let expiry = requested_expiry(self.ttl, self.expires.and_then(|expires| expires.0), || ttl_start)?;
+        let delay_ms = self.delay.map_or(Ok(0), |delay| delay.ms_within("delay", 0..=JOB_DELAY_MS_MAX))?;
+        let value = |base64: &Text<'_>| decoded_value(&base64.0, expiry, value_bytes_max);
+        Ok(Some(match self {
+            Self { set: Nullable::Given(base64), .. } => ItemAction::Set(value(base64)?),
+            Self { delete: true, .. } => ItemAction::Set(Value::Tombstone),
+            &Self { add: Some(amount), min, max, .. } => ItemAction::Add { amount, min, max, expiry },
+            Self { touch: true, .. } => ItemAction::Touch(expiry),
+            Self { enqueue: Some(_), sk, .. } if sk.0.len() > JobKey::NAME_BYTES_MAX => {
+                return Err(ApiError::JobNameTooLong { bytes_max: JobKey::NAME_BYTES_MAX });
+            }
+            Self { enqueue: Some(base64), .. } => ItemAction::Enqueue { value: value(base64)?, delay_ms },
+            Self { requeue: true, .. } => ItemAction::Requeue { delay_ms, is_attempt: false },
+            Self { .. } => return Ok(None),
+        }))
+    }
+}
+
+/// Whether the operation's result or its refusal depends on what the item is.
+fn reveals_item(operation: &ItemOperation) -> bool {
+    let is_blind = matches!(operation.action, Some(ItemAction::Set(_) | ItemAction::Enqueue { .. }));
+    !is_blind || operation.wants_values || operation.condition.is_some()
+}
+
+/// `{"results":[{"sk":…,"ct":…,"etag":…,"existed":…},…]}`. Unless it `shows_items`, a result has only its key.
+fn answer(
+    transaction: &Transaction,
+    results: &[OperationResult],
+    shows_items: bool,
+    tokens: &TokenKey,
+) -> Vec<u8> {
+    let mut out = br#"{"results":"#.to_vec();
+    push_list(&mut out, transaction.operations().iter().zip(results), |out, (operation, result)| {
+        let sort_key = result.sort_key.as_ref().unwrap_or(&operation.sort_key);
+        out.extend_from_slice(br#"{"sk":"#);
+        push_string(out, sort_key.as_str());
+        if shows_items {
+            let Receipt { context, etag } = &result.receipt;
+            out.push(b',');
+            ItemVersion::seal(transaction.partition.hash, sort_key, context, *etag, tokens).push_fields(out);
+            out.extend_from_slice(br#","existed":"#);
+            push_bool(out, result.existed);
+            push_expiry(out, result.expiry);
+            if let Some(sum) = result.sum {
+                out.extend_from_slice(format!(r#","sum":{sum}"#).as_bytes());
+            }
+            if operation.wants_values {
+                push_live_values(out, &result.values, "vExpires");
+            }
+        }
+        out.push(b'}');
+    });
+    out.push(b'}');
+    out
+}

@@ -1,0 +1,139 @@
+//! The way to a partition's leader, which Transact, Take and conditional writes share.
+
+use super::expiry::push_expiry;
+use super::item_version::ItemVersion;
+use super::rules::check_serving;
+use crate::budget::Share;
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
+use crate::http::error::ApiError;
+use crate::http::grant::Grant;
+use crate::http::json::{push_list, push_string};
+use crate::http::limits::RESULT_BYTES_ESTIMATE;
+use crate::http::response_budget::ResponseBudget;
+use std::sync::Arc;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_causality::{TokenKey, Value};
+use troupe_control::Control;
+use troupe_replication::Replicas;
+use troupe_replication::transact::{
+    Idempotency, ItemAction, ItemOperation, OperationResult, TakeKind, Transaction, TransactionBody,
+};
+use troupe_shard::{Condition, FailureReason, UnknownCause, WriteError};
+
+/// Runs the transactions of one request.
+pub(super) struct Transactor {
+    pub(super) replicas: Replicas,
+    pub(super) control: Control,
+    pub(super) grant: Grant,
+    pub(super) memory: ResponseBudget,
+}
+
+impl Transactor {
+    /// Returns a result for each operation or taken item, and the share of a large answer.
+    ///
+    /// The memory for the answer is reserved first, because the answer may be the only copy of what was deleted. If it is
+    /// too little, nothing happens, and `transaction` runs again with more.
+    pub(super) async fn run(
+        &self,
+        transaction: &mut Arc<Transaction>,
+    ) -> Result<(Vec<OperationResult>, Option<Share>), ApiError> {
+        loop {
+            let reserved = transaction.answer_bytes_max;
+            let share =
+                if reserved > UNCOUNTED_BYTES_MAX { Some(self.memory.item(reserved).await?) } else { None };
+            match self.attempt(transaction).await {
+                // With some room to spare, so that an item which keeps growing does not outrun the request.
+                Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {
+                    Arc::make_mut(transaction).answer_bytes_max = bytes.saturating_add(bytes / 8);
+                }
+                results => return Ok((results?, share)),
+            }
+        }
+    }
+
+    async fn attempt(&self, transaction: &Arc<Transaction>) -> Result<Vec<OperationResult>, ApiError> {
+        let batch = match is_batch(transaction) {
+            true => Some(self.replicas.begin_batch(transaction.partition.bucket).await),
+            false => None,
+        };
+        check_serving(&self.control)?;
+        self.grant.check(&self.control)?;
+        match self.replicas.transact(Arc::clone(transaction)).await {
+            Ok(_) if batch.is_some_and(|batch| batch.was_cut_off()) => Err(ApiError::BatchCutOff),
+            // Only a faulty peer sends too few.
+            Ok(results) if results.len() < transaction.operations().len() => {
+                Err(ApiError::TransactionUnknown(WriteError::Unknown(UnknownCause::Remote)))
+            }
+            Ok(results) => Ok(results),
+            Err(error) if error.is_certainly_not_stored() => Err(error.into()),
+            Err(error) => Err(ApiError::TransactionUnknown(error)),
+        }
+    }
+}
+
+/// A transaction of these operations. Unless many of them return values or keys, it begins without a share of memory.
+pub fn transaction_of(
+    partition: Partition,
+    once: Option<Idempotency>,
+    operations: Vec<ItemOperation>,
+) -> Arc<Transaction> {
+    let returns_bytes = |operation: &&ItemOperation| {
+        operation.wants_values
+            || matches!(operation.action, Some(ItemAction::Enqueue { .. } | ItemAction::Requeue { .. }))
+    };
+    let estimate = operations.iter().filter(returns_bytes).count() * RESULT_BYTES_ESTIMATE;
+    let (body, answer_bytes_max) =
+        (TransactionBody::Operations(operations), estimate.max(UNCOUNTED_BYTES_MAX));
+    Arc::new(Transaction { partition, once, body, answer_bytes_max })
+}
+
+/// A conditional write: it replaces all values that the condition was checked against.
+pub fn set_if(sort_key: SortKey, condition: Condition, value: Value<'static>) -> ItemOperation {
+    ItemOperation {
+        sort_key,
+        condition: Some(condition),
+        wants_values: false,
+        action: Some(ItemAction::Set(value)),
+    }
+}
+
+/// Gives a 412 its list: `[{"pk":…,"sk":…,"reason":…,"ct":…,"etag":…},…]`. Other errors stay as they are.
+pub(super) fn with_failed_items(error: ApiError, partition: &Partition, tokens: &TokenKey) -> ApiError {
+    let ApiError::Write(WriteError::ConditionFailed(items)) = error else { return error };
+    let mut failed = Vec::new();
+    push_list(&mut failed, &items, |out, item| {
+        out.extend_from_slice(br#"{"pk":"#);
+        push_string(out, partition.key.as_str());
+        out.extend_from_slice(br#","sk":"#);
+        push_string(out, item.sort_key.as_str());
+        out.extend_from_slice(br#","reason":"#);
+        push_string(out, reason_name(item.reason));
+        out.push(b',');
+        ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens).push_fields(out);
+        push_expiry(out, item.expiry);
+        out.push(b'}');
+    });
+    ApiError::BatchPreconditionFailed { failed }
+}
+
+fn reason_name(reason: FailureReason) -> &'static str {
+    match reason {
+        FailureReason::Condition => "condition",
+        FailureReason::NotInteger => "notInteger",
+        FailureReason::SeveralValues => "severalValues",
+        FailureReason::Overflow => "overflow",
+        FailureReason::BelowMin => "belowMin",
+        FailureReason::AboveMax => "aboveMax",
+    }
+}
+
+/// Whether it writes items that a backup must hold together. A job that moves is two of them.
+fn is_batch(transaction: &Transaction) -> bool {
+    match &transaction.body {
+        TransactionBody::Operations(operations) => {
+            let mut actions = operations.iter().filter_map(|operation| operation.action.as_ref());
+            matches!(actions.next(), Some(ItemAction::Requeue { .. })) || actions.next().is_some()
+        }
+        TransactionBody::Take(query) => matches!(query.kind, TakeKind::Lease { .. }),
+    }
+}
