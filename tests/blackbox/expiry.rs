@@ -22,6 +22,10 @@ fn expires(answer: &Response) -> Option<&str> {
     answer.header("x-troupe-expires")
 }
 
+fn expiry_second(answer: &Response) -> Option<u64> {
+    expires(answer)?.split('.').next()?.parse().ok()
+}
+
 fn counters(client: &Client, pk: &str) -> Value {
     let listed = client.index(&[("prefix", pk)]).expect(200).json()["partitionKeys"][0].clone();
     json!(["entries", "conflicts", "values", "bytes"].map(|name| listed[name].clone()))
@@ -33,7 +37,7 @@ fn short_lived(client: &Client, pk: &str) -> (String, Item, u64) {
         let sk = format!("ttl-{ttl}");
         put(client, pk, &sk, ("ttl", &ttl.to_string()), "short").expect(204);
         let answer = get(client, pk, &sk);
-        Some((sk, Item::of_answer(&answer), expires(&answer)?.parse().unwrap()))
+        Some((sk, Item::of_answer(&answer), expiry_second(&answer)?))
     };
     [1, 4, 16].into_iter().find_map(attempt).expect("a value is read within its time to live")
 }
@@ -45,8 +49,8 @@ fn reads_and_listings_show_the_expiry_and_overwriting_ends_it() {
     let before = now_s();
     put(&client, &pk, "ttl", ("ttl", "3600"), "a").expect(204);
     let answer = get(&client, &pk, "ttl");
-    let at: u64 = expires(&answer).unwrap().parse().unwrap();
-    assert!((before + 3600..=now_s() + 3601).contains(&at), "{answer}");
+    let at = expiry_second(&answer).unwrap();
+    assert!((before + 3599..=now_s() + 3601).contains(&at), "{answer}");
     client.put(&pk, "ttl", Some(&answer.token()), "for ever").expect(204);
     assert_eq!(expires(&get(&client, &pk, "ttl")), None);
 
@@ -195,4 +199,17 @@ fn a_write_without_a_token_supersedes_what_has_expired() {
 
     let beat = |at: usize| json!({ "pk": pk, "sk": "heartbeat", "v": base64(at.to_string()), "expires": 1 });
     client.insert_batch(&(0..600).map(beat).collect()).expect(204);
+}
+
+#[test]
+fn an_expiry_keeps_its_milliseconds() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("milliseconds"));
+    put(&client, &pk, "a", ("expires", "32503680000.0061"), "v").expect(204);
+    assert_eq!(expires(&get(&client, &pk, "a")), Some("32503680000.007"));
+    let entry = |sk: &str, ttl: f64| json!({ "pk": pk, "sk": sk, "v": "", "ttl": ttl });
+    client.insert_batch(&json!([entry("b", 3600.0), entry("c", 3600.25)])).expect(204);
+    let page = client.search(&json!([{ "partitionKey": pk }])).expect(200).json();
+    let [b, c] = [1, 2].map(|at| page[0]["items"][at]["expires"][0].as_f64().unwrap());
+    assert_eq!(format!("{:.3}", c - b), "0.250");
 }

@@ -1,6 +1,7 @@
 //! A full map and a full disk: the write is refused, nothing acknowledged is lost, reads go on, deletions work, and
 //! the space comes back.
 
+use crate::transact::{transact, transaction};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -82,6 +83,23 @@ fn tombstones_for_missing_keys_do_not_use_the_reserve_for_deletions() {
         let token = client.get("kept", sk).expect(200).token();
         client.delete("kept", sk, Some(&token)).expect(204);
     }
+}
+
+/// Clients send every deletion with an id, whose outcome is a new row.
+#[test]
+fn on_a_full_store_a_transaction_can_read_and_delete_and_a_refused_one_can_be_repeated() {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_LMDB_MAP_SIZE", "8MiB")]);
+    let client = node.client();
+    let count = fill_up(&client, "pk");
+    let ops =
+        json!([{ "sk": "n", "add": 1 }, { "sk": "k", "set": troupe_harness::base64([0; VALUE_BYTES]) }]);
+    let growing = transaction(&client, "pk", &ops);
+    check_error(&client.call(growing.clone()), 507, "InsufficientStorage");
+    transact(&client, "pk", &json!([{ "sk": "n", "if": "absent" }])).expect(200);
+    transact(&client, "pk", &json!([{ "sk": "000000", "get": true, "delete": true }])).expect(200);
+    let rest = (1..count).map(|at| json!({ "sk": format!("{at:06}"), "delete": true })).collect();
+    transact(&client, "pk", &rest).expect(200);
+    assert_eq!(client.call(growing).expect(200).json()["results"][0]["sum"], 1);
 }
 
 /// The holder of a leaked key must not be able to keep it by filling the store.

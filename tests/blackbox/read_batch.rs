@@ -323,3 +323,14 @@ fn queries_that_are_read_together_are_answered_as_each_alone() {
         assert!(together == expected, "from {first} in steps of {step}");
     }
 }
+
+#[test]
+fn keys_only_leaves_out_the_values_and_nothing_else() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("keys"));
+    client.fill(&pk, &["a", "b"]);
+    let query = |keys_only| json!({ "partitionKey": pk, "limit": 1, "etags": true, "keysOnly": keys_only });
+    let mut pages = client.search(&json!([query(false), query(true)])).expect(200).json();
+    pages[0]["items"][0].as_object_mut().unwrap().remove("v").unwrap();
+    assert_eq!(pages[0], pages[1]);
+}

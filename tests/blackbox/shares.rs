@@ -154,3 +154,20 @@ fn streams_without_bodies_or_windows_lock_nobody_out() {
         tls::call(&mut tls::connect(addr, &signed).unwrap(), &honest).unwrap().expect(200);
     }
 }
+
+#[test]
+fn takes_that_wait_leave_their_key_the_places_to_write() {
+    let node = small_node();
+    let client = node.client();
+    let take = |pk: &str, wait: f64| {
+        client.request("POST", Some(pk), &[("take", "")]).with_body(json!({ "wait": wait }).to_string())
+    };
+    let mut waiting = Vec::new();
+    while client.call(take("probe", 0.001)).status == 200 {
+        waiting.push(client.begin(take(&waiting.len().to_string(), 600.0)));
+        wait_for_pollers(&node, u32::try_from(waiting.len()).unwrap());
+    }
+    client.call(take("probe", 0.0)).expect(200);
+    client.put("0", "job", None, "").expect(204);
+    assert_eq!(waiting[0].receive().unwrap().expect(200).json()["items"][0]["sk"], "job");
+}

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 /// The files whose tests are repeated.
-const CALLS: [&str; 11] = [
+const CALLS: [&str; 14] = [
     "items::",
     "concurrent::",
     "tokens::",
@@ -15,6 +15,9 @@ const CALLS: [&str; 11] = [
     "poll_range::",
     "watch::calls::",
     "expiry::",
+    "transact::",
+    "request_ids::",
+    "jobs::",
 ];
 
 #[test]

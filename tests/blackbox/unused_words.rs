@@ -33,7 +33,7 @@ const HEADERS: [&str; 7] = [
     "etag",
 ];
 
-const FIELDS: [&str; 22] = [
+const FIELDS: [&str; 28] = [
     "pk",
     "sk",
     "ct",
@@ -56,6 +56,12 @@ const FIELDS: [&str; 22] = [
     "partitions",
     "lastEventId",
     "single_item",
+    "keysOnly",
+    "id",
+    "ops",
+    "lease",
+    "wait",
+    "add",
 ];
 
 /// A valid request on the partition `p`, and the words that its call takes.
@@ -111,7 +117,8 @@ fn samples(token: &str) -> Vec<Sample> {
     let mut poll = item("GET", "sort_key timeout");
     poll.query.push(("causality_token", token.to_owned()));
     let range = json!([{ "partitionKey": "p" }]);
-    let of_reads = "partitionKey prefix start end limit reverse singleItem conflictsOnly tombstones etags";
+    let of_reads =
+        "partitionKey prefix start end limit reverse singleItem conflictsOnly tombstones etags keysOnly";
     let of_watches = "partitions prefix last_event_id last-event-id";
     vec![
         poll,
@@ -130,7 +137,8 @@ fn samples(token: &str) -> Vec<Sample> {
             "tokens",
             "pk sk ct v if ttl expires",
         ),
-        post(Some("p"), "take", json!({}), "", "prefix start end limit reverse singleItem"),
+        post(Some("p"), "take", json!({}), "", "prefix start end limit reverse singleItem id lease wait"),
+        post(Some("p"), "transact", json!({ "ops": [{ "sk": "a", "delete": true }] }), "", "id ops"),
         post(None, "delete", range, "", "partitionKey prefix start end singleItem"),
     ]
 }

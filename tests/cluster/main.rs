@@ -36,6 +36,7 @@ mod quotas;
 mod read_your_writes;
 mod repairs;
 mod replacement;
+mod request_ids;
 mod slow_clients;
 mod snapshots;
 mod stalled_disk;

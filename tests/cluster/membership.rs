@@ -14,7 +14,7 @@ pub(crate) fn wait_until_settled(cluster: &Cluster) {
 }
 
 /// Waits until this node has one live layout version.
-fn wait_until_settled_at(cluster: &Cluster, at: usize) {
+pub(crate) fn wait_until_settled_at(cluster: &Cluster, at: usize) {
     let version = cluster.layout_version();
     wait_within(HAND_OVER, "the older layout versions are retired", || {
         let history = cluster.admin(at).get("/v2/GetClusterLayoutHistory", &[]).expect(200).json();

@@ -1,0 +1,213 @@
+//! Transact: several operations on one partition, as one step.
+
+use crate::prefixes::Tenants;
+use serde_json::{Value, json};
+use troupe_harness::admin::{READ, WRITE};
+use troupe_harness::{Client, Request, Response, Signing, base64, check_error, now_s, shared_node, unique};
+
+/// A moment in the year 3000.
+const FAR: f64 = 32_503_680_000.125;
+
+/// A new request id with this time.
+pub(crate) fn id_at(unix_s: u64) -> String {
+    format!("{}-{:032x}", unix_s * 1000, rand::random::<u128>())
+}
+
+/// A Transact with a new id. Each clone of it is a repetition.
+pub(crate) fn transaction(client: &Client, pk: &str, ops: &Value) -> Request {
+    let body = json!({ "id": id_at(now_s()), "ops": ops });
+    client.request("POST", Some(pk), &[("transact", "")]).with_body(body.to_string())
+}
+
+pub(crate) fn transact(client: &Client, pk: &str, ops: &Value) -> Response {
+    client.call(transaction(client, pk, ops))
+}
+
+/// The result of a single operation that succeeds.
+#[track_caller]
+pub(crate) fn result_of(client: &Client, pk: &str, op: &Value) -> Value {
+    transact(client, pk, &json!([op])).expect(200).json()["results"][0].take()
+}
+
+/// One field of each object of a list.
+pub(crate) fn column(list: &Value, field: &str) -> Value {
+    list.as_array().unwrap().iter().map(|object| object[field].clone()).collect()
+}
+
+#[test]
+fn each_operation_has_a_result_that_agrees_with_a_later_read() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("transact"));
+    client.fill(&pk, &["a", "c", "d", "s"]);
+    client.put(&pk, "c", None, "sibling").expect(204);
+    let ops = json!([
+        { "sk": "a", "get": true },
+        { "sk": "b", "get": true, "if": "absent" },
+        { "sk": "c", "set": base64("only") },
+        { "sk": "d", "delete": true, "get": true },
+        { "sk": "n", "add": -3 },
+        { "sk": "s", "touch": true, "expires": FAR },
+        { "sk": "t", "touch": true, "ttl": 60 },
+    ]);
+    let results = transact(&client, &pk, &ops).expect(200).json()["results"].take();
+    assert_eq!(column(&results, "existed"), json!([true, false, true, true, false, true, false]));
+    assert_eq!(column(&results, "v"), json!([[base64("a")], [], null, [base64("d")], null, null, null]));
+    assert_eq!(column(&results, "sum"), json!([null, null, null, null, -3, null, null]));
+    assert_eq!(column(&results, "expires"), json!([null, null, null, null, null, FAR, null]));
+    for result in results.as_array().unwrap() {
+        assert_eq!(result["etag"], client.get(&pk, result["sk"].as_str().unwrap()).etag(), "{result}");
+    }
+    for (sk, value) in [("c", Some("only")), ("d", None), ("n", Some("-3")), ("s", Some("s"))] {
+        assert!(client.read(&pk, sk).holds(&[value]), "{sk}");
+    }
+    client.get(&pk, "t").expect(404);
+    assert!(client.write(&pk, "c", results[2]["ct"].as_str(), "next").holds(&[Some("next")]));
+    let kept = result_of(&client, &pk, &json!({ "sk": "s", "get": true, "touch": true, "expires": "never" }));
+    assert_eq!((&kept["vExpires"], kept.get("expires")), (&json!([FAR]), None));
+}
+
+#[test]
+fn a_refusal_names_each_reason_and_changes_nothing() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("reasons"));
+    for (sk, value) in [("text", "1.0"), ("two", "1"), ("two", "2")] {
+        client.put(&pk, sk, None, value).expect(204);
+    }
+    assert_eq!(
+        result_of(&client, &pk, &json!({ "sk": "top", "add": i64::MAX, "expires": FAR }))["sum"],
+        i64::MAX
+    );
+    let ops = json!([
+        { "sk": "fine", "set": "" },
+        { "sk": "none", "if": "exists" },
+        { "sk": "text", "add": 1 },
+        { "sk": "two", "add": 1 },
+        { "sk": "top", "add": 1 },
+        { "sk": "low", "add": -1, "min": 0 },
+        { "sk": "high", "add": 2, "max": 1 },
+    ]);
+    let failed = transact(&client, &pk, &ops).expect(412).json()["failed"].take();
+    let reasons = ["condition", "notInteger", "severalValues", "overflow", "belowMin", "aboveMax"];
+    assert_eq!(column(&failed, "reason"), json!(reasons));
+    assert_eq!(column(&failed, "expires"), json!([null, null, null, FAR, null, null]));
+    client.get(&pk, "fine").expect(404);
+}
+
+#[test]
+fn a_counter_keeps_its_first_expiry_and_starts_anew_after_it() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("window"));
+    let add = |expires: f64| result_of(&client, &pk, &json!({ "sk": "n", "add": 1, "expires": expires }));
+    add(1.0);
+    let sums = json!([add(FAR), add(FAR + 1.0)]);
+    assert_eq!((column(&sums, "sum"), column(&sums, "expires")), (json!([1, 2]), json!([FAR, FAR])));
+}
+
+#[test]
+fn racing_additions_all_succeed_with_different_sums() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("counter"));
+    let add =
+        |client: &Client| result_of(client, &pk, &json!({ "sk": "n", "add": 1 }))["sum"].as_u64().unwrap();
+    let mut sums: Vec<u64> = std::thread::scope(|scope| {
+        let racers = [(); 8]
+            .map(|()| client.clone())
+            .map(|client| scope.spawn(move || [(); 10].map(|()| add(&client))));
+        racers.into_iter().flat_map(|racer| racer.join().unwrap()).collect()
+    });
+    sums.sort_unstable();
+    assert_eq!(sums, (1..=80).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_transaction_that_is_not_understood_does_nothing() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("misspelt"));
+    for (op, naming) in [
+        (json!({ "sk": "first", "get": true }), "each item once"),
+        (json!({ "sk": "k", "delete": false }), "or an action"),
+        (json!({ "sk": "k", "set": null, "if": "exists" }), "needs a value"),
+        (json!({ "sk": "k", "set": "", "delete": true }), "only one of"),
+        (json!({ "sk": "k", "set": "", "max": 1 }), "need 'add'"),
+        (json!({ "sk": "k", "set": "", "delay": 1 }), "'delay' needs"),
+        (json!({ "sk": "k", "set": "", "ttl": 0 }), "'ttl' must"),
+        (json!({ "sk": "k", "set": "?" }), "base64"),
+        (json!({ "sk": "k", "add": 1, "maximum": 1 }), "unknown field"),
+        (json!({ "sk": "k", "add": 1, "min": 2, "max": 1 }), "exceed"),
+        (json!({ "sk": "k", "add": 1.5 }), "i64"),
+        (json!({ "sk": "k", "delete": true, "ttl": 1 }), "need 'set'"),
+        (json!({ "sk": "k", "touch": true, "ttl": null }), "'touch' needs"),
+        (json!({ "sk": "k", "touch": true, "ttl": 1, "expires": "never" }), "combined"),
+        (json!({ "sk": "k", "touch": true, "expires": "soon" }), "never"),
+        (json!({ "sk": "k", "enqueue": "", "if": "absent" }), "neither 'if'"),
+        (json!({ "sk": "k", "enqueue": "", "delay": 1e18 }), "'delay' must"),
+        (json!({ "sk": "k", "requeue": true }), "job's key"),
+    ] {
+        let answer = transact(&client, &pk, &json!([{ "sk": "first", "set": "" }, op]));
+        assert!(check_error(&answer, 400, "InvalidRequest").contains(naming), "{op}: {answer}");
+    }
+    for (count, status) in [(0, 400), (1000, 200), (1001, 400)] {
+        let ops = (0..count).map(|at| json!({ "sk": at.to_string(), "get": true })).collect();
+        transact(&client, &pk, &ops).expect(status);
+    }
+    transact(&client, &pk, &json!([{ "sk": "k", "set": base64(vec![0; (1 << 20) + 1]) }])).expect(413);
+    check_error(
+        &transact(&client, &pk, &json!([{ "sk": "k".repeat(1024), "enqueue": "" }])),
+        400,
+        "KeyTooLong",
+    );
+    assert_eq!(client.list(&json!({ "partitionKey": pk, "tombstones": true })), []);
+}
+
+#[test]
+fn the_operations_decide_which_permissions_a_transaction_needs() {
+    let node = shared_node();
+    let tenants = Tenants::new(&node);
+    // Each has the other permission too, but for other partitions.
+    let [reader, writer] = [(READ, WRITE), (WRITE, READ)].map(|(here, elsewhere)| {
+        let client = tenants.restricted(&[here], "u/ann/");
+        node.admin().allow_prefix(&tenants.id, &client.credentials, &[elsewhere], "u/bob/");
+        client
+    });
+    let delegate = |access: &str| {
+        let policy =
+            json!({ "expires": now_s() + 3600, "bucket": tenants.id, "prefix": "u/ann/", access: true });
+        tenants.restricted(&[READ, WRITE], "u/").delegated(&policy)
+    };
+    for (reader, writer) in [(reader, writer), (delegate(READ), delegate(WRITE))] {
+        for (op, of_reader, of_writer) in [
+            (json!({ "sk": "k", "get": true }), 200, 403),
+            (json!({ "sk": "none", "if": "exists" }), 412, 403),
+            (json!({ "sk": "k", "set": "" }), 403, 200),
+            (json!({ "sk": "k", "enqueue": "" }), 403, 200),
+            (json!({ "sk": "k", "set": "", "if": "exists" }), 403, 403),
+            (json!({ "sk": "k", "delete": true, "get": true }), 403, 403),
+            (json!({ "sk": "k", "add": 0 }), 403, 403),
+            (json!({ "sk": "k", "touch": true, "ttl": 1 }), 403, 403),
+        ] {
+            for (client, status) in [(&reader, of_reader), (&writer, of_writer)] {
+                transact(client, "u/ann/p", &json!([op])).expect(status);
+                transact(client, "u/cat/p", &json!([op])).expect(403);
+            }
+        }
+        assert_eq!(
+            result_of(&writer, "u/ann/p", &json!({ "sk": "k", "delete": true })),
+            json!({ "sk": "k" })
+        );
+    }
+}
+
+#[test]
+fn a_presigned_url_must_cover_its_operations() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("presigned"));
+    let request = transaction(&client, &pk, &json!([{ "sk": "k", "set": "" }]));
+    let open = client.exchange(&client.credentials.presign(request.clone()));
+    assert!(check_error(&open, 400, "InvalidRequest").contains("hash of its body"));
+    client
+        .exchange(&client.credentials.sign_as(
+            request,
+            &Signing { presigned_for: Some(std::time::Duration::from_secs(300)), ..Signing::default() },
+        ))
+        .expect(200);
+}
