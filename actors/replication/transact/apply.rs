@@ -131,6 +131,7 @@ impl Applier {
                 replacement.push(Value::Tombstone);
             }
         }
+        let is_written = !replacement.is_empty() || job.is_some();
         let mut described = &item;
         if !replacement.is_empty() {
             self.replace(&mut item, replacement);
@@ -142,7 +143,9 @@ impl Applier {
             self.replace(job, values);
             described = job;
         }
-        let shown = self.shown(described);
+        // A new value has its own tag even if it has expired already. With the tag of absent items, its writer could renew
+        // a lock that it does not hold.
+        let shown = if is_written { described.borrowed() } else { self.shown(described) };
         let receipt = Receipt { context: shown.token_context(), etag: shown.etag() };
         Ok(OperationResult { receipt, expiry: last_expiry(&shown), ..result })
     }
