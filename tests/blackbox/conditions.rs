@@ -183,7 +183,7 @@ fn a_batch_with_conditions_happens_as_a_whole_or_not_at_all() {
             { "pk": pk, "sk": "new", "v": base64("new"), "if": of_new },
         ])
     };
-    let failed = |sk, item: &Response| json!({ "pk": pk, "sk": sk, "etag": item.etag(), "ct": item.token() });
+    let failed = |sk, item: &Response| json!({ "pk": pk, "sk": sk, "reason": "condition", "etag": item.etag(), "ct": item.token() });
     let refusal = client.insert_batch(&batch("absent", "exists")).expect(412).json();
     assert_eq!(refusal["code"], "PreconditionFailed");
     assert_eq!(refusal["failed"], json!([failed("old", &old), failed("new", &missing)]));

@@ -213,7 +213,8 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
             let (before, sk) = (now_s(), troupe_harness::unique("ttl"));
             put(&client, &sk, "ttl", TTL_S);
             let answer = get(&client, &sk);
-            let at: u64 = answer.header("x-troupe-expires").unwrap().parse().unwrap();
+            let at: u64 =
+                answer.header("x-troupe-expires").unwrap().split('.').next().unwrap().parse().unwrap();
             // The peers' clocks are known only as well as their messages are fast.
             let is_right = (before + TTL_S - 60..now_s() + TTL_S + 60).contains(&at);
             if is_right { Ok(()) } else { Err(answer.to_string()) }
