@@ -1,4 +1,4 @@
-//! Every interleaving of a few clients that race to create one item, through leaders that compete.
+//! Every interleaving of a few clients that race to create one item, or repeat one request, through leaders that compete.
 //!
 //! The leaders and the shards are the production cores. A request may arrive at any time after it was sent, also after its
 //! leader has given up on it or has crashed. Committing and answering are one step, because no other node can observe the
@@ -7,9 +7,10 @@
 mod cluster;
 
 use crate::effort::tried;
-use cluster::{Bounds, Cluster, Racer, Step};
+use cluster::{Bounds, Cluster, Racer, Step, Wish};
 use std::collections::HashSet;
 use troupe_base::mutation::{Mutation, turn_on};
+use troupe_shard::Condition;
 
 /// The start and bounds of a search, and the mutations that it must catch.
 struct Scenario {
@@ -26,11 +27,20 @@ struct Scenario {
 
 /// A racer whose leader knows every version, and asks these peers first.
 const fn at(node: usize, peers: &'static [usize]) -> Racer {
-    Racer { node, versions: usize::MAX, peers, is_plain: false, is_empty: false }
+    Racer { node, versions: usize::MAX, peers, wish: Wish::Create, waits: false }
 }
 
+/// A copy of the one request that has an id.
+const fn copy_at(node: usize, peers: &'static [usize]) -> Racer {
+    Racer { wish: Wish::Count { condition: None, copies: 1 }, ..at(node, peers) }
+}
+
+/// The same request, if it is refused until the item exists.
+const COUNT_IF_CREATED: Wish = Wish::Count { condition: Some(Condition::Exists), copies: 1 };
+
 const THREE: &[&[usize]] = &[&[0, 1, 2]];
-const NONE: Bounds = Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, steps: 40 };
+const NONE: Bounds =
+    Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, purges: 0, repairs: 0, steps: 40 };
 
 const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -48,7 +58,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "two leaders, and a group without writes that finishes an idle proposal",
         versions: THREE,
-        racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { is_empty: true, ..at(0, &[2, 1]) }],
+        racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { wish: Wish::Nothing, ..at(0, &[2, 1]) }],
         bounds: Bounds { steps: 17, ..NONE },
         mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
         is_long: true,
@@ -56,7 +66,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "another replica finishes the proposal of a leader that is still at work",
         versions: THREE,
-        racers: &[at(0, &[2, 1]), Racer { is_empty: true, ..at(2, &[0]) }],
+        racers: &[at(0, &[2, 1]), Racer { wish: Wish::Nothing, ..at(2, &[0]) }],
         bounds: Bounds { steps: 26, ..NONE },
         mutations: &[Mutation::LineageIgnored],
         is_long: true,
@@ -96,7 +106,7 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "a plain write beside a conditional one",
         versions: THREE,
-        racers: &[Racer { is_plain: true, ..at(1, &[]) }, at(0, &[1, 2])],
+        racers: &[Racer { wish: Wish::Plain, ..at(1, &[]) }, at(0, &[1, 2])],
         bounds: Bounds { timeouts: 1, ..NONE },
         mutations: &[Mutation::ConditionCheckedAtTheLeaderOnly, Mutation::RefusedWithoutTheRepair],
         is_long: false,
@@ -130,8 +140,104 @@ const SCENARIOS: &[Scenario] = &[
         versions: &[&[0], &[0, 1]],
         racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
         bounds: Bounds { timeouts: 1, ..NONE },
-        mutations: &[Mutation::SoleReplicaIgnoresTheProposal, Mutation::SoleReplicaKeepsItsPromise],
+        mutations: &[],
         is_long: false,
+    },
+    Scenario {
+        name: "copies of a request at two leaders",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[0, 2])],
+        bounds: Bounds { steps: 20, ..NONE },
+        mutations: &[Mutation::OutcomeAnsweredWhileOpen],
+        is_long: false,
+    },
+    Scenario {
+        name: "two copies in one group",
+        versions: THREE,
+        racers: &[Racer { wish: Wish::Count { condition: None, copies: 2 }, ..at(0, &[2, 1]) }],
+        bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
+        mutations: &[Mutation::IdEvaluatedTwiceInAGroup],
+        is_long: false,
+    },
+    Scenario {
+        name: "copies at two leaders, a lost reply and a crash",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
+        bounds: Bounds { timeouts: 1, crashes: 1, steps: 16, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "copies at two leaders, and purges",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
+        bounds: Bounds { purges: 2, steps: 20, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a late copy at the replica that lacks the outcome, and purges",
+        versions: THREE,
+        racers: &[
+            copy_at(0, &[2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer { waits: true, ..copy_at(1, &[2]) },
+        ],
+        bounds: Bounds { purges: 2, ..NONE },
+        mutations: &[
+            Mutation::OutcomeReadAtTheLeaderOnly,
+            Mutation::PurgedIdEvaluatedAnew,
+            Mutation::OnlyTheLeadersPurgeCounts,
+        ],
+        is_long: false,
+    },
+    Scenario {
+        name: "a plain write fulfils the condition between two copies",
+        versions: THREE,
+        racers: &[
+            Racer { wish: COUNT_IF_CREATED, ..at(0, &[2]) },
+            Racer { wish: Wish::Plain, ..at(2, &[]) },
+            Racer { wish: COUNT_IF_CREATED, waits: true, ..at(1, &[2]) },
+        ],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[Mutation::RefusalNotRecorded],
+        is_long: false,
+    },
+    Scenario {
+        name: "two copies, and the replica between their leaders loses its disk",
+        versions: THREE,
+        racers: &[
+            copy_at(0, &[2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer { waits: true, ..copy_at(1, &[2]) },
+        ],
+        bounds: Bounds { wipes: 1, purges: 1, steps: 22, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a sole replica gains a second one between two copies",
+        versions: &[&[0], &[0, 1]],
+        racers: &[Racer { versions: 1, ..copy_at(0, &[]) }, copy_at(0, &[1])],
+        bounds: Bounds { timeouts: 1, crashes: 1, purges: 1, ..NONE },
+        mutations: &[],
+        is_long: false,
+    },
+    Scenario {
+        name: "a read of two items while another leader writes them, and repair moves one",
+        versions: THREE,
+        racers: &[Racer { wish: Wish::Read, ..at(0, &[2]) }, copy_at(1, &[0])],
+        bounds: Bounds { repairs: 1, steps: 22, ..NONE },
+        mutations: &[Mutation::NewerProposalReadInPart],
+        is_long: false,
+    },
+    Scenario {
+        name: "a read of two items after their leader may have crashed",
+        versions: THREE,
+        racers: &[copy_at(0, &[2]), Racer { wish: Wish::Read, ..at(1, &[2]) }],
+        bounds: Bounds { crashes: 1, repairs: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
     },
 ];
 

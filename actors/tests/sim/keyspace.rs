@@ -27,6 +27,15 @@ pub(crate) static PARTITIONS: LazyLock<Vec<Partition>> = LazyLock::new(|| {
 pub(crate) static SHARDS: LazyLock<Vec<ShardIndex>> =
     LazyLock::new(|| vec![PARTITIONS[0].shard(), PARTITIONS[2].shard()]);
 
+/// The partition that only transactions write (`bank.rs`). It has no [`ItemIndex`].
+pub(crate) static BANK: LazyLock<Partition> = LazyLock::new(|| {
+    let named = |n| Partition::new(BUCKET, PartitionKey::new(&format!("bank{n}")).expect("a short name"));
+    (0..).map(named).find(|bank| bank.shard() == SHARDS[BANK_SHARD]).expect("endless")
+});
+
+/// Which of [`SHARDS`] holds it.
+pub(crate) const BANK_SHARD: usize = 0;
+
 static ITEMS: LazyLock<Vec<ItemKey>> = LazyLock::new(|| {
     let keys = PARTITIONS.iter().flat_map(|partition| SORT_KEYS.map(|sort_key| (partition.hash, sort_key)));
     let key =

@@ -8,6 +8,7 @@
 #[path = "../effort/mod.rs"]
 mod effort;
 
+mod bank;
 mod cluster;
 mod coverage;
 mod deleted_runs;

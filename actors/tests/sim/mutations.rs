@@ -106,7 +106,9 @@ pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     match mutation {
         Mutation::FewerReplicasReadWithoutComparing => Shape::whole(),
-        Mutation::RegisterCoveredByOneRound => Shape { without: vec![Part::PollQuorums], ..Shape::whole() },
+        Mutation::RegisterCoveredByOneRound => {
+            Shape { without: vec![Part::PollQuorums, Part::Transactions], ..Shape::whole() }
+        }
         _ => Shape::of_kept_runs(),
     }
 }
@@ -198,7 +200,8 @@ pub(crate) const OF_A_CLUSTER: &[(Mutation, &[&str])] = &[
 ];
 
 /// The invariants that break when two conditional writes take effect and neither has seen the other.
-const DECIDED: &[&str] = &[of_a_cluster::decided::ORDERED, of_a_cluster::context::TRUE, dots::ONCE];
+const DECIDED: &[&str] =
+    &[of_a_cluster::decided::ORDERED, of_a_cluster::serial::SERIAL, of_a_cluster::context::TRUE, dots::ONCE];
 
 /// Mutations that a cluster with conditional writes catches.
 pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
@@ -206,12 +209,21 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
     (Mutation::OpenProposalIgnored, DECIDED),
     (
         Mutation::ConditionCheckedAtTheLeaderOnly,
-        &[of_a_cluster::decided::ORDERED, of_a_cluster::decided::CURRENT],
+        &[of_a_cluster::decided::ORDERED, of_a_cluster::decided::CURRENT, of_a_cluster::serial::SERIAL],
     ),
     (Mutation::AnsweredBeforeTheStore, &[of_a_cluster::acknowledged::DURABLE]),
-    (Mutation::ProposalKnownByItsBallot, &[of_a_cluster::acknowledged::DURABLE]),
+    (
+        Mutation::ProposalKnownByItsBallot,
+        &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::serial::CHOSEN],
+    ),
     (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
     (Mutation::RegisterCoveredByOneRound, &[of_a_cluster::context::TRUE]),
+    (Mutation::RefusalNotRecorded, &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT]),
+    (Mutation::OutcomeReadAtTheLeaderOnly, &[of_a_cluster::serial::ONCE]),
+    (Mutation::IdEvaluatedTwiceInAGroup, &[of_a_cluster::serial::ONCE]),
+    (Mutation::OutcomesNotCopied, &[of_a_cluster::serial::KEPT]),
+    (Mutation::PurgedIdEvaluatedAnew, &[of_a_cluster::serial::ONCE]),
+    (Mutation::TakeTrustsItsCandidates, &[of_a_cluster::serial::SERIAL]),
 ];
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.

@@ -252,6 +252,13 @@ impl Oracle {
         self.tried[id.0].dot = Some(dot);
     }
 
+    /// Takes back the dot of a write that no disk has stored.
+    pub(crate) fn unname(&mut self, id: WriteId) {
+        if let Some(dot) = self.tried[id.0].dot.take() {
+            self.by_dot.remove(&dot);
+        }
+    }
+
     /// Records what a conditional write overwrites, which is known only once it is decided.
     pub(crate) fn overwrites(&mut self, id: WriteId, past: Writes) {
         self.tried[id.0].past = past;

@@ -6,7 +6,7 @@
 //!
 //! * `--seed N` selects the run, and `--cluster` simulates a cluster instead of one node.
 //! * `--deleted-runs` makes listings skip and omit tombstones.
-//! * `--conditional` simulates a cluster with conditional writes.
+//! * `--conditional` simulates a cluster with conditional writes and transactions.
 //! * `--mutation NAME` switches on a mutation (`actors/base/mutation.rs`).
 //! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.

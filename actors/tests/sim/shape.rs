@@ -35,6 +35,8 @@ pub(crate) enum Part {
     LayoutsDuringRecovery,
     /// A poll subscribes at a read quorum of the replicas that it has read. Without this part, at one of them.
     PollQuorums,
+    /// Transactions with ids, their repetitions, and purges. Only runs with conditional writes have them.
+    Transactions,
 }
 
 impl Part {
@@ -83,6 +85,7 @@ impl Part {
         Part::Withdrawals,
         Part::LayoutsDuringRecovery,
         Part::PollQuorums,
+        Part::Transactions,
     ];
 }
 

@@ -40,7 +40,7 @@ pub(crate) const CLUSTER: Simulation = Simulation {
     situations: Situation::OF_A_CLUSTER,
 };
 
-/// The same with conditional writes, whose leaders compete.
+/// The same with conditional writes and transactions, whose leaders compete.
 pub(crate) const CONDITIONAL: Simulation = Simulation {
     option: "--conditional ",
     has_conditions: true,

@@ -1,21 +1,29 @@
-//! The replicas of one item, their leaders, and the messages between them.
+//! The replicas of one item and two counters, their leaders, and the messages between them.
+
+mod promises;
+mod stories;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::mem::discriminant;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
-use troupe_replication::conditional::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
-use troupe_replication::conditional::{ConditionalRequest, LeaderTime};
+use troupe_replication::transact::core::{self as leader, Decision, DecisionPlan, LeaderTerm, PhaseId};
+use troupe_replication::transact::{
+    Idempotency, ItemAction, ItemOperation, LeaderTime, QueuedTransaction, RequestOutcome, Transaction,
+    TransactionBody,
+};
 use troupe_shard::{
     Condition, Effect, Event, ItemState, ItemWrite, PeerSide, Register, RegisterRequest, RequestId, RoundEnd,
     ShardCore, ShardLimits, Staged, States, Transition, UnknownCause, WriteError, WritePlan,
 };
 use troupe_store::lane::{BatchId, Fence};
-use troupe_store::{Epoch, Position, StoreError, StoredItem, Write};
+use troupe_store::outcomes::{KnownOutcome, TransactionId};
+use troupe_store::{Epoch, Position, StoredItem, Write};
 
 /// Added to a racer's number, it names the decision that settles the racer's proposal.
 const SETTLING: usize = 100;
@@ -25,10 +33,17 @@ const FIRST_STORE: usize = 1_000;
 
 const NOW: WallMs = WallMs(1_000);
 
+/// The sort keys of the rows, and the places of the item and the counters among them.
+const SORT_KEYS: [&str; 3] = ["k", "m", "n"];
+const ITEM: usize = 0;
+const COUNTERS: [usize; 2] = [1, 2];
+
+const ID: TransactionId = TransactionId { time_ms: NOW.0, hash: [1; 16] };
+
 static PARTITION: LazyLock<Partition> =
     LazyLock::new(|| Partition::new(BucketId([1; 32]), PartitionKey::new("p").expect("it is short")));
 
-/// A client that creates the item, with its own number as the value.
+/// A client with one request.
 #[derive(Clone, Copy)]
 pub(crate) struct Racer {
     /// Its leader.
@@ -37,10 +52,23 @@ pub(crate) struct Racer {
     pub(crate) versions: usize,
     /// The other replicas that the leader can reach, the nearest first.
     pub(crate) peers: &'static [usize],
-    /// Whether it writes without a condition.
-    pub(crate) is_plain: bool,
-    /// Whether it writes nothing, as the group that finishes an idle proposal.
-    pub(crate) is_empty: bool,
+    pub(crate) wish: Wish,
+    /// Whether it begins only while no leader is at work. Their messages may still be under way.
+    pub(crate) waits: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wish {
+    /// Writes the racer's number to the item if that is absent.
+    Create,
+    /// The same without a condition, and so without a leader.
+    Plain,
+    /// The group without requests that finishes an idle proposal.
+    Nothing,
+    /// Adds 1 to both counters, if the condition holds for the item. All copies have the id [`ID`].
+    Count { condition: Option<Condition>, copies: usize },
+    /// Reads both counters.
+    Read,
 }
 
 /// How often each fault may occur, and the length of a path.
@@ -50,6 +78,8 @@ pub(crate) struct Bounds {
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
     pub(crate) stalls: usize,
+    pub(crate) purges: usize,
+    pub(crate) repairs: usize,
     pub(crate) steps: usize,
 }
 
@@ -71,6 +101,15 @@ pub(crate) enum Step {
     /// A leader finds that its disk has stalled.
     Stall {
         node: usize,
+    },
+    /// A replica purges the outcome.
+    Purge {
+        node: usize,
+    },
+    /// A read repair or anti-entropy moves the first counter, and nothing else.
+    Repair {
+        from: usize,
+        to: usize,
     },
     /// The last node of the oldest version loses its disk.
     Wipe,
@@ -95,6 +134,14 @@ pub(crate) struct Cluster {
     acknowledged_before: Vec<usize>,
     /// The racers whose value some row has held.
     ever_stored: BTreeSet<u8>,
+    /// The state hashes that the first counter has had in some row, each with its value.
+    counts: BTreeSet<(u64, Vec<u8>)>,
+    /// The hashes of the final answers to copies.
+    answers: BTreeSet<u64>,
+    /// For each racer that has read, which counters it found.
+    reads: BTreeMap<usize, Vec<bool>>,
+    purges: usize,
+    repairs: usize,
     timeouts: usize,
     crashes: usize,
     stalls: usize,
@@ -107,7 +154,8 @@ pub(crate) struct Cluster {
 #[derive(Clone)]
 struct Node {
     shard: ShardCore,
-    row: Item<'static>,
+    rows: [Item<'static>; 3],
+    outcome: KnownOutcome,
     term: LeaderTerm,
     /// The racer whose request this node decides.
     deciding: Option<(usize, Decision)>,
@@ -130,13 +178,21 @@ struct Message {
 #[derive(Clone, Debug)]
 enum Body {
     Register { racer: usize, phase: PhaseId, request: RegisterRequest },
-    Store { racer: usize, phase: PhaseId, states: States },
+    Store { racer: usize, phase: PhaseId, states: Arc<States> },
     Settle { racer: usize, register: Register },
     Merge { batch: BatchId, states: States },
 }
 
 fn id(node: usize) -> NodeId {
     NodeId([node as u8 + 1; 32])
+}
+
+fn sort_key(row: usize) -> SortKey {
+    SortKey::new(SORT_KEYS[row]).expect("it is short")
+}
+
+fn row_of(sort_key: &SortKey) -> usize {
+    SORT_KEYS.iter().position(|key| *key == sort_key.as_str()).expect("no racer names another key")
 }
 
 fn hash_of(value: &impl Hash) -> u64 {
@@ -165,7 +221,8 @@ impl Node {
             ShardCore::open(shard, id(node), None, epoch, ShardLimits::default(), Fence::first(0), [7; 32]);
         Node {
             shard,
-            row: Item::empty(),
+            rows: Default::default(),
+            outcome: KnownOutcome::Unseen,
             term: LeaderTerm::default(),
             deciding: None,
             stores: Vec::new(),
@@ -173,12 +230,46 @@ impl Node {
         }
     }
 
-    fn stored(&self) -> Result<Option<StoredItem<'static>>, StoreError> {
-        Ok(Some(StoredItem { changed: Position(0), item: self.row.clone() }))
+    fn stage_plain(&mut self, racer: usize, layout: Layout) -> Result<Staged, WriteError> {
+        let (partition, value) = (PARTITION.clone(), Value::Bytes(vec![racer as u8].into()));
+        let write = ItemWrite { partition, sort_key: sort_key(ITEM), context: Context::empty(), value };
+        self.shard.stage(NOW, &[write], WritePlan::new(layout), &mut |_| Ok(Some(self.rows[ITEM].clone())))
     }
 
-    fn holds(&self, racer: usize) -> bool {
-        self.row.siblings().any(|(_, value)| value.bytes() == Some(&[racer as u8]))
+    /// Some of its rows, as anti-entropy sends them.
+    fn states(&self, rows: &[usize]) -> States {
+        let state =
+            |row: &usize| ItemState::new(PARTITION.clone(), sort_key(*row), self.rows[*row].encode().into());
+        States::new(self.shard.clock().advertised(), rows.iter().filter_map(state).collect())
+    }
+}
+
+impl Wish {
+    /// The group that a leader decides for this racer.
+    fn requests(self, racer: usize) -> Vec<QueuedTransaction> {
+        let operation = |row, condition, action| ItemOperation {
+            sort_key: sort_key(row),
+            condition,
+            wants_values: self == Wish::Read,
+            action,
+        };
+        let (operations, once, copies) = match self {
+            Wish::Plain | Wish::Nothing => return Vec::new(),
+            Wish::Create => {
+                let set = ItemAction::Set(Value::Bytes(vec![racer as u8].into()));
+                (vec![operation(ITEM, Some(Condition::Absent), Some(set))], None, 1)
+            }
+            Wish::Count { condition, copies } => {
+                let add = ItemAction::Add { amount: 1, min: None, max: None, expiry: None };
+                let mut operations = Vec::from(COUNTERS.map(|row| operation(row, None, Some(add.clone()))));
+                operations.extend(condition.map(|_| operation(ITEM, condition, None)));
+                (operations, Some(Idempotency { id: ID, fingerprint: [0; 8] }), copies)
+            }
+            Wish::Read => (COUNTERS.map(|row| operation(row, None, None)).into(), None, 1),
+        };
+        let (partition, body) = (PARTITION.clone(), TransactionBody::Operations(operations));
+        let transaction = Arc::new(Transaction { partition, once, body, answer_bytes_max: usize::MAX });
+        vec![QueuedTransaction { transaction, candidates: None, quota: None, may_record: true }; copies]
     }
 }
 
@@ -194,6 +285,11 @@ impl Cluster {
             outcomes: Vec::new(),
             acknowledged_before: Vec::new(),
             ever_stored: BTreeSet::new(),
+            counts: BTreeSet::new(),
+            answers: BTreeSet::new(),
+            reads: BTreeMap::new(),
+            purges: 0,
+            repairs: 0,
             timeouts: 0,
             crashes: 0,
             stalls: 0,
@@ -205,7 +301,8 @@ impl Cluster {
     pub(crate) fn possible_steps(&self, bounds: Bounds) -> Vec<Step> {
         let mut steps = Vec::new();
         if let Some(next) = self.racers.get(self.outcomes.len())
-            && (self.nodes[next.node].deciding.is_none() || self.is_direct(next))
+            && (self.nodes[next.node].deciding.is_none() || next.wish == Wish::Plain)
+            && !(next.waits && self.nodes.iter().any(|node| node.deciding.is_some()))
         {
             steps.push(Step::Begin);
         }
@@ -222,6 +319,15 @@ impl Cluster {
         if self.stalls < bounds.stalls {
             let leaders = self.nodes.iter().enumerate().filter(|(_, node)| node.deciding.is_some());
             steps.extend(leaders.map(|(node, _)| Step::Stall { node }));
+        }
+        for (at, node) in self.nodes.iter().enumerate() {
+            if self.purges < bounds.purges && matches!(node.outcome, KnownOutcome::Recorded(_)) {
+                steps.push(Step::Purge { node: at });
+            }
+            if self.repairs < bounds.repairs && !node.rows[COUNTERS[0]].is_empty() {
+                let lacking = (0..self.nodes.len()).filter(|to| self.nodes[*to].rows[COUNTERS[0]].is_empty());
+                steps.extend(lacking.map(|to| Step::Repair { from: at, to }));
+            }
         }
         match &self.uncompared {
             Some(others) => steps.extend(others.iter().map(|with| Step::Compare { with: *with })),
@@ -254,6 +360,14 @@ impl Cluster {
                     self.leader_steps(node, racer, leader::Event::Stalled);
                 }
             }
+            Step::Purge { node } => {
+                self.purges += 1;
+                self.node(node).outcome = KnownOutcome::Forgotten;
+            }
+            Step::Repair { from, to } => {
+                self.repairs += 1;
+                self.merge(from, to, self.nodes[from].states(&COUNTERS[..1]));
+            }
             Step::Wipe => self.wipe(),
             Step::Compare { with } => self.compare(with),
         }
@@ -263,65 +377,19 @@ impl Cluster {
     pub(crate) fn fingerprint(&self) -> u64 {
         let node = |node: &Rc<Node>| {
             let (register, may_vote) = (node.shard.register(), node.shard.status().may_vote());
-            (node.row.encode(), register.encode(), may_vote, node.inputs)
+            let outcome = (discriminant(&node.outcome), node.outcome.bytes());
+            (node.rows.each_ref().map(Item::encode), outcome, register.encode(), may_vote, node.inputs)
         };
         let nodes: Vec<_> = self.nodes.iter().map(node).collect();
         let messages: Vec<_> =
             self.messages.iter().map(|message| (message.hash, message.is_awaited)).collect();
         let outcome = |outcome: &Option<Result<(), WriteError>>| {
-            outcome.as_ref().map(|outcome| outcome.as_ref().map_err(|error| error.class() as u8).copied())
+            outcome.as_ref().map(|outcome| outcome.as_ref().map_err(discriminant).copied())
         };
         let outcomes: Vec<_> = self.outcomes.iter().map(outcome).collect();
         let faults = (self.timeouts, self.crashes, self.stalls, &self.handed_over, &self.uncompared);
-        hash_of(&(nodes, messages, outcomes, &self.acknowledged_before, &self.ever_stored, faults))
-    }
-
-    pub(crate) fn has_winner(&self) -> bool {
-        self.outcomes
-            .iter()
-            .zip(self.racers)
-            .any(|(outcome, racer)| *outcome == Some(Ok(())) && !racer.is_plain && !racer.is_empty)
-    }
-
-    /// Checks the promises of conditional writes.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
-        let require = |holds: bool, promise| if holds { Ok(()) } else { Err(promise) };
-        let is_conditional = |racer: &usize| !self.racers[*racer].is_plain && !self.racers[*racer].is_empty;
-        let winners: Vec<usize> =
-            self.ever_stored.iter().map(|racer| usize::from(*racer)).filter(is_conditional).collect();
-        require(winners.len() <= 1, "at most one racer creates the item")?;
-        let saw_none = winners.iter().all(|winner| self.acknowledged_before[*winner] == 0);
-        require(saw_none, "a racer sees what was acknowledged before it began")?;
-        // A replica that has lost its disk is not read.
-        let is_read = |is_shown: &dyn Fn(&Node) -> bool| {
-            let lacks = |node: &&usize| {
-                self.nodes[**node].shard.status().may_vote() && !is_shown(&self.nodes[**node])
-            };
-            self.versions[0].iter().filter(lacks).count() <= self.versions[0].len() / 2
-        };
-        for (racer, outcome) in self.outcomes.iter().enumerate().filter(|(racer, _)| is_conditional(racer)) {
-            match outcome {
-                Some(Ok(())) => require(is_read(&|node| node.holds(racer)), "every read finds the winner")?,
-                Some(Err(error)) if error.is_certainly_not_stored() => {
-                    require(!winners.contains(&racer), "a refused write never takes effect")?;
-                    let is_lost = matches!(error, WriteError::ConditionFailed(_));
-                    require(
-                        !is_lost || is_read(&|node| !node.row.is_tombstone()),
-                        "every read finds why a racer lost",
-                    )?;
-                }
-                Some(Err(_)) => {
-                    require(self.is_disturbed(), "an outcome is unknown only after a fault")?;
-                }
-                None => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether there was a fault. Leaders that compete or stall are none.
-    fn is_disturbed(&self) -> bool {
-        self.timeouts > 0 || self.crashes > 0 || self.uncompared.is_some()
+        let counted = (&self.counts, &self.answers, &self.reads, self.purges, self.repairs);
+        hash_of(&(nodes, messages, outcomes, &self.acknowledged_before, &self.ever_stored, counted, faults))
     }
 
     fn node(&mut self, node: usize) -> &mut Node {
@@ -332,28 +400,13 @@ impl Cluster {
         self.layouts[racer.versions.min(self.layouts.len()) - 1].clone()
     }
 
-    /// Whether the racer's write goes straight to the shard.
-    fn is_direct(&self, racer: &Racer) -> bool {
-        racer.is_plain || self.layout(racer).is_sole_holder(id(racer.node), PARTITION.shard())
-    }
-
     fn begin(&mut self) {
         let (number, racer) = (self.outcomes.len(), self.racers[self.outcomes.len()]);
-        let is_written =
-            |(outcome, racer): &(&Option<_>, &Racer)| **outcome == Some(Ok(())) && !racer.is_empty;
-        self.acknowledged_before.push(self.outcomes.iter().zip(self.racers).filter(is_written).count());
+        self.acknowledged_before.push(self.acknowledged().filter(|wish| *wish != Wish::Read).count());
         self.outcomes.push(None);
-        let writes = vec![ItemWrite {
-            partition: PARTITION.clone(),
-            sort_key: SortKey::new("k").expect("it is short"),
-            context: Context::empty(),
-            value: Value::Bytes(vec![number as u8].into()),
-            condition: (!racer.is_plain).then_some(Condition::Absent),
-        }];
         let layout = self.layout(&racer);
-        if self.is_direct(&racer) {
-            let Node { shard, row, .. } = self.node(racer.node);
-            let staged = shard.stage(NOW, &writes, WritePlan::new(layout), &mut |_| Ok(Some(row.clone())));
+        if racer.wish == Wish::Plain {
+            let staged = self.node(racer.node).stage_plain(number, layout);
             self.outcomes[number] = self.submit(racer.node, RequestId(number as u64), staged);
             return;
         }
@@ -361,8 +414,7 @@ impl Cluster {
         let leader = number as u64 + 1;
         let plan =
             DecisionPlan { node: id(racer.node), shard: PARTITION.shard(), layout, peers, leader, limits };
-        let writes = if racer.is_empty { Vec::new() } else { writes };
-        let requests = vec![ConditionalRequest { writes: writes.into(), quota: None }];
+        let requests = racer.wish.requests(number);
         let (decision, effects) = Decision::start(self.nodes[racer.node].term, plan, requests);
         self.node(racer.node).deciding = Some((number, decision));
         self.run(racer.node, number, effects);
@@ -379,7 +431,7 @@ impl Cluster {
             return;
         };
         node.inputs = hash_of(&(node.inputs, format!("{event:?}")));
-        let effects = decision.step(LeaderTime { wall: NOW, cluster: NOW.into() }, event);
+        let effects = decision.step(LeaderTime { wall: NOW, cluster: NOW.into(), jobs: NOW }, event);
         self.run(at, racer, effects);
     }
 
@@ -392,19 +444,17 @@ impl Cluster {
                 leader::Effect::Store(phase, states) => {
                     self.send(at, at, Body::Store { racer, phase, states });
                 }
-                leader::Effect::HandOver(register) => match self.handed_over.insert(racer) {
-                    true => self.send(
-                        at,
-                        self.racers[racer].peers[0],
-                        Body::Settle { racer, register: *register },
-                    ),
-                    false => self.leader_steps(at, racer, leader::Event::Settled(None)),
-                },
+                leader::Effect::HandOver(register) => {
+                    match self.racers[racer].peers.first().filter(|_| self.handed_over.insert(racer)) {
+                        Some(peer) => self.send(at, *peer, Body::Settle { racer, register: *register }),
+                        None => self.leader_steps(at, racer, leader::Event::Settled(None)),
+                    }
+                }
                 leader::Effect::Pause(_) => {
                     let peers = self.peers(at, racer).into_iter().map(id).collect();
                     self.leader_steps(at, racer, leader::Event::Resumed(peers));
                 }
-                leader::Effect::Finish(mut outcomes) => {
+                leader::Effect::Finish(outcomes) => {
                     let node = self.node(at);
                     let verdict = node.deciding.as_ref().and_then(|(_, decision)| decision.verdict());
                     node.term = node.deciding.take().map(|(_, decision)| decision.term()).unwrap_or_default();
@@ -417,11 +467,24 @@ impl Cluster {
                                 leader::Event::Settled(verdict),
                             );
                         }
-                        None => self.outcomes[racer] = outcomes.pop().map(|outcome| outcome.map(drop)),
+                        None => outcomes.into_iter().for_each(|outcome| self.answer(racer, outcome)),
                     }
                 }
             }
         }
+    }
+
+    fn answer(&mut self, racer: usize, outcome: RequestOutcome) {
+        match (self.racers[racer].wish, &outcome) {
+            (Wish::Count { .. }, Ok(_) | Err(WriteError::ConditionFailed(_))) => {
+                self.answers.insert(hash_of(&format!("{outcome:?}")));
+            }
+            (Wish::Read, Ok(results)) => {
+                self.reads.insert(racer, results.iter().map(|result| !result.values.is_empty()).collect());
+            }
+            _ => {}
+        }
+        self.outcomes[racer] = Some(outcome.map(drop));
     }
 
     /// The replicas that the leader `at` asks. One that settles a proposal leaves out the node that handed it over.
@@ -449,30 +512,28 @@ impl Cluster {
 
     fn arrive(&mut self, message: &Message) {
         let layout = match &message.body {
-            Body::Store { racer, .. } => Some(self.layout(&self.racers[*racer % SETTLING])),
+            Body::Store { racer, .. } | Body::Register { racer, .. } => {
+                self.layout(&self.racers[*racer % SETTLING])
+            }
             Body::Settle { racer, register } => return self.settle(message, *racer, register.clone()),
-            Body::Register { .. } | Body::Merge { .. } => None,
+            Body::Merge { .. } => self.layouts[0].clone(),
         };
-        let node = self.node(message.to);
-        let (stored, mut reply) = (node.stored(), None);
-        let mut read = |_: &ItemKey| stored.clone();
-        let (request, staged) = match (&message.body, layout) {
-            (Body::Register { request, .. }, _) => {
-                let staged =
-                    node.shard.stage_register(request, &mut |key| Ok(read(key)?.map(|row| row.item)));
+        let (Node { shard, rows, outcome, stores, .. }, mut reply) = (self.node(message.to), None);
+        let mut read = |key: &ItemKey| {
+            Ok(Some(StoredItem { changed: Position(0), item: rows[row_of(&key.sort_key)].clone() }))
+        };
+        let (request, staged) = match &message.body {
+            Body::Register { request, .. } => {
+                let is_sole = layout.is_sole_holder(id(message.to), PARTITION.shard());
+                let staged = shard.stage_register(NOW, request, is_sole, &mut read, &|_| Ok(outcome.clone()));
                 (u64::MAX, staged.map(|(staged, replied)| (reply = Some(replied), staged).1))
             }
-            (Body::Settle { .. }, _) => return,
-            (Body::Store { racer, phase, states }, Some(layout)) => {
-                node.stores.push((*racer, *phase));
-                (
-                    (FIRST_STORE + node.stores.len() - 1) as u64,
-                    node.shard.stage_decided(NOW, states, layout, &mut read),
-                )
+            Body::Settle { .. } => return,
+            Body::Store { racer, phase, states } => {
+                stores.push((*racer, *phase));
+                ((FIRST_STORE + stores.len() - 1) as u64, shard.stage_decided(NOW, states, layout, &mut read))
             }
-            (Body::Merge { states, .. } | Body::Store { states, .. }, _) => {
-                (u64::MAX, node.shard.stage_merge(NOW, states, &mut read))
-            }
+            Body::Merge { states, .. } => (u64::MAX, shard.stage_merge(NOW, states, &mut read)),
         };
         if let Some(outcome) =
             self.submit(message.to, RequestId(request), staged).filter(|_| message.is_awaited)
@@ -537,13 +598,7 @@ impl Cluster {
         for effect in self.node(at).shard.step(event) {
             match effect {
                 Effect::Persist { batch, writes, .. } => {
-                    for write in writes {
-                        let Write::PutItem { row, .. } = write else { continue };
-                        let row = Item::decode(&row.item()).expect("a shard stores items").into_owned();
-                        self.ever_stored
-                            .extend(row.siblings().filter_map(|(_, value)| value.bytes()).flatten());
-                        self.node(at).row = row;
-                    }
+                    writes.into_iter().for_each(|write| self.store(at, write));
                     answer = self.shard_steps(at, Event::Persisted { batch, outcome: Ok(()) });
                 }
                 Effect::SendMerge { batch, peers, states } => {
@@ -560,6 +615,31 @@ impl Cluster {
             }
         }
         answer
+    }
+
+    fn store(&mut self, at: usize, write: Write) {
+        if let Write::PutItem { sort_key, row, .. } = write {
+            let item = Item::decode(&row.item()).expect("a shard stores items").into_owned();
+            let (row, bytes) = (row_of(&sort_key), item.siblings().filter_map(|(_, value)| value.bytes()));
+            let bytes: Vec<u8> = bytes.flatten().copied().collect();
+            if row == ITEM {
+                self.ever_stored.extend(bytes);
+            } else if row == COUNTERS[0] && !bytes.is_empty() {
+                self.counts.insert((item.state_hash(), bytes));
+            }
+            self.node(at).rows[row] = item;
+        } else if let Write::Outcomes { mut added, .. } = write {
+            let known = &mut self.node(at).outcome;
+            *known = match added.recorded.pop() {
+                Some((_, record)) => KnownOutcome::Recorded(record),
+                None => known.clone().max(KnownOutcome::Forgotten),
+            };
+        }
+    }
+
+    fn merge(&mut self, from: usize, to: usize, states: States) {
+        let body = Body::Merge { batch: BatchId(0), states };
+        self.arrive(&Message { from, to, body, is_awaited: false, hash: 0 });
     }
 
     fn wiped(&self) -> usize {
@@ -583,17 +663,13 @@ impl Cluster {
 
     fn compare(&mut self, with: usize) {
         let (wiped, other) = (self.wiped(), Rc::clone(&self.nodes[with]));
-        let sort_key = SortKey::new("k").expect("it is short");
-        let items =
-            ItemState::new(PARTITION.clone(), sort_key, other.row.encode().into()).into_iter().collect();
-        let states = States::new(other.shard.clock().advertised(), items);
-        self.arrive(&Message {
-            from: with,
-            to: wiped,
-            body: Body::Merge { batch: BatchId(0), states },
-            is_awaited: false,
-            hash: 0,
-        });
+        let mut states = other.states(&[ITEM, COUNTERS[0], COUNTERS[1]]);
+        match &other.outcome {
+            KnownOutcome::Unseen => {}
+            KnownOutcome::Forgotten => states.outcomes.forgotten.insert(ID),
+            KnownOutcome::Recorded(record) => states.outcomes.recorded.push((ID, record.clone())),
+        }
+        self.merge(with, wiped, states);
         let (writer, committed) = (other.shard.clock().writer(), other.shard.clock().committed());
         let end = RoundEnd {
             began: self.nodes[wiped].shard.clock().moment(),
@@ -617,47 +693,4 @@ impl Cluster {
         }
         self.shard_steps(wiped, Event::StoreRow);
     }
-}
-
-/// No search is deep enough for the harm that this would do: it takes four decisions.
-#[test]
-fn a_leader_that_fails_to_finish_an_open_proposal_does_not_use_its_ballot_again() {
-    use troupe_base::mutation::{Mutation, turn_on};
-    const RACERS: &[Racer] = &[super::at(1, &[0]), super::at(0, &[1]), super::at(0, &[2])];
-    let uses_it_again = |mutation| {
-        turn_on(mutation);
-        let mut cluster = Cluster::new(super::THREE, RACERS);
-        // Delivers Prepare messages until the racer asks its own replica to accept, and returns that message.
-        let propose = |cluster: &mut Cluster, racer: usize| loop {
-            let is_of_racer =
-                |sent: &Rc<Message>| matches!(sent.body, Body::Register { racer: of, .. } if of == racer);
-            let message = cluster
-                .messages
-                .iter()
-                .position(|sent| is_of_racer(sent) && (sent.to == sent.from || is_prepare(sent)));
-            let message = message.expect("the racer is at work");
-            if !is_prepare(&cluster.messages[message]) {
-                return message;
-            }
-            cluster.apply(Step::Arrive { message });
-        };
-        cluster.apply(Step::Begin);
-        let message = propose(&mut cluster, 0);
-        cluster.apply(Step::Arrive { message });
-        cluster.apply(Step::Begin);
-        let message = propose(&mut cluster, 1);
-        cluster.apply(Step::TimeOut { message });
-        let promised = cluster.nodes[0].shard.register().promised;
-        cluster.apply(Step::Begin);
-        turn_on(None);
-        cluster.messages.iter().any(|sent| {
-            matches!(&sent.body, Body::Register { racer: 2, request: RegisterRequest::Prepare { ballot, .. }, .. } if *ballot == promised)
-        })
-    };
-    assert!(!uses_it_again(None));
-    assert!(uses_it_again(Some(Mutation::BallotKeptOverAnOpenProposal)));
-}
-
-fn is_prepare(message: &Message) -> bool {
-    matches!(message.body, Body::Register { request: RegisterRequest::Prepare { .. }, .. })
 }

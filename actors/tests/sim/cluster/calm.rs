@@ -33,6 +33,7 @@ impl Cluster {
         converged::check_retired(self)?;
         agreed::check_known(self)?;
         self.check_equal()?;
+        self.check_bank()?;
         self.read_everything()?;
         self.check_polls()?;
         let last = self.write_once_more()?;

@@ -163,6 +163,7 @@ impl Cluster {
         if self.is_settling() {
             return Ok(());
         }
+        self.bank_clients_act();
         let is_read = self.random.percent(self.workload.read_percent);
         let range_percent = if self.shape.has_deleted_runs { 50 } else { 25 };
         let is_range = self.random.percent(range_percent) && self.shape.has(Part::Ranges);

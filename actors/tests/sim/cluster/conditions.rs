@@ -4,19 +4,41 @@ use super::client::ClientRequest;
 use super::invariants::{decided, readable};
 use super::promises::Promises;
 use super::world::Cluster;
-use crate::invariants::Violation;
+use crate::invariants::{Violation, refused};
 use crate::keyspace::ItemIndex;
 use crate::oracle::{Histories, History, WriteId, Writes};
 use crate::shape::Part;
 use crate::token::SentToken;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::WriterId;
 use troupe_causality::{Dot, ETag, Item};
-use troupe_shard::{Condition, Proposal, ProposalId, RegisterBallot, States, WriteError};
+use troupe_replication::transact::{
+    ItemAction, ItemOperation, QueuedTransaction, RequestOutcome, Transaction, TransactionBody,
+};
+use troupe_shard::{
+    Condition, ItemWrite, Proposal, ProposalId, RegisterBallot, RequestId, States, WriteError,
+};
 
 /// The percentage of writes that have a condition, in a run with conditional writes.
 const CONDITIONAL_PERCENT: [u64; 3] = [30, 70, 95];
+
+/// The ballot under which a proposal was first proposed, and its time.
+type ProposalKey = (RegisterBallot, u64);
+
+/// The node, the shard and the request by which a sole replica accepts and stores a proposal.
+type SoleCommit = (usize, usize, RequestId);
+
+/// Where a request in a leader's queue comes from.
+#[derive(Clone)]
+pub(super) enum Sender {
+    /// Conditional writes, and the open request at the shard by which they are answered.
+    Writes(RequestId, Vec<WriteId>),
+    Bank {
+        copy: usize,
+    },
+}
 
 /// The conditional writes of one run.
 #[derive(Default)]
@@ -26,9 +48,10 @@ pub(crate) struct Conditions {
     expectations: BTreeMap<WriteId, Expectation>,
     /// What each client has last read of an item.
     read: BTreeMap<(usize, ItemIndex), (ETag, Writes)>,
-    proposals: BTreeMap<(RegisterBallot, u64), Proposed>,
+    proposals: BTreeMap<ProposalKey, Proposed>,
     /// The proposal that each decision has last asked replicas to accept.
-    accepting: BTreeMap<u64, (RegisterBallot, u64)>,
+    accepting: BTreeMap<u64, ProposalKey>,
+    committing: BTreeMap<SoleCommit, ProposalKey>,
     /// The writes of conditional requests that are certain to take effect.
     decided: Promises,
 }
@@ -46,11 +69,24 @@ struct Proposed {
     /// The decision that has evaluated it.
     decision: u64,
     proposal: Proposal,
-    /// The requests that it lets take effect, in order.
-    requests: Vec<Vec<WriteId>>,
+    /// The requests that it decides, in order.
+    requests: Vec<(Sender, RequestOutcome)>,
     /// What its leader had received of the items.
     seen: Box<Histories>,
+    /// The same with its own writes, once their dots are named.
+    known: Option<Box<Histories>>,
     is_chosen: bool,
+}
+
+impl Proposed {
+    /// The conditional writes that it lets take effect, in order.
+    fn writes(&self) -> Vec<WriteId> {
+        let writes = self.requests.iter().flat_map(|request| match request {
+            (Sender::Writes(_, ids), Ok(_)) => &ids[..],
+            _ => &[],
+        });
+        writes.copied().collect()
+    }
 }
 
 impl Conditions {
@@ -67,7 +103,25 @@ impl Conditions {
         self.expectations.contains_key(&id)
     }
 
-    pub(super) fn of(&self, id: WriteId) -> Option<Condition> {
+    /// The transaction that a gateway makes of conditional writes.
+    pub(super) fn transaction(&self, ids: &[WriteId], writes: Vec<ItemWrite>) -> QueuedTransaction {
+        let partition = writes[0].partition.clone();
+        let operations = ids.iter().zip(writes).map(|(id, ItemWrite { sort_key, context, value, .. })| {
+            let condition = self.of(*id);
+            let action =
+                if condition.is_some() { ItemAction::Set(value) } else { ItemAction::Insert(context, value) };
+            ItemOperation { sort_key, condition, wants_values: false, action: Some(action) }
+        });
+        let body = TransactionBody::Operations(operations.collect());
+        let transaction = Arc::new(Transaction { partition, once: None, body, answer_bytes_max: 0 });
+        QueuedTransaction { transaction, candidates: None, quota: None, may_record: false }
+    }
+
+    fn proposal(&mut self, key: ProposalKey) -> &mut Proposed {
+        self.proposals.get_mut(&key).expect("a proposal is recorded before it is sent")
+    }
+
+    fn of(&self, id: WriteId) -> Option<Condition> {
         self.expectations.get(&id)?.condition
     }
 
@@ -81,7 +135,7 @@ impl Conditions {
         decision: u64,
         id: ProposalId,
         proposal: &Proposal,
-        requests: Vec<Vec<WriteId>>,
+        requests: Vec<(Sender, RequestOutcome)>,
         seen: &Histories,
     ) {
         let key = (proposal.origin, id.time);
@@ -91,6 +145,7 @@ impl Conditions {
             proposal: proposal.clone(),
             requests,
             seen: Box::new(*seen),
+            known: None,
             is_chosen: false,
         };
         self.proposals.entry(key).or_insert_with(new);
@@ -122,7 +177,9 @@ impl Cluster {
                 _ => (Some(Condition::Exists), Writes::default()),
             };
             let token = self.clients[client].newest_token(at).filter(|_| condition.is_none());
-            let is_delete = self.random.percent(if condition == Some(Condition::Absent) { 5 } else { 50 });
+            // The deletion of an absent item is no write.
+            let is_delete =
+                self.random.percent(50) && !condition.is_some_and(|condition| condition.holds(ETag::ABSENT));
             let id = self.oracle.try_write(
                 at,
                 is_delete,
@@ -148,26 +205,55 @@ impl Cluster {
         states: &States,
         seen: &Histories,
     ) -> Result<Vec<(ItemIndex, History)>, Violation> {
-        let mut seen = *seen;
         // If the leader's own replica rejected the proposal, the states are repairs.
         let proposals = &self.conditions.proposals;
-        let is_stored = |key: &_| states.items.starts_with(&proposals[key].proposal.items);
+        let is_stored = |key: &_| *proposals[key].proposal.states == *states;
         // A leader also stores its own proposal when it finds that another one has finished it.
         let is_own = |key: &_| proposals[key].decision == decision && proposals[key].is_chosen;
         let own = proposals.keys().copied().filter(is_own).find(is_stored);
-        if let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored).or(own)
-            && let Some(mut proposed) = self.conditions.proposals.remove(&key)
-        {
-            if !std::mem::replace(&mut proposed.is_chosen, true) {
-                self.take_effect(&mut proposed)?;
-            }
-            if proposed.decision == decision {
-                // What it has learned since the evaluation is not in the states.
-                seen = *proposed.seen;
-            }
-            ItemIndex::all().for_each(|at| seen.join(at, proposed.seen.of(at)));
-            self.conditions.proposals.insert(key, proposed);
+        let Some(key) = self.conditions.accepting.remove(&decision).filter(is_stored).or(own) else {
+            return self.histories(states, seen);
+        };
+        let known = self.name_writes(key)?;
+        self.take_effect(key)?;
+        self.histories(states, &known)
+    }
+
+    /// A sole replica has staged a proposal. Later writes build on it at once, but it is chosen only by its commit.
+    pub(super) fn sole_commit_begins(
+        &mut self,
+        commit: SoleCommit,
+        id: ProposalId,
+        proposal: &Proposal,
+    ) -> Result<Vec<(ItemIndex, History)>, Violation> {
+        let key = (proposal.origin, id.time);
+        self.conditions.committing.insert(commit, key);
+        let known = self.name_writes(key)?;
+        self.histories(&proposal.states, &known)
+    }
+
+    pub(super) fn sole_commit_ends(&mut self, commit: SoleCommit, is_stored: bool) -> Result<(), Violation> {
+        let Some(key) = self.conditions.committing.remove(&commit) else { return Ok(()) };
+        let proposed = self.conditions.proposal(key);
+        if is_stored || proposed.is_chosen {
+            return self.take_effect(key);
         }
+        proposed.known = None;
+        proposed.writes().into_iter().for_each(|id| self.oracle.unname(id));
+        Ok(())
+    }
+
+    /// A new process shows what became of the commits of the last one.
+    pub(super) fn sole_commits_end(&mut self, node: usize) -> Result<(), Violation> {
+        for (commit @ (of, shard, _), (_, time)) in self.conditions.committing.clone() {
+            if let Some(process) = self.machines[node].process.as_ref().filter(|_| of == node) {
+                self.sole_commit_ends(commit, process.shards[shard].register().finished_time() >= time)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn histories(&self, states: &States, seen: &Histories) -> Result<Vec<(ItemIndex, History)>, Violation> {
         let mut histories = Vec::new();
         for state in &states.items {
             let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else { continue };
@@ -177,44 +263,64 @@ impl Cluster {
         Ok(histories)
     }
 
-    /// Checks the writes of a proposal that has just been chosen, and names their dots.
-    fn take_effect(&mut self, proposed: &mut Proposed) -> Result<(), Violation> {
-        coverage::reach_if(Situation::SeveralRequestsInOneProposal, || proposed.requests.len() > 1);
+    /// Records that a proposal is chosen.
+    fn take_effect(&mut self, key: ProposalKey) -> Result<(), Violation> {
+        let proposed = self.conditions.proposal(key);
+        if std::mem::replace(&mut proposed.is_chosen, true) {
+            return Ok(());
+        }
+        coverage::reach_if(Situation::SeveralRequestsInOneProposal, || {
+            proposed.requests.iter().filter(|(_, outcome)| outcome.is_ok()).count() > 1
+        });
         coverage::reach_if(Situation::ProposalChosenDuringHandOver, || {
             self.layout.oldest < self.layout.newest
         });
-        for state in proposed.proposal.items.iter() {
-            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else { continue };
-            let ids = proposed.requests.iter().flatten().copied();
-            let ids: Vec<WriteId> = ids.filter(|id| self.oracle.tried(*id).item == at).collect();
-            let mut known = self.claimed(&item, &proposed.seen.of(at).known);
-            for id in &ids {
-                self.decide(*id, known)?;
-                self.oracle.stored(*id);
-                self.conditions.decided.keep(at, *id);
-                known.insert(*id);
+        for (sender, outcome) in &proposed.requests {
+            if let Sender::Bank { copy } = sender {
+                self.transactions.decide(*copy, outcome)?;
             }
-            proposed.seen.join(at, &History::with_live(known, &known));
-            // A write that a later one of the same proposal replaces leaves no dot.
-            let survivors = &ids[ids.iter().rposition(|id| self.conditions.of(*id).is_some()).unwrap_or(0)..];
-            let is_new =
-                |dot: &Dot| dot.writer == WriterId::REGISTER && dot.time > proposed.proposal.previous;
-            let dots: Vec<Dot> = item.siblings().map(|(dot, _)| dot).filter(is_new).collect();
-            decided::check_dots(&self.oracle, survivors, &dots)?;
-            survivors.iter().zip(dots).for_each(|(id, dot)| self.oracle.name(*id, dot));
+        }
+        for id in proposed.writes() {
+            refused::check_commit(&self.oracle, id)?;
+            self.oracle.stored(id);
+            self.conditions.decided.keep(self.oracle.tried(id).item, id);
         }
         Ok(())
     }
 
-    /// Checks a write that takes effect on top of the writes `known`. With a condition, it replaces them.
-    pub(super) fn decide(&mut self, id: WriteId, known: Writes) -> Result<(), Violation> {
-        let (at, expectation) = (self.oracle.tried(id).item, &self.conditions.expectations[&id]);
-        self.trace.explain(|| format!("{id:?} takes effect on {known:?}"));
-        decided::check_effect(&self.oracle, id, expectation, &self.conditions.decided.of(at), &known)?;
-        if expectation.condition.is_some() {
-            self.oracle.overwrites(id, known);
+    /// Checks the writes of a proposal that is about to be stored, and names their dots. Returns [`Proposed::known`].
+    fn name_writes(&mut self, key: ProposalKey) -> Result<Histories, Violation> {
+        let proposed = self.conditions.proposal(key);
+        if let Some(known) = &proposed.known {
+            return Ok(**known);
         }
-        Ok(())
+        let (proposal, writes, mut seen) = (proposed.proposal.clone(), proposed.writes(), *proposed.seen);
+        for state in &proposal.states.items {
+            let (Some(at), item) = (ItemIndex::of(&state.key()), state.item()) else { continue };
+            let ids: Vec<WriteId> =
+                writes.iter().copied().filter(|id| self.oracle.tried(*id).item == at).collect();
+            let (mut known, mut earlier) =
+                (self.claimed(&item, &seen.of(at).known), self.conditions.decided.of(at));
+            for &id in &ids {
+                let expectation = &self.conditions.expectations[&id];
+                self.trace.explain(|| format!("{id:?} takes effect on {known:?}"));
+                decided::check_effect(&self.oracle, id, expectation, &earlier, &known)?;
+                if expectation.condition.is_some() {
+                    self.oracle.overwrites(id, known);
+                }
+                earlier.insert(id);
+                known.insert(id);
+            }
+            seen.join(at, &History::with_live(known, &known));
+            // A write that a later one of the same proposal replaces leaves no dot.
+            let survivors = &ids[ids.iter().rposition(|id| self.conditions.of(*id).is_some()).unwrap_or(0)..];
+            let is_new = |dot: &Dot| dot.writer == WriterId::REGISTER && dot.time > proposal.previous;
+            let dots: Vec<Dot> = item.siblings().map(|(dot, _)| dot).filter(is_new).collect();
+            decided::check_dots(&self.oracle, survivors, &dots)?;
+            survivors.iter().zip(dots).for_each(|(id, dot)| self.oracle.name(*id, dot));
+        }
+        self.conditions.proposal(key).known = Some(Box::new(seen));
+        Ok(seen)
     }
 
     /// Checks the outcome of a conditional request, and records what it promises.

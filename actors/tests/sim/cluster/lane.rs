@@ -12,9 +12,8 @@ use crate::oracle::{Histories, History, Oracle, WriteId};
 use crate::shape::Part;
 use std::collections::BTreeSet;
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_store::lane::Batch;
-use troupe_store::lane::BatchId;
 use troupe_store::lane::core::{Effect, Event};
+use troupe_store::lane::{Batch, BatchId, Owner};
 use troupe_store::{CommitError, Store, Write};
 
 /// A disk fails after at most this many operations, slightly more than one commit takes.
@@ -26,7 +25,7 @@ const HANGING_US_MAX: u64 = 500_000;
 /// The payload of a batch.
 #[derive(Clone)]
 pub(crate) struct Stored {
-    /// The shard that owns the batch. `None` for the control plane.
+    /// The shard that owns the batch. `None` for the control plane and for a purge.
     pub(super) shard: Option<usize>,
     pub(super) batch: BatchId,
     pub(super) changes: Vec<Change>,
@@ -120,6 +119,7 @@ impl Cluster {
                     self.inside(node, delay_us, Inside::Committed);
                 }
                 Effect::EndEpoch => self.machines[node].disk.store.end_epoch(),
+                Effect::Answer(batch, _) if batch.owner == Owner::Repair => {}
                 Effect::Answer(batch, outcome) => {
                     let Stored { shard, batch, .. } = batch.payload;
                     let delay_us = self.hop_us();

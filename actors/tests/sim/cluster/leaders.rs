@@ -1,25 +1,27 @@
-//! The simulated shell of conditional writes: the leaders' queues, and the registers' replies.
+//! The simulated shell of transactions: the leaders' queues, and the registers' replies.
 
+use super::conditions::Sender;
 use super::frame::{Ask, CallNumber, PeerAnswer, Then};
-use super::lane::Change;
 use super::machine::Inside;
 use super::shards::Origin;
 use super::world::Cluster;
-use crate::disk::{stored_item, stored_row};
+use crate::disk::stored_row;
 use crate::invariants::Violation;
-use crate::keyspace::{ItemIndex, SHARDS};
+use crate::keyspace::{BANK_SHARD, ItemIndex, SHARDS};
 use crate::limits::SHARD_LIMITS;
-use crate::oracle::{Histories, WriteId};
+use crate::oracle::{Histories, History};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, NodeId};
 use troupe_control::layout::Layout;
-use troupe_replication::conditional::core::{
+use troupe_replication::transact::core::{
     Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId, leaders,
 };
-use troupe_replication::conditional::{ConditionalRequest, LeaderTime, RequestOutcome, group_size};
+use troupe_replication::transact::{LeaderTime, QueuedTransaction, RequestOutcome, group_size};
 use troupe_replication::write::core::write_plan;
 use troupe_shard::{self, RegisterReply, RegisterRequest, RequestId, States, UnknownCause, WriteError};
+use troupe_store::outcomes;
 
 /// The percentage of requests that go to the replicas in a random order, as if nodes disagreed about who is up.
 const ASTRAY_PERCENT: u64 = 35;
@@ -44,10 +46,8 @@ struct Queue {
 }
 
 pub(super) struct Waiting {
-    /// The open request at the shard, by which it is answered. `None` only finishes the open proposal.
-    pub(super) answer: Option<RequestId>,
-    pub(super) ids: Vec<WriteId>,
-    pub(super) request: ConditionalRequest,
+    pub(super) sender: Sender,
+    pub(super) request: QueuedTransaction,
 }
 
 struct Deciding {
@@ -78,8 +78,8 @@ pub(crate) type Reply = (Result<RegisterReply, WriteError>, Box<Histories>);
 
 /// A message inside one node.
 pub(crate) enum LeaderStep {
-    AskOwn(Place, PhaseId, RegisterRequest),
-    Store(Place, PhaseId, States, Vec<(ItemIndex, crate::oracle::History)>),
+    AskOwn { place: Place, phase: PhaseId, request: RegisterRequest, is_sole: bool },
+    Store(Place, PhaseId, Arc<States>, Vec<(ItemIndex, History)>),
     Event(Place, Event),
 }
 
@@ -100,8 +100,7 @@ impl Cluster {
             let Some(process) = &self.machines[node].process else { return Ok(()) };
             let is_idle = process.leading.queues.get(&shard).is_none_or(|queue| queue.deciding.is_none());
             if is_idle && process.shards[shard].register().open.is_some() {
-                let request = ConditionalRequest { writes: Default::default(), quota: None };
-                self.lead(node, shard, Waiting { answer: None, ids: Vec::new(), request })?;
+                self.begin_decision(node, shard, Vec::new())?;
             }
         }
         Ok(())
@@ -112,6 +111,11 @@ impl Cluster {
         let Some(queue) = self.queue(node, shard) else { return Ok(()) };
         queue.waiting.push_back(waiting);
         self.next_group(node, shard)
+    }
+
+    pub(super) fn lead_copy(&mut self, node: usize, copy: usize) -> Result<(), Violation> {
+        let request = self.transactions.queued(copy);
+        self.lead(node, BANK_SHARD, Waiting { sender: Sender::Bank { copy }, request })
     }
 
     fn queue(&mut self, node: usize, shard: usize) -> Option<&mut Queue> {
@@ -128,7 +132,12 @@ impl Cluster {
             return Ok(());
         }
         let size = group_size(queue.waiting.iter().map(|waiting| &waiting.request));
-        let (group, term): (Vec<Waiting>, _) = (queue.waiting.drain(..size).collect(), queue.term);
+        let group = queue.waiting.drain(..size).collect();
+        self.begin_decision(node, shard, group)
+    }
+
+    fn begin_decision(&mut self, node: usize, shard: usize, group: Vec<Waiting>) -> Result<(), Violation> {
+        let (size, term) = (group.len(), self.queue(node, shard).map(|queue| queue.term).unwrap_or_default());
         let (layout, own) = (self.layout_of(node), self.node_id(node));
         if let Err(error) = write_plan(&layout, own, SHARDS[shard]) {
             return self.answer_group(node, shard, group, vec![Err(error); size], &layout);
@@ -160,8 +169,8 @@ impl Cluster {
 
     pub(super) fn leader_steps(&mut self, node: usize, step: LeaderStep) -> Result<(), Violation> {
         match step {
-            LeaderStep::AskOwn(place, phase, request) => {
-                self.register_asked(node, place.shard, RegisterCaller::Own(place, phase), &request)
+            LeaderStep::AskOwn { place, phase, request, is_sole } => {
+                self.register_asked(node, place.shard, RegisterCaller::Own(place, phase), &request, is_sole)
             }
             LeaderStep::Store(place, phase, states, known) => {
                 self.store_decided(node, (place, phase), &states, known)
@@ -200,7 +209,7 @@ impl Cluster {
         event: Event,
     ) -> Result<(), Violation> {
         let wall = WallMs(self.wall(node).0 + place.shard as u64 * SHARDS_APART_MS);
-        let now = LeaderTime { wall, cluster: self.wall(node).into() };
+        let now = LeaderTime { wall, cluster: self.wall(node).into(), jobs: self.wall(node) };
         self.trace.explain(|| format!("node {node}, decision {}: {event:?}", place.number));
         let Some(deciding) = self.deciding(node, place) else { return Ok(()) };
         let effects = deciding.core.step(now, event);
@@ -213,7 +222,7 @@ impl Cluster {
         place: Place,
         effects: Vec<Effect>,
     ) -> Result<(), Violation> {
-        let shard = place.shard;
+        let (shard, own) = (place.shard, self.node_id(node));
         for effect in effects {
             let delay_us = self.hop_us();
             let Some(queue) =
@@ -227,20 +236,17 @@ impl Cluster {
                     let version = deciding.layout.version().number;
                     if let RegisterRequest::Accept { id, proposal, .. } = &request {
                         let outcomes = deciding.core.proposed().unwrap_or_default();
-                        let succeeded =
-                            deciding.group.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());
-                        let ids = succeeded.map(|(waiting, _)| waiting.ids.clone()).collect();
-                        self.conditions.proposed(deciding.number, *id, proposal, ids, &deciding.seen);
+                        let senders = deciding.group.iter().map(|waiting| waiting.sender.clone());
+                        let requests = senders.zip(outcomes.iter().cloned()).collect();
+                        self.conditions.proposed(deciding.number, *id, proposal, requests, &deciding.seen);
                     }
-                    let to = self.node_of(replica);
-                    if to == node {
-                        self.inside(
-                            node,
-                            delay_us,
-                            Inside::Leader(Box::new(LeaderStep::AskOwn(place, phase, request))),
-                        );
+                    if replica == own {
+                        let is_sole = deciding.layout.is_sole_holder(own, SHARDS[shard]);
+                        let step = LeaderStep::AskOwn { place, phase, request, is_sole };
+                        self.inside(node, delay_us, Inside::Leader(Box::new(step)));
                         continue;
                     }
+                    let to = self.node_of(replica);
                     self.call(
                         node,
                         to,
@@ -262,7 +268,7 @@ impl Cluster {
                 // The exhaustive search and the real shells have leaders that settle a proposal.
                 Effect::HandOver(_) => self.later(node, delay_us, place, Event::Settled(None)),
                 Effect::Pause(pause_ms) => {
-                    let (holders, own) = (deciding.layout.holders(SHARDS[shard]), self.node_id(node));
+                    let holders = deciding.layout.holders(SHARDS[shard]);
                     let others: Vec<NodeId> = holders.into_iter().filter(|other| *other != own).collect();
                     let (peers, pause_us) =
                         (self.reachable(node, &others), self.random.between(1, 1_000 * pause_ms));
@@ -296,10 +302,14 @@ impl Cluster {
         if let Some(queue) = self.queue(node, shard) {
             deferred.into_iter().rev().for_each(|waiting| queue.waiting.push_front(waiting));
         }
-        for (Waiting { answer, .. }, outcome) in group.into_iter().zip(outcomes) {
-            let Some(request) = answer else { continue };
-            self.replan(node, shard, request, layout.clone());
-            self.shard_answers(node, shard, request, outcome.map(drop))?;
+        for (waiting, outcome) in group.into_iter().zip(outcomes) {
+            match waiting.sender {
+                Sender::Writes(request, _) => {
+                    self.replan(node, shard, request, layout.clone());
+                    self.shard_answers(node, shard, request, outcome.map(drop))?;
+                }
+                Sender::Bank { copy } => self.copy_is_answered(node, copy, &outcome)?,
+            }
         }
         self.next_group(node, shard)
     }
@@ -309,14 +319,13 @@ impl Cluster {
         node: usize,
         (place, phase): (Place, PhaseId),
         states: &States,
-        known: Vec<(ItemIndex, crate::oracle::History)>,
+        known: Vec<(ItemIndex, History)>,
     ) -> Result<(), Violation> {
         let Some(layout) = self.deciding(node, place).map(|deciding| deciding.layout.clone()) else {
             return Ok(());
         };
         let (now, shard) = (self.wall(node), place.shard);
-        let gained = |(at, theirs)| Change::Join(at, Box::new(self.gained(node, states, at, theirs)));
-        let changes = known.into_iter().map(gained).collect();
+        let changes = self.merge_changes(node, states, known);
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
@@ -340,7 +349,7 @@ impl Cluster {
         request: &RegisterRequest,
     ) -> Result<(), Violation> {
         match self.is_holder(node, shard) && self.layout_of(node).oldest_live() <= version {
-            true => self.register_asked(node, shard, caller, request),
+            true => self.register_asked(node, shard, caller, request, false),
             false => self.register_replies(node, caller, (Err(WriteError::NotHere), Box::default())),
         }
     }
@@ -351,8 +360,9 @@ impl Cluster {
         shard: usize,
         caller: RegisterCaller,
         request: &RegisterRequest,
+        is_sole: bool,
     ) -> Result<(), Violation> {
-        if !self.is_allowed_to_accept(node, shard) {
+        if !is_sole && !self.is_allowed_to_accept(node, shard) {
             return self.register_replies(node, caller, (Err(WriteError::NoCoordinator), Box::default()));
         }
         let mut known = Box::<Histories>::default();
@@ -360,17 +370,26 @@ impl Cluster {
             let items = items.iter().filter_map(|(key, _)| ItemIndex::of(key));
             items.for_each(|at| known.join(at, &self.known_to_shard(node, at)));
         }
-        let id = self.request_to_shard(node, shard, Origin::Register(caller));
+        let (id, now) = (self.request_to_shard(node, shard, Origin::Register(caller)), self.wall(node));
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        let mut read = |key: &ItemKey| Ok(stored_item(&machine.disk, key));
-        match process.shards[shard].stage_register(request, &mut read) {
-            Ok((staged, reply)) => {
-                process.leading.replies.insert((shard, id), (Ok(reply), known));
-                self.shard_steps(node, shard, troupe_shard::Event::Submit { request: id, staged }, Vec::new())
+        let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
+        let outcome = |id| outcomes::lookup(&machine.disk.store.snapshot()?, SHARDS[shard], id);
+        let (staged, reply) =
+            match process.shards[shard].stage_register(now, request, is_sole, &mut read, &outcome) {
+                Ok(staged) => staged,
+                Err(error) => return self.shard_answers(node, shard, id, Err(error)),
+            };
+        let is_stored = reply == RegisterReply::Finished;
+        process.leading.replies.insert((shard, id), (Ok(reply), known));
+        let changes = match request {
+            RegisterRequest::Accept { id: accepted, proposal, .. } if is_stored => {
+                let known = self.sole_commit_begins((node, shard, id), *accepted, proposal)?;
+                self.merge_changes(node, &proposal.states, known)
             }
-            Err(error) => self.shard_answers(node, shard, id, Err(error)),
-        }
+            RegisterRequest::Accept { .. } | RegisterRequest::Prepare { .. } => Vec::new(),
+        };
+        self.shard_steps(node, shard, troupe_shard::Event::Submit { request: id, staged }, changes)
     }
 
     /// Sends a register's reply, now that its shard has answered.
@@ -383,6 +402,9 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let reply =
             self.machines[node].process.as_mut().and_then(|process| process.leading.replies.remove(&request));
+        if outcome.as_ref().err().is_none_or(WriteError::is_certainly_not_stored) {
+            self.sole_commit_ends((node, request.0, request.1), outcome.is_ok())?;
+        }
         let reply = match outcome {
             Ok(()) => reply.expect("a request that succeeds was staged"),
             Err(error) => (Err(error), Box::default()),

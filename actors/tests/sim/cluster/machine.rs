@@ -101,6 +101,8 @@ pub(crate) enum Inside {
     Coordinate { shard: usize, request: RequestNumber, writes: Vec<(WriteId, Context)> },
     /// A step of a conditional write that this node leads.
     Leader(Box<LeaderStep>),
+    /// A copy of a transaction reaches this node as its leader.
+    Transaction { copy: usize },
     /// An item read accesses the local store.
     ReadLocally { request: RequestNumber, part: ReadKind },
     /// A range read accesses the local store.
@@ -250,6 +252,7 @@ impl Cluster {
         });
         let boot = machine.boot;
         self.note("node {} starts, boot {}", &[node as u64, boot]);
+        self.sole_commits_end(node)?;
         self.lose_unstored_clock(node);
         self.control_starts(node)?;
         self.plan_upkeep(node);
@@ -273,6 +276,7 @@ impl Cluster {
                 writes,
             ),
             Inside::Leader(step) => self.leader_steps(node, *step),
+            Inside::Transaction { copy } => self.lead_copy(node, copy),
             Inside::ReadLocally { request, part } => self.read_locally(node, request, part),
             Inside::ReadRangeLocally { request, page, ask } => {
                 let answer = PeerAnswer::Page(self.replica_page(node, &ask));

@@ -52,6 +52,7 @@ mod row_check;
 mod sent_histories;
 mod shards;
 mod sole_reads;
+mod transactions;
 mod upkeep;
 mod watch;
 mod world;

@@ -2,6 +2,7 @@
 
 use super::changes::ChangesStep;
 use super::client::RequestNumber;
+use super::conditions::Sender;
 use super::frame::{Ask, CallNumber, PeerAnswer, Then};
 use super::invariants::acknowledged;
 use super::lane::{Change, Stored};
@@ -10,7 +11,7 @@ use super::machine::Inside;
 use super::world::{Channel, Cluster};
 use crate::disk::{stored_item, stored_row};
 use crate::invariants::{Violation, dots, refused, require};
-use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS};
+use crate::keyspace::{BANK, ItemIndex, PARTITIONS, SHARDS};
 use crate::oracle::{History, WriteId};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::ItemKey;
@@ -18,9 +19,9 @@ use troupe_base::limits::PEER_TICK_MS;
 use troupe_causality::{Context, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_replication::anti_entropy::{self, MergeId};
-use troupe_replication::conditional::{self, ConditionalRequest};
+use troupe_replication::transact;
 use troupe_replication::write::core::{WriteAttempt, write_plan};
-use troupe_shard::{Effect, Event, ItemWrite, RequestId, Staged, States, WriteError};
+use troupe_shard::{Effect, Event, ItemWrite, RequestId, States, WriteError};
 use troupe_store::Write;
 use troupe_store::lane::{Batch, BatchId, Fence, Owner, PersistError};
 
@@ -42,7 +43,7 @@ pub(crate) enum Origin {
     /// The row check of a shard before its first use.
     RowCheck,
     /// A leader that stores what it has decided.
-    Decided(Place, conditional::core::PhaseId),
+    Decided(Place, transact::core::PhaseId),
     /// A leader that asks the register.
     Register(RegisterCaller),
     /// Another node.
@@ -83,19 +84,14 @@ impl Cluster {
         let writes: Vec<ItemWrite> =
             writes.into_iter().map(|(id, context)| self.item_write(id, context)).collect();
         let plan = write_plan(&layout, self.node_id(node), SHARDS[shard]);
-        let is_conditional = self.conditions.include(ids[0]);
-        if is_conditional && plan.is_ok() && !layout.is_sole_holder(self.node_id(node), SHARDS[shard]) {
+        if self.conditions.include(ids[0]) && plan.is_ok() {
             let request = self.request_to_shard(node, shard, origin);
             let Some(process) = &mut self.machines[node].process else { return Ok(()) };
             process
                 .writing
                 .insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids.clone()) });
-            let waiting = Waiting {
-                answer: Some(request),
-                ids,
-                request: ConditionalRequest { writes: writes.into(), quota: None },
-            };
-            return self.lead(node, shard, waiting);
+            let queued = self.conditions.transaction(&ids, writes);
+            return self.lead(node, shard, Waiting { sender: Sender::Writes(request, ids), request: queued });
         }
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
@@ -104,20 +100,11 @@ impl Cluster {
         process.requests_to_shards += 1;
         let request = RequestId(process.requests_to_shards);
         let changes = ids.iter().map(|id| Change::Write(*id)).collect();
-        process
-            .writing
-            .insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids.clone()) });
+        process.writing.insert((shard, request), Writing { origin, layout: Some(layout), ids: Some(ids) });
         self.note(
             "node {}, shard {}, request {}: {} writes",
             &[node as u64, shard as u64, request.0, writes.len() as u64],
         );
-        if is_conditional && staged.as_ref().is_ok_and(Staged::needs_lane) {
-            for id in ids {
-                self.decide(id, self.known_to_shard(node, self.oracle.tried(id).item).live())?;
-            }
-        } else if staged.as_ref().is_err_and(|error| *error == WriteError::Contended) {
-            self.finish_open_proposals(node)?;
-        }
         match staged {
             Ok(staged) => self.shard_steps(node, shard, Event::Submit { request, staged }, changes),
             Err(error) => self.shard_answers(node, shard, request, Err(error)),
@@ -134,8 +121,7 @@ impl Cluster {
         known: Vec<(ItemIndex, History)>,
     ) -> Result<(), Violation> {
         let now = self.wall(node);
-        let gained = |(at, theirs)| Change::Join(at, Box::new(self.gained(node, states, at, theirs)));
-        let changes = known.into_iter().map(gained).collect();
+        let changes = self.merge_changes(node, states, known);
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
         let mut read = |key: &ItemKey| Ok(stored_row(&machine.disk, key));
@@ -172,13 +158,7 @@ impl Cluster {
         let tried = self.oracle.tried(id);
         let value = tried.value.clone().map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into()));
         let partition = PARTITIONS[tried.item.partition()].clone();
-        ItemWrite {
-            partition,
-            sort_key: tried.item.key().sort_key.clone(),
-            context,
-            value,
-            condition: self.conditions.of(id),
-        }
+        ItemWrite { partition, sort_key: tried.item.key().sort_key.clone(), context, value }
     }
 
     pub(super) fn shard_persisted(
@@ -204,9 +184,22 @@ impl Cluster {
         self.shard_steps(node, shard, Event::Persisted { batch, outcome }, Vec::new())
     }
 
+    /// The oracle's view of a merge of `states`, which have the histories `known`.
+    pub(super) fn merge_changes(
+        &self,
+        node: usize,
+        states: &States,
+        known: Vec<(ItemIndex, History)>,
+    ) -> Vec<Change> {
+        known
+            .into_iter()
+            .map(|(at, theirs)| Change::Join(at, Box::new(self.gained(node, states, at, theirs))))
+            .collect()
+    }
+
     /// The history that a replica gains from another one. If either has closed a writer id, the writes of that writer id that
     /// it does not know arrived too late and count as overwritten.
-    pub(super) fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
+    fn gained(&self, node: usize, states: &States, at: ItemIndex, theirs: History) -> History {
         let Some(process) = &self.machines[node].process else { return theirs };
         let ours = self.known_to_shard(node, at);
         let own_clock = process.shards[at.shard()].clock().strips_by();
@@ -290,6 +283,9 @@ impl Cluster {
     fn check_minting(&mut self, writes: &[Write], changes: &[Change]) -> Result<(), Violation> {
         for write in writes {
             let Write::PutItem { partition, sort_key, row, .. } = write else { continue };
+            if partition.hash == BANK.hash {
+                continue;
+            }
             let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
             let item = row.item();
             let (Some(at), Some(item)) = (ItemIndex::of(&key), Item::decode(&item)) else {
@@ -339,7 +335,7 @@ impl Cluster {
         self.conditional_request_ends(ids.as_deref().unwrap_or_default(), &outcome)?;
         match origin {
             Origin::Decided(place, phase) => {
-                self.decision_steps(node, place, conditional::core::Event::Stored(phase, outcome))
+                self.decision_steps(node, place, transact::core::Event::Stored(phase, outcome))
             }
             Origin::Register(caller) => self.register_answered(node, (shard, request), caller, outcome),
             Origin::Client(request) => {

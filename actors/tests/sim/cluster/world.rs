@@ -14,6 +14,7 @@ use super::network::Network;
 use super::newcomers::Newcomers;
 use super::operators::Operators;
 use super::promises::Promises;
+use super::transactions::Transactions;
 use crate::invariants::{Violation, rest};
 use crate::limits::page_limits;
 use crate::oracle::Oracle;
@@ -67,6 +68,7 @@ pub(crate) struct Cluster {
     pub(super) oracle: Oracle,
     pub(super) promises: Promises,
     pub(super) conditions: Conditions,
+    pub(super) transactions: Transactions,
     pub(super) machines: Vec<Machine>,
     pub(super) network: Network,
     pub(super) members: Members,
@@ -119,6 +121,7 @@ pub(crate) fn run(
         oracle: Oracle::default(),
         promises: Promises::default(),
         conditions: if simulation.has_conditions { Conditions::of_seed(seed) } else { Conditions::default() },
+        transactions: Transactions::new(),
         network: Network::new(&mut random),
         members: Members::new(seed),
         hangs: Hangs::new(seed),

@@ -1,5 +1,5 @@
 use super::{Violation, require};
-use crate::keyspace::PARTITIONS;
+use crate::keyspace::{BANK, PARTITIONS};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_store::partition::PartitionState;
@@ -14,7 +14,7 @@ pub(crate) fn check(store: &impl Store) -> Result<(), Violation> {
     let failed = |error: StoreError| Violation { invariant: EXACT, what: error.to_string() };
     let snapshot = store.snapshot().map_err(failed)?;
     let mut segments: BTreeMap<Segment, u64> = BTreeMap::new();
-    for partition in PARTITIONS.iter() {
+    for partition in PARTITIONS.iter().chain([&*BANK]) {
         let (mut rows, mut digest, mut bytes) = (0, 0, 0);
         let scanned = snapshot.scan_items(partition.hash, &KeyRange::all(), &mut |sort_key, returned| {
             let one = returned.map(|stored| PartitionState::of(partition.hash, sort_key, &stored.item));

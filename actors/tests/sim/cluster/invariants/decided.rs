@@ -1,7 +1,7 @@
 use super::{acknowledged, readable};
 use crate::cluster::conditions::Expectation;
 use crate::cluster::world::Cluster;
-use crate::invariants::{Violation, dots, refused, require};
+use crate::invariants::{Violation, dots, require};
 use crate::oracle::{Oracle, WriteId, Writes};
 use troupe_causality::{Dot, ETag};
 use troupe_shard::{Condition, FailedCondition};
@@ -17,7 +17,6 @@ pub(crate) fn check_effect(
     decided: &Writes,
     known: &Writes,
 ) -> Result<(), Violation> {
-    refused::check_commit(oracle, id)?;
     let at = oracle.tried(id).item;
     let Some(condition) = expectation.condition else { return Ok(()) };
     for (invariant, earlier) in [(ORDERED, decided), (CURRENT, &expectation.promised)] {

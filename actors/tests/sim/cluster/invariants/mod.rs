@@ -10,3 +10,4 @@ pub(crate) mod held;
 pub(crate) mod members;
 pub(crate) mod pages;
 pub(crate) mod readable;
+pub(crate) mod serial;
