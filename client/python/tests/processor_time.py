@@ -30,7 +30,7 @@ async def main(port: int) -> None:
     blocking = importlib.import_module("redis").Redis(host="127.0.0.1", port=port)
     awaiting = importlib.import_module("redis.asyncio").Redis(host="127.0.0.1", port=port)
     ours = Bucket.from_env()["processor-time"]
-    ours.put("key", b"x" * 100)
+    ours.set("key", b"x" * 100)
     blocking.set("key", b"x" * 100)
     for name, clients in ("blocking", (ours, blocking)), ("asyncio", (AsyncBucket.from_env()[ours.key], awaiting)):
         rounds = [[await microseconds(client.get, name == "asyncio") for client in clients] for _ in range(ROUNDS)]

@@ -15,7 +15,7 @@ import unittest
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -25,7 +25,7 @@ from urllib import request
 from urllib.error import HTTPError
 
 import troupe_k2v as k2v
-from troupe_k2v import DELETE, NEVER, AsyncBucket, Bucket, Credentials, Item, Write
+from troupe_k2v import DELETE, NEVER, AsyncBucket, Bucket, Credentials, Item, Op, Write
 
 T = TypeVar("T")
 
@@ -52,15 +52,29 @@ class Awaiting:
         member = getattr(self._inner, "aclose" if name == "close" else name)
         return (lambda *args, **kwargs: self._finish(member(*args, **kwargs))) if callable(member) else member
 
+    def __iter__(self) -> Iterator[Any]:
+        return self._iterate(aiter(self._inner))
+
+    def __enter__(self) -> Any:
+        return self.__aenter__()
+
+    def __exit__(self, *exception: object) -> Any:
+        return self.__aexit__(*exception)
+
     def _finish(self, result: Any) -> Any:
         if inspect.isasyncgen(result):
             return self._iterate(result)
-        return self._await(result) if inspect.isawaitable(result) else result
+        if inspect.isawaitable(result):
+            return self._finish(self._await(result))
+        if isinstance(result, list):
+            return [self._finish(element) for element in result]
+        is_asyncio = isinstance(result, k2v.AsyncJob | k2v.AsyncLease | AbstractAsyncContextManager)
+        return Awaiting(result) if is_asyncio else result
 
     def _iterate(self, stream: Any) -> Iterator[Any]:
         try:
             while (element := self._await(anext(stream, None))) is not None:
-                yield element
+                yield self._finish(element)
         finally:
             self._await(stream.aclose())
 
@@ -106,33 +120,43 @@ class ClusterTest(unittest.TestCase):
         self.key = uuid.uuid4().hex
         self.items = self.kv[self.key]
 
-    def open(self, endpoints: list[str] = ENDPOINTS, key: Credentials = KEY, is_asyncio: bool = False) -> Bucket:
+    def open(
+        self, endpoints: list[str] = ENDPOINTS, key: Credentials = KEY, is_asyncio: bool = False, **options: Any
+    ) -> Bucket:
         name = os.environ["K2V_BUCKET"]
         if is_asyncio or self.is_asyncio:
-            bucket = cast(Bucket, Awaiting(AsyncBucket(name, endpoints, key)))
+            bucket = cast(Bucket, Awaiting(AsyncBucket(name, endpoints, key, **options)))
         else:
-            bucket = Bucket(name, endpoints, key)
+            bucket = Bucket(name, endpoints, key, **options)
         self.addCleanup(bucket.close)
         return bucket
 
-    def behind(self, fault: str) -> k2v.Partition:
+    def behind(self, fault: str, **options: Any) -> k2v.Partition:
         """The test's partition, through an endpoint with a fault. A sound one follows if that never answers."""
         spare = [ENDPOINTS[2]] if fault in ("dead", "silent") else []
-        return self.open([control(f"/endpoint/{fault}"), *spare])[self.key]
+        return self.open([control(f"/endpoint/{fault}"), *spare], **options)[self.key]
+
+    def make(self, kind: type[T], *args: Any, **options: Any) -> T:
+        """A lock, a queue or a rate limit on the test's partition."""
+        items: Any = self.items
+        if not self.is_asyncio:
+            return kind(*(items, *args), **options)
+        options = {name: getattr(value, "_inner", value) for name, value in options.items()}
+        return cast(T, Awaiting(getattr(k2v, f"Async{kind.__name__}")(items._inner, *args, **options)))
 
 
 class Behaviours(ClusterTest):
     def test_values_round_trip(self) -> None:
         document = {"name": "Änn", "tags": [1, None, True]}
-        self.items.put("bytes", bytes(range(256)))
-        self.items.put("empty", b"")
-        self.items.put("text", "grün")
-        self.items.put("json", document)
+        self.items.set("bytes", bytes(range(256)))
+        self.items.set("empty", b"")
+        self.items.set("text", "grün")
+        self.items.set("json", document)
         self.assertEqual(self.items.get("bytes").value(), bytes(range(256)))
         self.assertEqual(self.items.get("empty").value(), b"")
         self.assertEqual(self.items.get("text").text(), "grün")
         self.assertEqual(self.items.get("json").json(), document)
-        self.assertRaises(k2v.InvalidRequest, self.items.put, "nan", float("nan"))
+        self.assertRaises(k2v.InvalidRequest, self.items.set, "nan", float("nan"))
 
     def test_missing_item_has_no_value(self) -> None:
         missing = self.items.get("a")
@@ -153,14 +177,141 @@ class Behaviours(ClusterTest):
             self.assertRaises(k2v.InvalidRequest, self.kv[key].get, "a")
             self.assertRaises(k2v.InvalidRequest, self.items.get, key)
 
-    def test_put_replaces_what_was_read(self) -> None:
-        first = self.items.put("a", "1")
-        self.items.put("a", "2", token=first.token)
+    def test_insert_replaces_what_was_read(self) -> None:
+        first = self.items.insert("a", "1")
+        self.items.insert("a", "2", token=first.token)
         self.assertEqual(self.items.get("a").values, (b"2",))
-        self.items.put("a", "3", token=first.token)
+        self.items.insert("a", "3", token=first.token)
         self.assertCountEqual(self.items.get("a").values, [b"2", b"3"])
-        self.items.put("a", "4")
+        self.items.insert("a", "4", token=self.items.get("a").token)
         self.assertEqual(self.items.get("a").values, (b"4",))
+
+    def test_set_leaves_no_siblings(self) -> None:
+        self.kv.write(Write(self.key, "a", value) for value in "xy")
+        counts = race(lambda n: [self.items.set("a", n) and len(self.items.get("a").values) for _ in range(5)])
+        self.assertEqual(counts, [[1] * 5] * RACERS)
+
+    def test_many_items_are_set_and_read_in_one_step(self) -> None:
+        def set_and_read(racer: int) -> int:
+            self.items.set_many(dict.fromkeys("abc", racer))
+            return len({item.json() for item in self.items.get_many(list("abc"))})
+
+        self.assertEqual(race(set_and_read), [1] * RACERS)
+        self.assertRaises(k2v.InvalidRequest, self.items.set_many, {str(n): n for n in range(1001)})
+        first, missing, again = self.items.get_many(["a", "0", "a"])
+        self.assertEqual((again, missing.exists, first.etag), (first, False, self.items.get("a").etag))
+        self.assertEqual((self.items.get_many([]), self.items.set_many({})), ([], []))
+
+    def test_pop_has_one_winner(self) -> None:
+        self.items.set_many({"a": "1", "b": "2"})
+        self.assertCountEqual(race(lambda _: self.items.pop("a").text()), ["1"] + [None] * (RACERS - 1))
+        self.assertEqual([self.items.delete("b"), self.items.delete("b")], [True, False])
+
+    def test_incr_counts_within_its_bounds(self) -> None:
+        def reason(sort_key: str, by: int, **bounds: int) -> str:
+            with self.assertRaises(k2v.PreconditionFailed) as refused:
+                self.items.incr(sort_key, by, **bounds)
+            return refused.exception.failed[0].reason
+
+        self.items.incr("n", 0, expires_at=4_000_000_000)
+        self.assertCountEqual(race(lambda _: self.items.incr("n", expires_in=60)), range(1, RACERS + 1))
+        self.items.set("text", "x")
+        reasons = [reason("n", 1, max=RACERS), reason("n", -99, min=0), reason("n", 2**63 - 1), reason("text", 1)]
+        self.assertEqual(reasons, ["aboveMax", "belowMin", "overflow", "notInteger"])
+        item = self.items.get("n")
+        self.assertEqual((item.json(), item.expires), (RACERS, (4_000_000_000,)))
+
+    def test_touch_changes_only_the_expiry(self) -> None:
+        self.items.set("a", "1", expires_in=600)
+        for at in (4_000_000_000.5, None):
+            self.assertTrue(self.items.touch("a", expires_at=at or NEVER))
+            item = self.items.get("a")
+            self.assertEqual((item.text(), item.expires), ("1", (at,)))
+        self.assertFalse(self.items.touch("b", expires_in=60))
+        self.assertFalse(self.items.get("b").exists)
+
+    def test_transact_is_all_or_nothing(self) -> None:
+        self.items.set_many({"a": "1", "b": "2"})
+        ops = [Op.set("a", "new", get=True), Op.delete("b"), Op.incr("n", 5, expires_at=4_000_000_000)]
+        with self.assertRaises(k2v.PreconditionFailed) as refused:
+            self.items.transact([*ops, Op.check("c", "exists")])
+        self.assertEqual([(f.sort_key, f.reason) for f in refused.exception.failed], [("c", "condition")])
+        a, b, n, c = self.items.transact([*ops, Op.check("c", "absent")])
+        self.assertEqual((a.before.text(), b.existed, n.sum, n.expires, c.existed), ("1", True, 5, 4e9, False))
+        self.assertEqual([(item.text(), item.etag) for item in self.items.items()], [("new", a.etag), ("5", n.etag)])
+
+    def test_keys_are_listed_without_values(self) -> None:
+        self.items.set_many(dict.fromkeys("abcde", "x"))
+        self.items.delete("c")
+        self.assertEqual("".join(self.items.keys(page_size=2)), "abde")
+        self.assertEqual("".join(self.items.keys(start="d", reverse=True, limit=2)), "db")
+
+    def test_lock_has_one_holder(self) -> None:
+        lock, fences = self.make(k2v.Lock, "lock"), []
+
+        def work(_: int) -> None:
+            with lock.hold() as lease:
+                fences.append(lease.fence)
+                self.items.set("n", increment(self.items.get("n")))
+
+        race(work)
+        self.assertEqual((fences, self.items.get("n").json()), (list(range(1, RACERS + 1)), RACERS))
+        with self.assertRaises(k2v.LockTimeout), lock.hold(), lock.hold(timeout=0.1):
+            self.fail("the lock has two holders")
+        self.assertTrue(lock.acquire(timeout=0))
+
+    def test_lock_is_renewed_or_known_lost(self) -> None:
+        other = self.make(k2v.Lock, "lock")
+        with self.make(k2v.Lock, "lock", lease=3).hold() as lease:
+            self.assertIsNone(other.acquire(timeout=3.1))
+            self.assertTrue(lease.is_held)
+        self.assertFalse(lease.is_held)
+        old = self.make(k2v.Lock, "lock", lease=0.3).acquire()
+        assert old
+        with self.assertRaises(k2v.LockLost), other.hold() as new:
+            self.assertGreater(new.fence, old.fence)
+            self.assertEqual((old.is_held, old.renew(), old.release()), (False, False, False))
+            self.assertTrue(self.items.delete("lock"))
+
+    def test_queue_redelivers_until_acknowledged(self) -> None:
+        queue, hasty = self.make(k2v.Queue, lease=600), self.make(k2v.Queue, lease=0.1)
+        queue.put({"page": 1})
+        [first], [second] = hasty.take(wait=60), queue.take(wait=60)
+        self.assertEqual((first.ack(), first.extend(), first.retry()), (False, False, False))
+        self.assertEqual((second.retry(), second.ack()), (True, False))
+        third = next(iter(hasty))
+        self.assertEqual((first.attempts, third.attempts, third.name, third.json()), (1, 3, first.name, {"page": 1}))
+        self.assertEqual((third.extend(600), queue.take(wait=0.3), third.ack()), (True, [], True))
+        self.assertEqual(list(self.items.keys()), [])
+
+    def test_queue_delays_and_waits(self) -> None:
+        queue = self.make(k2v.Queue, lease=600)
+        queue.put("tomorrow", delay=timedelta(days=1))
+        queue.put("a")
+        self.items.transact([Op.set("state", "x"), Op.enqueue("b"), Op.enqueue("c")])
+        self.assertEqual([job.text() for job in queue.take(limit=9)], ["a", "b", "c"])
+        queue.put("soon", delay=0.3)
+        self.assertEqual([job.text() for job in queue.take(wait=60, limit=9)], ["soon"])
+
+    def test_queue_moves_failing_jobs_to_dead_letters(self) -> None:
+        dead = self.kv[self.key + "/dead"]
+        queue = self.make(k2v.Queue, max_attempts=2, dead_letter=dead)
+        queue.put("poison")
+        for _ in range(2):
+            [poison] = queue.take(wait=60)
+            poison.retry()
+        queue.put("sound")
+        self.assertEqual([(job.text(), job.ack()) for job in queue.take()], [("sound", True)])
+        self.assertEqual(list(self.items.keys()), [])
+        self.items = dead
+        self.assertEqual([(j.name, j.text()) for j in self.make(k2v.Queue).take(limit=9)], [(poison.name, "poison")])
+
+    def test_rate_limit_admits_exactly_its_limit(self) -> None:
+        limit = self.make(k2v.RateLimit, 5, 3600)
+        verdicts = list(itertools.chain(*race(lambda _: [limit.hit("ann") for _ in range(3)])))
+        self.assertCountEqual([verdict.remaining for verdict in verdicts if verdict], range(5))
+        self.assertTrue(all(0 < verdict.retry_after <= 3600 for verdict in verdicts if not verdict))
+        self.assertEqual([limit.hit("bob", cost).allowed for cost in (3, 3, 2)], [True, False, True])
 
     def test_value_skips_tombstones(self) -> None:
         first = self.items.insert("a", "1")
@@ -212,13 +363,21 @@ class Behaviours(ClusterTest):
         self.assertEqual([job.json() for job in self.items.take(reverse=True)], [11])
         taken = race(lambda _: [job.json() for page in iter(lambda: self.items.take(limit=2), []) for job in page])
         self.assertCountEqual(itertools.chain(*taken), range(11))
+        with ThreadPoolExecutor(1) as pool:
+            waiting = pool.submit(self.items.take, wait=60)
+            self.assertEqual(self.items.take(wait=0.1), [])
+            self.items.set("late", 12)
+            self.assertEqual([job.json() for job in waiting.result()], [12])
 
     def test_values_expire(self) -> None:
-        before = int(time.time())
-        self.items.put("long", "x", expires_in=timedelta(hours=1))
-        self.items.create("short", "x", expires_in=1)
+        before = time.time()
+        self.items.set("long", "x", expires_in=timedelta(hours=1))
+        self.items.create("short", "x", expires_in=0.25)
         [expires] = self.items.get("long").expires
-        self.assertIn(expires, range(before + 3600, int(time.time()) + 3602))
+        self.assertTrue(expires and before + 3599 < expires < time.time() + 3601)
+        for at in (4_000_000_000.001, 4_000_000_000.1, 4_000_000_000.999):
+            self.items.set("exact", "x", expires_at=at)
+            self.assertEqual((self.items.get("exact").expires, self.items.pop("exact").expires), ((at,), (at,)))
         while self.items.get("short").exists:
             time.sleep(0.2)
         self.assertEqual([(item.sort_key, item.expires) for item in self.items.items()], [("long", (expires,))])
@@ -255,11 +414,11 @@ class Behaviours(ClusterTest):
         self.assertEqual([(p.partition_key[-1], p.entries) for p in partitions], [(key, 1) for key in "edcba"])
 
     def test_watch_yields_content_then_changes(self) -> None:
-        self.items.put("a", "1")
+        self.items.set("a", "1")
         with closing(self.items.watch()) as watch:
             self.assertEqual(next(watch).kind, "reset")
             self.assertEqual(until_ready(watch), {(self.key, "a"): "1"})
-            self.items.put("b", "2")
+            self.items.set("b", "2")
             self.items.replace("b", "3", etag=until_item(watch, "b", "2").etag)
             self.items.delete("a")
             until_item(watch, "a", None)
@@ -270,7 +429,7 @@ class Behaviours(ClusterTest):
         with closing(self.kv.watch([a, b])) as some, closing(self.kv.watch(prefix=self.key)) as every:
             self.assertEqual(until_ready(some), {(a, "x"): "1"})
             self.assertEqual(until_ready(every), {(a, "x"): "1", (c, "x"): "3"})
-            self.kv[b].put("x", "2")
+            self.kv[b].set("x", "2")
             self.assertEqual([until_item(watch, "x", "2").partition_key for watch in (some, every)], [b, b])
 
     def test_presigned_urls_need_no_credentials(self) -> None:
@@ -286,7 +445,10 @@ class Behaviours(ClusterTest):
         self.assertRaises(k2v.Denied, writer[self.key + "/bob/notes"].get, "a")
         self.assertEqual(plain("GET", writer[self.key + "/ann/notes"].presign("a")), "1")
         self.assertEqual(reader[self.key + "/ann/notes"].get("a").text(), "1")
-        self.assertRaises(k2v.Denied, reader[self.key + "/ann/notes"].put, "a", "2")
+        self.assertRaises(k2v.Denied, reader[self.key + "/ann/notes"].set, "a", "2")
+        blind = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key, read=False, write=True))[self.key]
+        self.assertEqual((blind.set("a", "1").etag, blind.delete("a")), ("", None))
+        self.assertRaises(k2v.Denied, blind.pop, "a")
         self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600, prefix=self.key)
 
     def test_errors_have_classes(self) -> None:
@@ -310,27 +472,44 @@ class Behaviours(ClusterTest):
 
     def test_lost_answer_is_repeated_only_if_safe(self) -> None:
         for fault in ("lose", "bad-gateway"):
-            self.behind(fault).put("a", "1")
-            self.assertEqual(self.items.get("a").text(), "1")
-            self.assertRaises(k2v.OutcomeUnknown, self.behind(fault).create, "b", "2")
-            self.assertRaises(k2v.OutcomeUnknown, self.behind(fault).take)
-            self.assertEqual([job.sort_key for job in self.items.take(limit=9)], ["b"])
+            self.behind(fault).insert("a", fault, token=self.items.get("a").token)
+            self.assertEqual(self.items.get("a").text(), fault)
+            self.assertRaises(k2v.OutcomeUnknown, self.behind(fault).insert, "b", "2")
         # The attempts after the first are certainly not applied, but the first is.
         lossy = self.open([control(f"/endpoint/{fault}") for fault in ["lose"] + ["dead"] * 4])
-        self.assertRaises(k2v.OutcomeUnknown, lossy[self.key].put, "c", "3")
+        self.assertRaises(k2v.OutcomeUnknown, lossy[self.key].insert, "c", "3", token=self.items.get("c").token)
+
+    def test_lost_answer_is_applied_once(self) -> None:
+        for fault in ("lose", "bad-gateway"):
+            self.assertEqual(self.behind(fault).incr("n"), 1)
+            self.behind(fault).create("a", "1")
+            self.assertRaises(k2v.PreconditionFailed, self.behind(fault).create, "a", "2")
+            self.open([control(f"/endpoint/{fault}")]).write([Write(self.key, "b", "2", condition="absent")])
+            self.assertEqual(self.behind(fault).pop("n").json(), 1)
+            self.assertEqual([item.sort_key for item in self.behind(fault).take()], ["a"])
+            self.assertEqual([item.sort_key for item in self.items.take(limit=9)], ["b"])
+        # More failures than a call without an id would bear, and then another node.
+        lossy = self.open([*(control("/endpoint/lose") for _ in range(6)), ENDPOINTS[2]])
+        self.assertEqual(lossy[self.key].incr("n"), 1)
+
+    def test_refusal_after_a_lost_answer_is_unknown(self) -> None:
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose-deny").incr, "n")
+        self.assertEqual(self.items.get("n").json(), 1)
 
     def test_update_stops_at_an_unknown_outcome(self) -> None:
         seen: list[int] = []
+        missing = self.items.get("n")
 
         def change(item: Item) -> int:
             seen.append(item.json(0))
             return increment(item)
 
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose").update, "n", change)
+        self.assertRaises(k2v.OutcomeUnknown, self.behind("lose-all", deadline=1).update, "n", change)
+        self.items.poll("n", missing.token)
         self.assertEqual((seen, self.items.get("n").json()), ([0], 1))
 
     def test_widest_action_must_be_spelt_out(self) -> None:
-        version = self.items.put("a", "1")
+        version = self.items.set("a", "1")
         self.items.insert("b", "1")
         self.items.insert("b", "2")
         before = list(self.items.items())
@@ -352,19 +531,29 @@ class Behaviours(ClusterTest):
             lambda: items.delete("a", etag=None),
             lambda: items.delete("a", token=None),
             lambda: items.replace("a", "2", etag="exists"),
-            lambda: items.put("a", "2", token=None),
-            lambda: items.put("a", "2", expires_in=None),
-            lambda: items.put("a", "2", expires_at=3600),
-            lambda: items.put("a", "2", expires_at=datetime(2100, 1, 1)),
-            lambda: items.put("a", {"tags": {1}}),
-            lambda: items.put("a", {"n": [float("nan")]}),
-            lambda: items.put("a", [{1: "x", "1": "y"}]),
+            lambda: items.insert("a", "2", token=None),
+            lambda: items.set("a", "2", expires_in=None),
+            lambda: items.set("a", "2", expires_at=3600),
+            lambda: items.set("a", "2", expires_at=datetime(2100, 1, 1)),
+            lambda: items.set("a", {"tags": {1}}),
+            lambda: items.set("a", {"n": [float("nan")]}),
+            lambda: items.set("a", [{1: "x", "1": "y"}]),
             lambda: items.update("a", lambda _: None),
+            lambda: items.touch("a"),
+            lambda: items.incr("n", max=None),
+            lambda: items.incr("n", 1.5),
+            lambda: items.get_many("ab"),
+            lambda: items.transact([Op.delete("a", condition=cast(Any, None))]),
+            lambda: self.make(k2v.Queue, max_attempts=3),
+            lambda: self.make(k2v.Queue, max_attempts=3, dead_letter=items),
+            lambda: self.make(k2v.Queue).put("x", delay=time.time()),
+            lambda: self.make(k2v.Lock, "~fence"),
+            lambda: self.open(deadline=601),
             lambda: items.resolve("b", lambda _: None),
         ]
         for slip in slips:
             self.assertRaises(k2v.InvalidRequest, slip)
-        self.assertRaises(TypeError, items.put, "a", "2", ttl=60)
+        self.assertRaises(TypeError, items.set, "a", "2", ttl=60)
         self.assertRaises(TypeError, items.take, "b")
         self.assertEqual(list(self.items.items()), before)
         self.assertTrue(self.open(key=self.kv.delegate(expires_in=600, all_partitions=True))[self.key].get("a").exists)
@@ -373,12 +562,12 @@ class Behaviours(ClusterTest):
         self.assertEqual(self.items.delete_range(all=True), 2)
 
     def test_update_keeps_the_expiry(self) -> None:
-        def updated(sort_key: str, **expiry: Any) -> tuple[int | None, ...]:
+        def updated(sort_key: str, **expiry: Any) -> tuple[float | None, ...]:
             self.items.update(sort_key, lambda _: "new", **expiry)
             return self.items.get(sort_key).expires
 
-        at = int(time.time()) + 3600
-        self.items.put("a", "1", expires_at=datetime.fromtimestamp(at, UTC))
+        at = int(time.time()) + 3600.125
+        self.items.set("a", "1", expires_at=datetime.fromtimestamp(at, UTC))
         self.assertEqual(updated("a"), (at,))
         self.assertEqual(updated("a", expires_at=at + 1), (at + 1,))
         self.items.insert("a", "sibling", expires_at=at + 2)
@@ -394,7 +583,7 @@ class Behaviours(ClusterTest):
         self.assertIsNone(self.items.poll("a", missing.token, timeout=1))
         with ThreadPoolExecutor(1) as pool:
             polled = pool.submit(self.items.poll, "a", missing.token)
-            self.items.put("a", "1")
+            self.items.set("a", "1")
             item = polled.result()
         assert item
         self.assertEqual(item.text(), "1")
@@ -402,16 +591,14 @@ class Behaviours(ClusterTest):
         deleted = self.items.poll("a", item.token)
         self.assertTrue(deleted and not deleted.exists)
 
-    def test_conditional_write_is_not_repeated_by_a_proxy(self) -> None:
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").create, "n", 0)
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").update, "n", increment)
-        item = self.items.get("n")
-        self.assertEqual(item.json(), 1)
-        self.assertRaises(k2v.OutcomeUnknown, self.behind("repeat").delete, "n", etag=item.etag)
+    def test_write_repeated_by_a_proxy_is_applied_once(self) -> None:
+        items = self.behind("repeat")
+        items.create("n", 0)
+        self.assertEqual((items.incr("n"), items.update("n", increment), items.pop("n").json()), (1, 2, 2))
 
     def test_etag_survives_a_compressing_proxy(self) -> None:
         items = self.behind("compress")
-        items.replace("n", 1, etag=items.put("n", 0).etag)
+        items.replace("n", 1, etag=items.set("n", 0).etag)
         self.assertEqual(items.update("n", increment), 2)
 
     def test_watch_of_many_partitions_resumes(self) -> None:
@@ -420,7 +607,7 @@ class Behaviours(ClusterTest):
         with closing(self.open([endpoint]).watch(keys)) as watch:
             self.assertEqual(len(until_ready(watch)), 64)
             control(f"/cut/{endpoint.rpartition(':')[2]}")
-            self.kv[keys[0]].put("b", "2")
+            self.kv[keys[0]].set("b", "2")
             for change in watch:
                 self.assertNotEqual(change.kind, "reset")
                 if change.kind == "item" and change.item.sort_key == "b":
@@ -438,12 +625,15 @@ class Behaviours(ClusterTest):
                 )
             self.assertEqual(plain("GET", url), "1")
             self.assertTrue(self.open(key=key)[self.key].get(str(error)).exists)
+        # A signature may be ten minutes ahead, and a request id may not.
+        with mock.patch("time.time", lambda: true_time() + 600):
+            self.assertEqual(self.open()[self.key].incr("n"), 1)
 
     def test_watches_do_not_block_other_calls(self) -> None:
         with ExitStack() as watches:
             for _ in range(110):
                 next(watches.enter_context(closing(self.items.watch())))
-            self.items.put("a", "1")
+            self.items.set("a", "1")
             self.assertEqual(self.items.get("a").text(), "1")
 
     def test_cancelled_calls_leave_the_client_usable(self) -> None:
@@ -485,6 +675,7 @@ class Phase1Blocking(Behaviours):
 
         def child(n: int) -> None:
             read(n)
+            self.items.incr("children")
             until_item(watch, "end", "1")
             self.kv.close()
 
@@ -499,11 +690,12 @@ class Phase1Blocking(Behaviours):
             for process in children:
                 process.start()
             busy.result()
-            self.items.put("end", "1")
+            self.items.set("end", "1")
             for process in children:
                 process.join()
             self.assertEqual([process.exitcode for process in children], [0] * len(children))
-            self.items.put("end", "2")
+            self.assertEqual(self.items.get("children").json(), len(children))
+            self.items.set("end", "2")
             until_item(watch, "end", "2")
         self.assertEqual(interruptions, [])
 
@@ -513,8 +705,9 @@ class Phase1Blocking(Behaviours):
             for is_asyncio in (False, True):
                 self.assertFalse(self.open(is_asyncio=is_asyncio)[self.key].get("a").exists)
 
-    def test_silent_endpoint_gets_no_conditional_write(self) -> None:
-        self.behind("silent").create("a", "1")
+    def test_silent_endpoint_leaves_time_for_the_next(self) -> None:
+        self.assertEqual(self.behind("silent", deadline=10).incr("n"), 1)
+        self.behind("silent").insert("a", "1")
         self.assertEqual(self.items.get("a").text(), "1")
 
 
@@ -526,7 +719,6 @@ class Phase2Kill(ClusterTest):
     """Both clients count and watch through the first node while it is killed."""
 
     acknowledged: list[int]
-    unknown: int
     final: int
     watched: list[tuple[dict[str, str | None], list[k2v.K2VError]]]
 
@@ -544,25 +736,21 @@ class Phase2Kill(ClusterTest):
             control("/kill")
             killed.set()
             try:
-                cls.unknown = sum(counter.result() for counter in counters)
+                for counter in counters:
+                    counter.result()
                 cls.final = test.items.get("n").json()
             finally:
-                test.items.put("end", "end")
+                test.items.set("end", "end")
             cls.watched = [watcher.result() for watcher in watchers]
         test.doCleanups()
 
     @classmethod
-    def count(cls, items: k2v.Partition, killed: threading.Event) -> int:
-        """Counts until three increments were acknowledged after the kill. Returns the number of unknown outcomes."""
-        unknown = after = 0
+    def count(cls, items: k2v.Partition, killed: threading.Event) -> None:
+        """Counts in both ways, until three rounds have begun after the kill."""
+        after = 0
         while after < 3:
-            was_killed = killed.wait(0.1)
-            try:
-                cls.acknowledged.append(items.update("n", increment))
-                after += was_killed
-            except k2v.OutcomeUnknown:
-                unknown += 1
-        return unknown
+            after += killed.wait(0.1)
+            cls.acknowledged.extend([items.incr("n"), items.update("n", increment)])
 
     @staticmethod
     def watch(items: k2v.Partition, watching: threading.Barrier) -> tuple[dict[str, str | None], list[k2v.K2VError]]:
@@ -581,8 +769,7 @@ class Phase2Kill(ClusterTest):
         return copy, interruptions
 
     def test_calls_survive_a_killed_node(self) -> None:
-        self.assertEqual(len(set(self.acknowledged)), len(self.acknowledged))
-        self.assertIn(self.final - len(self.acknowledged), range(self.unknown + 1))
+        self.assertEqual(sorted(self.acknowledged), list(range(1, self.final + 1)))
 
     def test_watch_survives_a_killed_node(self) -> None:
         for copy, interruptions in self.watched:

@@ -54,7 +54,7 @@ class Protocol(unittest.TestCase):
         return f"127.0.0.1:{server.server_port}"
 
     def answered_by(self, answer: Callable[[bytes], Iterable[bytes]]) -> k2v.Partition:
-        return self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY))["p"]
+        return self.enterContext(k2v.Bucket("b", f"http://{self.serve(answer)}", KEY, deadline=0.5))["p"]
 
     def test_signatures_are_those_of_the_vectors(self) -> None:
         # K2V does not normalise paths, and always signs the session token.
@@ -105,8 +105,18 @@ class Protocol(unittest.TestCase):
 
         items = self.enterContext(k2v.Bucket("b", f"http://{self.start(Proxy)}", KEY))["p"]
         self.assertEqual(items.take(prefix="a")[0].sort_key, "a")
-        self.assertRaisesRegex(k2v.OutcomeUnknown, "another request", items.take, prefix="b")
+        self.assertEqual(items.take(prefix="b")[0].sort_key, "b")
         self.assertEqual(items.take(prefix="c")[0].sort_key, "c")
+
+    def test_a_request_id_changes_only_if_its_first_copy_is_refused(self) -> None:
+        expired = b'HTTP/1.1 409 Conflict\r\n\r\n{"code": "RequestIdExpired", "message": ""}'
+        unapplied = b"HTTP/1.1 503 Busy\r\nx-troupe-applied: no\r\n\r\n"
+        cases = [(expired, k2v.InvalidRequest, 2), (b"", k2v.OutcomeUnknown, 1), (unapplied, k2v.InvalidRequest, 1)]
+        for first, error, ids in cases:
+            node = mock.Mock(side_effect=[[first], [expired]])
+            with k2v.Bucket("b", f"http://{self.serve(node)}", KEY) as kv:
+                self.assertRaises(error, kv["p"].incr, "n")
+            self.assertEqual((node.call_count, len({call.args for call in node.call_args_list})), (2, ids))
 
     def test_a_listing_asks_for_less_after_an_answer_that_is_too_large(self) -> None:
         def answer(body: bytes) -> Iterable[bytes]:
@@ -172,7 +182,7 @@ class Protocol(unittest.TestCase):
         for slip in (2 * year, time.time() + 60):
             self.assertRaisesRegex(k2v.InvalidRequest, "a year.*present time", kv.delegate, expires_in=slip, prefix="p")
         for slip in (31 * year, time.time() + 60):
-            self.assertRaisesRegex(k2v.InvalidRequest, "30 years.*present time", kv["p"].put, "a", "1", expires_in=slip)
+            self.assertRaisesRegex(k2v.InvalidRequest, "30 years.*present time", kv["p"].set, "a", "1", expires_in=slip)
             self.assertRaisesRegex(
                 k2v.InvalidRequest, "30 years", kv.write, [k2v.Write("p", "a", "1", expires_in=slip)]
             )

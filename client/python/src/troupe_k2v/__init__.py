@@ -1,26 +1,35 @@
 """A client for the K2V API of Troupe. Start with `Bucket.from_env()`, or `AsyncBucket.from_env()` for asyncio."""
 
 from ._arguments import DELETE, NEVER, Delete
-from ._asyncio import AsyncBucket, AsyncPartition
-from ._blocking import Bucket, Partition
+from ._asyncio import AsyncBucket, AsyncJob, AsyncLease, AsyncLock, AsyncPartition, AsyncQueue, AsyncRateLimit
+from ._blocking import Bucket, Job, Lease, Lock, Partition, Queue, RateLimit
 from ._errors import (
     Conflict,
     Denied,
     FailedCondition,
     InvalidRequest,
     K2VError,
+    LockLost,
+    LockTimeout,
     OutcomeUnknown,
     PreconditionFailed,
     Unavailable,
 )
 from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Reset, Value, Version, Write
+from ._rate_limit import Verdict
 from ._signing import Credentials
+from ._transaction import Op, Result
 
 __all__ = [
     "DELETE",
     "NEVER",
     "AsyncBucket",
+    "AsyncJob",
+    "AsyncLease",
+    "AsyncLock",
     "AsyncPartition",
+    "AsyncQueue",
+    "AsyncRateLimit",
     "Bucket",
     "Change",
     "Conflict",
@@ -32,15 +41,25 @@ __all__ = [
     "InvalidRequest",
     "Item",
     "ItemChanged",
+    "Job",
     "K2VError",
+    "Lease",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
+    "Op",
     "OutcomeUnknown",
     "Partition",
     "PartitionInfo",
     "PreconditionFailed",
+    "Queue",
+    "RateLimit",
     "Ready",
     "Reset",
+    "Result",
     "Unavailable",
     "Value",
+    "Verdict",
     "Version",
     "Write",
 ]

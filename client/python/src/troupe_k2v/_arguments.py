@@ -43,12 +43,12 @@ NEVER: Final = Never.NEVER
 """As `expires_in` or `expires_at`: the value does not expire."""
 
 Duration: TypeAlias = float | timedelta
-"""Seconds, or a `timedelta`. An expiry is rounded up to whole seconds."""
+"""Seconds, or a `timedelta`. An expiry is rounded up to milliseconds."""
 
 ExpiresIn: TypeAlias = Duration | Never | Omitted
 
 ExpiresAt: TypeAlias = float | datetime | Never | Omitted
-"""Unix seconds, or a `datetime` with a time zone. It is rounded up to whole seconds."""
+"""Unix seconds, or a `datetime` with a time zone. It is rounded up to milliseconds."""
 
 
 def check(name: str, value: object, kind: type[T]) -> T:
@@ -84,6 +84,12 @@ def count(name: str, value: object, *, least: int) -> int:
     return value
 
 
+def integer(name: str, value: object) -> int:
+    if (number := count(name, value, least=-(2**63))) >= 2**63:
+        raise InvalidRequest(f"{name} must fit into 64 bits with a sign")
+    return number
+
+
 def function(name: str, value: object) -> None:
     if not callable(value):
         raise _wrong_type(name, value, "a function")
@@ -113,22 +119,33 @@ def seconds(name: str, value: object) -> float:
     return number
 
 
-def lifetime(of: str, expires_in: object, years_max: int) -> int:
-    if (number := math.ceil(seconds("expires_in", expires_in))) > years_max * 366 * 86_400:
+def seconds_or_zero(name: str, value: object) -> float:
+    return 0 if value is not False and value in (0, timedelta()) else seconds(name, value)
+
+
+def rounded(time: float) -> float:
+    """Positive seconds, rounded up to milliseconds. The error of a binary fraction, as in 1.1, adds none."""
+    milliseconds = max(1, math.ceil(round(time * 1000, 2)))
+    return milliseconds / 1000 if milliseconds % 1000 else milliseconds // 1000
+
+
+def span(name: str, value: object, years_max: int = limits.VALUE_YEARS_MAX) -> float:
+    """A time from now on, as the API takes it."""
+    if (number := seconds(name, value)) > years_max * 366 * 86_400:
         longest = "a year" if years_max == 1 else f"{years_max} years"
-        rule = f"expires_in of {of} must be at most {longest}, not {number} seconds"
+        rule = f"{name} must be at most {longest}, not {number} seconds"
         raise InvalidRequest(f"{rule}: it counts from now, so do not add the present time")
-    return number
+    return rounded(number)
 
 
-def expiry(expires_in: ExpiresIn, expires_at: ExpiresAt) -> dict[str, int]:
+def expiry(expires_in: ExpiresIn, expires_at: ExpiresAt) -> dict[str, float]:
     """The API's field `ttl` or `expires`, or neither for a value that does not expire."""
     if expires_in is not OMITTED and expires_at is not OMITTED:
         raise InvalidRequest("a write takes expires_in or expires_at, not both")
     if expires_in is not OMITTED and expires_in is not NEVER:
-        return {"ttl": lifetime("a value", expires_in, limits.VALUE_YEARS_MAX)}
+        return {"ttl": span("expires_in", expires_in)}
     if expires_at is not OMITTED and expires_at is not NEVER:
-        return {"expires": math.ceil(_unix_seconds(expires_at))}
+        return {"expires": rounded(_unix_seconds(expires_at))}
     return {}
 
 

@@ -2,14 +2,17 @@
 
 import functools
 import socket
+import threading
 import time
-from collections.abc import Callable, Generator
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from . import _bucket, _partition
+from . import _bucket, _lock, _partition, _queue, _rate_limit
 from . import _limits as limits
+from ._arguments import OMITTED, Duration, Omitted
 from ._effects import Connect, Effect, Emit, Pause, Receive, Send, Steps, Stream
+from ._errors import K2VError
 from ._signals import reraise_if_from_handler
 
 P = ParamSpec("P")
@@ -71,7 +74,7 @@ def _elements(stream: Stream[T]) -> Generator[T, None, None]:
             yield emitted.element
 
 
-def _call(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concatenate[S, P], T]:
+def as_method(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concatenate[S, P], T]:
     @functools.wraps(operation)
     def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         with closing(operation(self, *args, **kwargs)) as steps:
@@ -81,7 +84,7 @@ def _call(operation: Callable[Concatenate[S, P], Steps[T]]) -> Callable[Concaten
     return method
 
 
-def _stream(
+def as_stream(
     operation: Callable[Concatenate[S, P], Stream[T]],
 ) -> Callable[Concatenate[S, P], Generator[T, None, None]]:
     @functools.wraps(operation)
@@ -94,20 +97,27 @@ def _stream(
 class Partition(_partition.BasePartition):
     """The items of a bucket that share a partition key. `bucket[key]` makes one, without a request."""
 
-    get = _call(_partition.get)
-    poll = _call(_partition.poll)
-    put = _call(_partition.put)
-    insert = _call(_partition.insert)
-    delete = _call(_partition.delete)
-    create = _call(_partition.create)
-    replace = _call(_partition.replace)
-    update = _call(_partition.update)
-    resolve = _call(_partition.resolve)
-    take = _call(_partition.take)
-    delete_range = _call(_partition.delete_range)
-    items = _stream(_partition.items)
-    pages = _stream(_partition.pages)
-    watch = _stream(_partition.watch)
+    get = as_method(_partition.get)
+    poll = as_method(_partition.poll)
+    get_many = as_method(_partition.get_many)
+    set = as_method(_partition.set)
+    set_many = as_method(_partition.set_many)
+    pop = as_method(_partition.pop)
+    incr = as_method(_partition.incr)
+    touch = as_method(_partition.touch)
+    transact = as_method(_partition.transact)
+    insert = as_method(_partition.insert)
+    delete = as_method(_partition.delete)
+    create = as_method(_partition.create)
+    replace = as_method(_partition.replace)
+    update = as_method(_partition.update)
+    resolve = as_method(_partition.resolve)
+    take = as_method(_partition.take)
+    delete_range = as_method(_partition.delete_range)
+    items = as_stream(_partition.items)
+    keys = as_stream(_partition.keys)
+    pages = as_stream(_partition.pages)
+    watch = as_stream(_partition.watch)
 
 
 class Bucket(_bucket.BaseBucket):
@@ -119,10 +129,10 @@ class Bucket(_bucket.BaseBucket):
     def __getitem__(self, partition_key: str) -> Partition:
         return Partition(self._caller, partition_key)
 
-    write = _call(_bucket.write)
-    read = _call(_bucket.read)
-    partitions = _stream(_bucket.partitions)
-    watch = _stream(_bucket.watch)
+    write = as_method(_bucket.write)
+    read = as_method(_bucket.read)
+    partitions = as_stream(_bucket.partitions)
+    watch = as_stream(_bucket.watch)
 
     def close(self) -> None:
         """Closes the connections of this process. Its calls and watches that are under way fail."""
@@ -133,3 +143,75 @@ class Bucket(_bucket.BaseBucket):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class Lease(_lock.BaseLease):
+    """One holder's time with a lock."""
+
+    renew = as_method(_lock.renew)
+    release = as_method(_lock.release)
+
+
+class Lock(_lock.BaseLock[Lease]):
+    """A lock that passes on when its holder's lease ends. It is not reentrant, and waiters are not served in order.
+
+    The object keeps no state of a holder, so threads may share it.
+    """
+
+    _partition_class, _lease_class = Partition, Lease
+
+    acquire = as_method(_lock.BaseLock[Lease]._acquire)
+
+    @contextmanager
+    def hold(self, *, timeout: Duration | Omitted = OMITTED) -> Iterator[Lease]:
+        """Holds the lock for a block, and renews it in a thread. The block must not call `renew` or `release`.
+
+        Raises `LockTimeout` if it cannot begin within `timeout`, and `LockLost` at its end if the lease ended before.
+        """
+
+        def keep() -> None:
+            while lease.is_held and not done.wait(_lock.until_renewal(lease)):
+                with suppress(K2VError):
+                    lease.renew()
+
+        lease, done = self._or_timeout(self.acquire(timeout=timeout)), threading.Event()
+        keeper = threading.Thread(target=keep, name=f"lease of {self.name}", daemon=True)
+        try:
+            keeper.start()
+            yield lease
+        finally:
+            # A renewal that is under way changes the ETag that the release needs.
+            done.set()
+            keeper.join()
+            loss = as_method(_lock.leave)(lease)
+        if loss:
+            raise loss
+
+
+class Job(_queue.BaseJob):
+    """A job that a worker has leased. It returns to the queue unless the worker calls `ack` in time."""
+
+    ack = as_method(_queue.ack)
+    retry = as_method(_queue.retry)
+    extend = as_method(_queue.extend)
+
+
+class Queue(_queue.BaseQueue[Job]):
+    """Jobs that are each delivered at least once. Iteration takes one at a time, and waits for more without end."""
+
+    _partition_class, _job_class = Partition, Job
+
+    put = as_method(_queue.put)
+    take = as_method(_queue.BaseQueue[Job]._take)
+
+    def __iter__(self) -> Iterator[Job]:
+        while True:
+            yield from self.take(wait=limits.POLL_TIMEOUT)
+
+
+class RateLimit(_rate_limit.BaseRateLimit):
+    """Allows each key `limit` hits in a window that begins with its first hit."""
+
+    _partition_class = Partition
+
+    hit = as_method(_rate_limit.hit)

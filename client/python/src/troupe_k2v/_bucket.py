@@ -1,6 +1,7 @@
 """The operations on a bucket. `Bucket` and `AsyncBucket` make methods of them."""
 
 import json
+import math
 import os
 import ssl
 from collections.abc import Callable, Iterable, Sequence
@@ -30,16 +31,26 @@ class BaseBucket:
         region: str = "garage",
         *,
         timeout: float = limits.TIMEOUT,
+        deadline: Duration = limits.DEADLINE,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`."""
+        """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
+
+        `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
+        that a take is asked to wait does not count.
+        """
         self.name = name
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._caller = Caller(name, endpoints, credentials, region, timeout, tls)
+        self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls)
 
     @classmethod
     def from_env(
-        cls, name: str | Omitted = OMITTED, *, timeout: float = limits.TIMEOUT, tls: ssl.SSLContext | None = None
+        cls,
+        name: str | Omitted = OMITTED,
+        *,
+        timeout: float = limits.TIMEOUT,
+        deadline: Duration = limits.DEADLINE,
+        tls: ssl.SSLContext | None = None,
     ) -> Self:
         """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
         endpoints = _required("K2V_ENDPOINT")
@@ -47,7 +58,9 @@ class BaseBucket:
             _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
         )
         name = _required("K2V_BUCKET") if name is OMITTED else name
-        return cls(name, endpoints, key, _optional("AWS_REGION") or "garage", timeout=timeout, tls=tls)
+        return cls(
+            name, endpoints, key, _optional("AWS_REGION") or "garage", timeout=timeout, deadline=deadline, tls=tls
+        )
 
     def delegate(
         self,
@@ -65,8 +78,9 @@ class BaseBucket:
         """
         if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
             raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
+        seconds = arguments.span("expires_in of a delegation", expires_in, limits.DELEGATION_YEARS_MAX)
         policy = {
-            "expires": self._caller.now() + arguments.lifetime("a delegation", expires_in, limits.DELEGATION_YEARS_MAX),
+            "expires": self._caller.now() + math.ceil(seconds),
             "bucket": self.name,
             **({"allPartitions": True} if all_partitions else {"prefix": arguments.key("prefix", prefix)}),
             "read": arguments.check("read", read, bool),

@@ -3,12 +3,14 @@
 import enum
 import hashlib
 import json
+import os
 import random
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from email.utils import parsedate_to_datetime
 from typing import TypeVar
 from urllib.parse import urlsplit
 
@@ -32,7 +34,9 @@ class Safety(enum.Enum):
     REPEATABLE_WRITE = enum.auto()
     """At worst, it stores the same value twice."""
     SINGLE_WRITE = enum.auto()
-    """It may add a sibling, fail because of its own first attempt, or take more items."""
+    """It may add a sibling, or delete more items."""
+    IDENTIFIED_WRITE = enum.auto()
+    """Nothing: all copies carry one request id, and get the same outcome."""
 
 
 @dataclass(slots=True)
@@ -46,7 +50,9 @@ class Call:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
     waits: float = 0
-    """How long a poll or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
+    """How long a poll, a take or a watch may wait for a change. Such a call does not count against `CALLS_MAX`."""
+    deadline: float | None = None
+    """For how many seconds an identified write is repeated, in place of the bucket's setting."""
 
 
 PROBE = Call("POST", Safety.READ, query={"search": ""}, body=b"[]")
@@ -86,6 +92,54 @@ class Endpoint:
         self.answered_at = float("-inf")
 
 
+class Attempts:
+    """The failed attempts of one call. It decides whether another follows, and which error the caller sees."""
+
+    def __init__(self, call: Call, timeout: float, deadline: float) -> None:
+        self.failures = 0
+        self.was_received = False
+        """Whether a copy of a write may have reached a node. From then on its id must stay."""
+        self._call = call
+        self._has_id = call.safety is Safety.IDENTIFIED_WRITE
+        self._timeout = timeout
+        self._share = deadline / limits.ATTEMPTS_PER_DEADLINE
+        self._ends_at = time.monotonic() + min(deadline + call.waits, limits.DEADLINE_MAX)
+        self._unknown: OutcomeUnknown | None = None
+
+    def timeout(self) -> float:
+        """How long the node of the next attempt may be silent."""
+        timeout = self._timeout + self._call.waits
+        if not self._has_id:
+            return timeout
+        return min(timeout, max(limits.ATTEMPT_TIMEOUT_MIN, min(self._share + self._call.waits, self._remaining())))
+
+    def pause(self) -> Pause:
+        longest = min(limits.BACKOFF_MAX, self._remaining()) if self._has_id else limits.BACKOFF_MAX
+        return backoff(self.failures, limits.BACKOFF_BASE, longest)
+
+    def raise_if_final(self, error: K2VError) -> None:
+        """Counts a failure, and raises the call's error unless another attempt is to follow."""
+        self.failures += 1
+        if isinstance(error, OutcomeUnknown):
+            self._unknown = error
+        self.was_received |= bool(self._unknown or error.status)
+        if is_transient(error) and self._may_repeat():
+            return
+        # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
+        if self._unknown and self._unknown is not error and not (self._has_id and _is_recorded(error)):
+            raise self._unknown from error
+        raise error
+
+    def _may_repeat(self) -> bool:
+        has_attempts = self.failures < limits.ATTEMPTS_MAX
+        if self._has_id:
+            return self._remaining() > 0 and (self.was_received or has_attempts)
+        return has_attempts and not (self._unknown and self._call.safety is Safety.SINGLE_WRITE)
+
+    def _remaining(self) -> float:
+        return max(0, self._ends_at - time.monotonic())
+
+
 class Caller:
     """Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next.
 
@@ -99,6 +153,7 @@ class Caller:
         credentials: Credentials,
         region: str,
         timeout: float,
+        deadline: arguments.Duration,
         tls: ssl.SSLContext | None,
     ) -> None:
         if tls is not None:
@@ -111,18 +166,28 @@ class Caller:
         self._current = self._endpoints[0]
         self._region = arguments.key("region", region)
         self._timeout = arguments.seconds("timeout", timeout)
+        self._deadline = arguments.seconds("deadline", deadline)
+        if self._deadline > limits.DEADLINE_MAX:
+            raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
         self._clock_offset = 0.0
+        # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
+        self._date_offset = 0.0
+        self._last_date = ""
         self._last_signer = Signer(credentials, region, self.now())
 
     def now(self) -> int:
         """The cluster's time in Unix seconds: that of this machine, unless a node has refused it."""
         return int(time.time() + self._clock_offset)
 
+    def node_time(self) -> float:
+        """Unix seconds for request ids and expiries: those of this machine, unless the last `Date` was far off."""
+        return time.time() + self._date_offset
+
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
 
-        def attempt(endpoint: Endpoint) -> Steps[Answer]:
-            with (yield from self._send(endpoint, call, self._timeout + call.waits)) as connection:
+        def attempt(endpoint: Endpoint, copy: Call, timeout: float) -> Steps[Answer]:
+            with (yield from self._send(endpoint, copy, timeout)) as connection:
                 answer = yield from _read(call, connection)
             is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
             is_unchanged = call.waits and answer.status == 304
@@ -137,8 +202,8 @@ class Caller:
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
 
-        def attempt(endpoint: Endpoint) -> Steps[tuple[Endpoint, Connection]]:
-            connection = yield from self._send(endpoint, call, call.waits)
+        def attempt(endpoint: Endpoint, copy: Call, _: float) -> Steps[tuple[Endpoint, Connection]]:
+            connection = yield from self._send(endpoint, copy, call.waits)
             response = connection.response
             if response.status < 300 and response.headers.get("content-type", "").startswith("text/event-stream"):
                 return endpoint, connection
@@ -166,36 +231,45 @@ class Caller:
         )
         return f"{endpoint.origin}{path}?{query}"
 
-    def _repeat(self, call: Call, attempt: Callable[[Endpoint], Steps[T]]) -> Steps[T]:
-        unknown: OutcomeUnknown | None = None
-        attempts = 0
+    def _repeat(self, call: Call, attempt: Callable[[Endpoint, Call, float], Steps[T]]) -> Steps[T]:
+        """`attempt` sends one copy of the call, to a node that may be silent for the given time."""
+        if not call.waits:
+            # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
+            yield Admit()
+        attempts, copy = Attempts(call, self._timeout, call.deadline or self._deadline), self._with_new_id(call)
         while True:
-            if not call.waits:
-                # Before the endpoint is chosen, so that a call in the line avoids one that fails meanwhile.
-                yield Admit()
             endpoint = self._current
-            attempts += 1
             try:
                 if call.safety is Safety.SINGLE_WRITE:
                     yield from self._probe(endpoint)
                 try:
-                    return (yield from attempt(endpoint))
+                    return (yield from attempt(endpoint, copy, attempts.timeout()))
                 except WrongClock as refusal:
-                    self._clock_offset = refusal.server_time - time.time()
-                return (yield from attempt(endpoint))
+                    self._clock_offset = self._date_offset = refusal.server_time - time.time()
+                except InvalidRequest as refusal:
+                    if attempts.was_received or refusal.code not in ("RequestIdTooNew", "RequestIdExpired"):
+                        raise
+                if not attempts.was_received:
+                    copy = self._with_new_id(call)
+                return (yield from attempt(endpoint, copy, attempts.timeout()))
             except K2VError as error:
-                if isinstance(error, OutcomeUnknown):
-                    unknown = error
                 if is_transient(error):
                     self.avoid(endpoint)
-                may_repeat = is_transient(error) and not (unknown and call.safety is Safety.SINGLE_WRITE)
-                if not may_repeat or attempts == limits.ATTEMPTS_MAX:
-                    # A later refusal does not undo an attempt that may have been applied.
-                    if unknown and unknown is not error:
-                        raise unknown from error
-                    raise
-            if attempts % len(self._endpoints) == 0:
-                yield backoff(attempts, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+                attempts.raise_if_final(error)
+            if attempts.failures % len(self._endpoints) == 0:
+                yield attempts.pause()
+                if not call.waits:
+                    yield Admit()
+
+    def _with_new_id(self, call: Call) -> Call:
+        if call.safety is not Safety.IDENTIFIED_WRITE:
+            return call
+        # Not `random`, which an application may seed alike in all its processes.
+        request_id = f"{int(self.node_time() * 1000)}-{os.urandom(16).hex()}"
+        if call.body.startswith(b"{"):
+            return replace(call, body=b'{"id":"%b",%b' % (request_id.encode(), call.body[1:]))
+        # The body of a batch is a list, which has no place for it.
+        return replace(call, query={**call.query, "id": request_id})
 
     def _probe(self, endpoint: Endpoint) -> Steps[None]:
         """Raises `Unavailable` if the endpoint is silent. A write that was sent to it could not fail over any more."""
@@ -229,7 +303,18 @@ class Caller:
                 raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
             raise
         endpoint.answered_at = time.monotonic()
+        self._note_date(connection.response.headers.get("date", ""))
         return connection
+
+    def _note_date(self, date: str) -> None:
+        if date and date != self._last_date:
+            self._last_date = date
+            try:
+                offset = parsedate_to_datetime(date).timestamp() - time.time()
+            except (ValueError, OverflowError) as error:
+                reraise_if_from_handler(error)
+            else:
+                self._date_offset = offset if abs(offset) > limits.CLOCK_ERROR_MAX else 0.0
 
     def _signer(self) -> Signer:
         signer, now = self._last_signer, self.now()
@@ -263,6 +348,11 @@ def parsing(call: Call) -> Iterator[None]:
         raise _lost(call, f"the answer is not what a Troupe node sends: {error!r}", "InvalidResponse") from error
 
 
+def _is_recorded(error: K2VError) -> bool:
+    """Whether the cluster keeps this refusal under the request's id, so that it holds for every copy."""
+    return error.code in ("PreconditionFailed", "EntityTooLarge", "QuotaExceeded", "TooManyConcurrentValues")
+
+
 def _segment(text: str) -> str:
     # Proxies remove the segments `.` and `..` unless they are encoded.
     return "/" + ("%2E" * len(text) if text in (".", "..") else percent_encode(text))
@@ -293,7 +383,10 @@ def _refusal(call: Call, answer: Answer) -> K2VError:
     try:
         body = json.loads(answer.body)
         code, message = str(body["code"]), f"{status} {body['code']}: {body['message']}"
-        failed = [FailedCondition(item["pk"], item["sk"], item["ct"], item["etag"]) for item in body.get("failed", ())]
+        failed = [
+            FailedCondition(f["pk"], f["sk"], f["ct"], f["etag"], f.get("reason", "condition"), f.get("expires"))
+            for f in body.get("failed", ())
+        ]
         if status == 403 and code == "RequestTimeTooSkewed" and 0 < body.get("serverTime", 0) < limits.SERVER_TIME_MAX:
             return WrongClock(message, body["serverTime"])
     except (ValueError, LookupError, TypeError, RecursionError) as error:
@@ -304,7 +397,7 @@ def _refusal(call: Call, answer: Answer) -> K2VError:
         return PreconditionFailed(message, failed)
     if status in (401, 403):
         return Denied(message, code=code, status=status)
-    if status in (408, 429, 507) or answer.headers.get("x-troupe-applied") == "no":
+    if status in (408, 429, 507) or (status >= 500 and answer.headers.get("x-troupe-applied") == "no"):
         return Unavailable(message, code=code, status=status)
     if status >= 500 and status != 501:
         return _lost(call, message, code, status)

@@ -29,10 +29,14 @@ class FailedCondition:
     sort_key: str
     token: str
     etag: str
+    reason: str
+    """`condition`, or for an addition `notInteger`, `severalValues`, `overflow`, `belowMin` or `aboveMax`."""
+    expires: float | None
+    """When the item expires, in Unix seconds."""
 
 
 class PreconditionFailed(K2VError):
-    """A condition did not hold for the items in `failed`. Nothing was stored."""
+    """A condition, or a bound of an addition, did not hold for the items in `failed`. Nothing was stored."""
 
     def __init__(self, message: str, failed: Sequence[FailedCondition] = ()) -> None:
         super().__init__(message, code="PreconditionFailed", status=412)
@@ -45,6 +49,14 @@ class Unavailable(K2VError):
 
 class OutcomeUnknown(K2VError):
     """The write may or may not be stored, now or a moment later. Read the item to find out."""
+
+
+class LockTimeout(K2VError):
+    """Another holder kept the lock for the whole timeout of `hold`."""
+
+
+class LockLost(K2VError):
+    """The lease ended within the block of `hold`, so another holder may have worked at the same time."""
 
 
 class Conflict(K2VError):

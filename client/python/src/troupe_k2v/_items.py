@@ -21,10 +21,13 @@ class Content:
     sort_key: str
     values: tuple[bytes, ...]
     """The live values: none if the item is missing, deleted or expired, and several after concurrent writes."""
-    expires: tuple[int | None, ...]
+    expires: tuple[float | None, ...]
     """For each of `values`, when it expires, in Unix seconds."""
     has_tombstone: bool
-    """Whether the item holds a deletion, possibly beside values that were written concurrently."""
+    """Whether the item holds a deletion, possibly beside values that were written concurrently.
+
+    A transaction does not report deletions.
+    """
 
     @property
     def exists(self) -> bool:
@@ -60,7 +63,10 @@ class Item(Content):
 
 @dataclass(frozen=True)
 class Version:
-    """The token and the ETag of an item after a write. The next write can use them without a read."""
+    """The token and the ETag of an item after a write. The next write can use them without a read.
+
+    Both may be empty if the credentials do not allow reading.
+    """
 
     token: str
     etag: str

@@ -3,6 +3,27 @@
 TIMEOUT = 30.0
 """How long a node may be silent during a call. Then the attempt has failed."""
 
+DEADLINE = 60.0
+"""How long a write with a request id is repeated. Then the caller sees `OutcomeUnknown` or `Unavailable`."""
+
+DEADLINE_MAX = 600.0
+"""How long a cluster promises to know the outcome of a request id. A longer deadline is refused."""
+
+ATTEMPTS_PER_DEADLINE = 4
+"""A silent node may use up only this part of the deadline, so that the others get their turn."""
+
+ATTEMPT_TIMEOUT_MIN = 1.0
+"""An attempt gets this long even if the deadline is nearer: a sound node needs time to answer."""
+
+CLOCK_ERROR_MAX = 30.0
+"""If an answer's `Date` differs by more from this machine's clock, request ids follow the `Date`."""
+
+OPERATIONS_MAX = 1000
+"""The operations of one transaction. More are an `InvalidRequest`."""
+
+LEASE = 30.0
+"""How long a lock or a job stays with a holder that has died."""
+
 CONNECT_TIMEOUT = 3.0
 """How long connecting may take, and a probe: long enough for one lost SYN."""
 
@@ -22,7 +43,7 @@ HEAD_BYTES_MAX = 128 << 10
 """The largest head of a response. Beyond it, the attempt has failed."""
 
 ATTEMPTS_MAX = 5
-"""Attempts per call, including the first. The caller sees the error of the last one."""
+"""Attempts of a call that has no request id, or reaches no node. The caller sees the error of the last one."""
 
 BACKOFF_BASE = 0.1
 """The longest first pause between attempts. It doubles each time."""
@@ -40,7 +61,7 @@ POLL_TIMEOUT = 300.0
 """How long `poll` waits for a change."""
 
 POLL_REQUEST_MAX = 30
-"""How long one request of a `poll` waits: less than proxies allow. Then the next request is sent."""
+"""How long one request of a `poll` or a `take` waits: less than proxies allow. Then the next request is sent."""
 
 UPDATE_ROUNDS_MAX = 64
 """How often `update` and `resolve` write before they give up against other writers."""

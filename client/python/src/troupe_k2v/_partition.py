@@ -3,7 +3,7 @@
 import json
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypeVar
 
@@ -16,8 +16,10 @@ from ._effects import Emit, Steps, Stream
 from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
+from ._transaction import Op, Result, send
 from ._watch import follow
 
+T = TypeVar("T")
 V = TypeVar("V", bound=Value | Delete)
 
 AS_JSON = {"accept": "application/json"}
@@ -77,7 +79,101 @@ def poll(
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
-def put(
+def transact(self: BasePartition, ops: Iterable[Op]) -> Steps[list[Result]]:
+    """Applies all operations in one step, and returns a result for each. After `PreconditionFailed` none was applied.
+
+    They may name up to 1,000 items of 16 MiB together, and each only once. More is an `InvalidRequest`.
+    """
+    return send(self._caller, self.key, ops)
+
+
+def get_many(self: BasePartition, sort_keys: Iterable[str]) -> Steps[list[Item]]:
+    """Reads items at one instant, within the limits of `transact`. The list has one for each key, as from `get`."""
+    wanted = [arguments.key("a sort key", key) for key in arguments.elements("sort_keys", sort_keys)]
+    results = yield from transact(self, map(Op.get, dict.fromkeys(wanted)))
+    found = {r.sort_key: Item(**vars(r.before), token=r.token, etag=r.etag) for r in results}
+    return [found[key] for key in wanted]
+
+
+def set(
+    self: BasePartition,
+    sort_key: str,
+    value: Value,
+    *,
+    expires_in: ExpiresIn = OMITTED,
+    expires_at: ExpiresAt = OMITTED,
+) -> Steps[Version]:
+    """Writes a value in place of all that the item has. Without an expiry it is permanent."""
+    return _write(self, Op.set(sort_key, value, expires_in=expires_in, expires_at=expires_at))
+
+
+def set_many(
+    self: BasePartition,
+    values: Mapping[str, Value],
+    *,
+    expires_in: ExpiresIn = OMITTED,
+    expires_at: ExpiresAt = OMITTED,
+) -> Steps[list[Version]]:
+    """Sets all items or none, within the limits of `transact`. Returns their versions in order."""
+    if not isinstance(values, Mapping):
+        raise InvalidRequest(f"values must map sort keys to values, and not be a {type(values).__name__}")
+    ops = [Op.set(key, value, expires_in=expires_in, expires_at=expires_at) for key, value in values.items()]
+    return [Version(result.token, result.etag) for result in (yield from transact(self, ops))]
+
+
+def delete(
+    self: BasePartition, sort_key: str, *, token: str | Omitted = OMITTED, etag: str | Omitted = OMITTED
+) -> Steps[bool | None]:
+    """Deletes an item, and returns whether it existed, or `None` if the credentials do not allow reading.
+
+    With `etag`, it deletes the item only if that is still its ETag, and otherwise raises `PreconditionFailed`.
+    With `token`, it is a plain write like `insert`: it deletes the values that the token covers, and returns `None`.
+    """
+    if token is OMITTED:
+        condition = OMITTED if etag is OMITTED else arguments.etag(etag)
+        [result] = yield from transact(self, [Op.delete(sort_key, condition=condition)])
+        return result.existed
+    if etag is not OMITTED:
+        raise InvalidRequest("delete takes a token or an ETag, not both")
+    yield from _write_with_token(self, sort_key, DELETE, token, {})
+    return None
+
+
+def pop(self: BasePartition, sort_key: str) -> Steps[Content]:
+    """Deletes an item, and returns what it was. Of concurrent callers, one gets the value."""
+    [result] = yield from transact(self, [Op.delete(sort_key, get=True)])
+    return result.before
+
+
+def incr(
+    self: BasePartition,
+    sort_key: str,
+    by: int = 1,
+    *,
+    min: int | Omitted = OMITTED,
+    max: int | Omitted = OMITTED,
+    expires_in: ExpiresIn = OMITTED,
+    expires_at: ExpiresAt = OMITTED,
+) -> Steps[int]:
+    """Adds to a decimal integer of 64 bits, and returns the sum. A missing item counts as 0.
+
+    The expiry applies only if the call creates the item. If the value is no such integer, or the sum would overflow or
+    pass `min` or `max`, nothing changes and `PreconditionFailed` is raised.
+    """
+    op = Op.incr(sort_key, by, min=min, max=max, expires_in=expires_in, expires_at=expires_at)
+    [result] = yield from transact(self, [op])
+    return result.sum
+
+
+def touch(
+    self: BasePartition, sort_key: str, *, expires_in: ExpiresIn = OMITTED, expires_at: ExpiresAt = OMITTED
+) -> Steps[bool]:
+    """Gives an item a new expiry, which may be `NEVER`, and so a new ETag. Returns false if it is missing."""
+    [result] = yield from transact(self, [Op.touch(sort_key, expires_in=expires_in, expires_at=expires_at)])
+    return bool(result.existed)
+
+
+def insert(
     self: BasePartition,
     sort_key: str,
     value: Value,
@@ -86,45 +182,13 @@ def put(
     expires_in: ExpiresIn = OMITTED,
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
-    """Writes a value in place of those that `token` covers. Given no token, it reads the item first.
-
-    A value that another client writes concurrently remains as a sibling.
-    """
-    data, expiry = encode_value(value), arguments.expiry(expires_in, expires_at)
-    if token is OMITTED:
-        token = (yield from get(self, sort_key)).token
-    return (yield from _write_with_token(self, sort_key, data, token, expiry))
-
-
-def insert(
-    self: BasePartition,
-    sort_key: str,
-    value: Value,
-    *,
-    expires_in: ExpiresIn = OMITTED,
-    expires_at: ExpiresAt = OMITTED,
-) -> Steps[Version]:
-    """Adds a value without a read. Values that are already there become its siblings."""
-    return _write_once(self, sort_key, encode_value(value), OMITTED, expires_in, expires_at)
-
-
-def delete(
-    self: BasePartition, sort_key: str, *, token: str | Omitted = OMITTED, etag: str | Omitted = OMITTED
-) -> Steps[Version]:
-    """Deletes the values that `token` covers. Given neither a token nor an ETag, it reads the item first.
-
-    With `etag`, it deletes the item only if that is still its ETag, and otherwise raises `PreconditionFailed`.
-    """
-    if etag is not OMITTED:
-        if token is not OMITTED:
-            raise InvalidRequest("delete takes a token or an ETag, not both")
-        return (yield from _write_once(self, sort_key, DELETE, arguments.etag(etag), OMITTED, OMITTED))
-    if token is OMITTED:
-        item = yield from get(self, sort_key)
-        if not item.exists:
-            return Version(item.token, item.etag)
-        token = item.token
-    return (yield from _write_with_token(self, sort_key, DELETE, token, {}))
+    """K2V's plain write. It replaces the values that `token` covers, and all others become its siblings."""
+    data = encode_value(value)
+    if token is not OMITTED:
+        return _write_with_token(self, sort_key, data, token, arguments.expiry(expires_in, expires_at))
+    # A batch of one, because proxies repeat a PUT whose answer was lost.
+    call = wire.batch_call([Write(self.key, sort_key, data, expires_in=expires_in, expires_at=expires_at)])
+    return self._caller.call(call, lambda answer: wire.versions(answer)[0])
 
 
 def create(
@@ -136,7 +200,7 @@ def create(
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
     """Writes only if the item has no live value, and otherwise raises `PreconditionFailed`."""
-    return _write_once(self, sort_key, encode_value(value), "absent", expires_in, expires_at)
+    return _write(self, Op.set(sort_key, value, condition="absent", expires_in=expires_in, expires_at=expires_at))
 
 
 def replace(
@@ -149,7 +213,8 @@ def replace(
     expires_at: ExpiresAt = OMITTED,
 ) -> Steps[Version]:
     """Writes only if `etag` is still the item's ETag, and otherwise raises `PreconditionFailed`."""
-    return _write_once(self, sort_key, encode_value(value), arguments.etag(etag), expires_in, expires_at)
+    condition = arguments.etag(etag)
+    return _write(self, Op.set(sort_key, value, condition=condition, expires_in=expires_in, expires_at=expires_at))
 
 
 def update(
@@ -174,9 +239,12 @@ def update(
     while True:
         item = yield from get(self, sort_key)
         value = change(item)
-        expiry = (OMITTED, OMITTED) if value is DELETE else _kept(item, expires_in, expires_at)
+        data, (kept_in, kept_at) = _result(value), _kept(item, expires_in, expires_at)
         try:
-            yield from _write_once(self, sort_key, _result(value), item.etag, *expiry)
+            if data is DELETE:
+                yield from delete(self, sort_key, etag=item.etag)
+            else:
+                yield from replace(self, sort_key, data, etag=item.etag, expires_in=kept_in, expires_at=kept_at)
             return value
         except PreconditionFailed:
             rounds += 1
@@ -220,21 +288,35 @@ def take(
     end: str | Omitted = OMITTED,
     reverse: bool = False,
     limit: int = 1,
+    wait: Duration = 0,
 ) -> Steps[list[Content]]:
     """Reads and deletes the first items of a range in one step, so that each goes to at most one client.
 
-    The list may be shorter than `limit` (at most 1,000), and is empty only if the range is. After `OutcomeUnknown`
-    items may have been deleted that no client received.
+    The list may be shorter than `limit` (at most 1,000), and is empty only if the range stayed empty for `wait`.
+    Items are lost if their taker dies, is cancelled or gets `OutcomeUnknown`. A `Queue` loses none.
     """
     query = {
         **arguments.bounds_to_delete(prefix, start, end),
         "reverse": arguments.check("reverse", reverse, bool),
         "limit": arguments.count("limit", limit, least=1),
     }
-    return self._caller.call(
-        Call("POST", Safety.SINGLE_WRITE, self.key, {"take": ""}, body=wire.body(query)),
-        lambda answer: [wire.content(self.key, entry) for entry in json.loads(answer.body)["items"]],
-    )
+    until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
+    return take_until(self, query, until, lambda entry: wire.content(self.key, entry))
+
+
+def take_until(
+    self: BasePartition, query: Mapping[str, object], until: float, parse: Callable[[Any], T]
+) -> Steps[list[T]]:
+    """Sends Takes until one has items, or the monotonic clock shows `until`. It sends at least one."""
+    while True:
+        seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
+        body = wire.body({**query, "wait": arguments.rounded(seconds)} if seconds else query)
+        call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=body, waits=seconds)
+        taken = yield from self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
+        if taken or time.monotonic() >= until:
+            return taken
+        # A node that stops answers early.
+        yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
 def delete_range(
@@ -288,6 +370,30 @@ def items(
     return _pager(self, arguments.bounds(prefix, start, end), reverse, limit, conflicts_only, page_size).entries()
 
 
+def keys(
+    self: BasePartition,
+    *,
+    prefix: str | Omitted = OMITTED,
+    start: str | Omitted = OMITTED,
+    end: str | Omitted = OMITTED,
+    reverse: bool = False,
+    limit: int | None = None,
+    page_size: int = limits.PAGE_SIZE,
+) -> Stream[str]:
+    """Streams the sort keys of what `items` would, without transferring the values."""
+    return key_pager(self, arguments.bounds(prefix, start, end), reverse, limit, page_size).entries()
+
+
+def key_pager(
+    self: BasePartition,
+    bounds: Mapping[str, str],
+    reverse: bool = False,
+    limit: int | None = None,
+    page_size: int = limits.PAGE_SIZE,
+) -> Pager[str]:
+    return _search(self, {**bounds, "keysOnly": True}, reverse, limit, page_size, lambda entry: str(entry["sk"]))
+
+
 def watch(
     self: BasePartition, *, since: str | None = None, on_interruption: Callable[[K2VError], object] | None = None
 ) -> Stream[Change]:
@@ -310,7 +416,7 @@ def _kept(item: Item, expires_in: ExpiresIn, expires_at: ExpiresAt) -> tuple[Exp
 
 
 def _write_with_token(
-    self: BasePartition, sort_key: str, data: bytes | Delete, token: str, expiry: Mapping[str, int]
+    self: BasePartition, sort_key: str, data: bytes | Delete, token: str, expiry: Mapping[str, float]
 ) -> Steps[Version]:
     """A write that the client and a proxy may repeat."""
     query, headers = {"sort_key": arguments.key("the sort key", sort_key)}, {TOKEN: arguments.key("token", token)}
@@ -320,17 +426,9 @@ def _write_with_token(
     return self._caller.call(Call("PUT", Safety.REPEATABLE_WRITE, self.key, query, headers, data), wire.version)
 
 
-def _write_once(
-    self: BasePartition,
-    sort_key: str,
-    data: bytes | Delete,
-    condition: str | Omitted,
-    expires_in: ExpiresIn,
-    expires_at: ExpiresAt,
-) -> Steps[Version]:
-    """A write that must not be repeated. It is a batch of one, because proxies repeat a PUT whose answer was lost."""
-    write = Write(self.key, sort_key, data, condition=condition, expires_in=expires_in, expires_at=expires_at)
-    return self._caller.call(wire.batch_call([write]), lambda answer: wire.versions(answer)[0])
+def _write(self: BasePartition, op: Op) -> Steps[Version]:
+    [result] = yield from transact(self, [op])
+    return Version(result.token, result.etag)
 
 
 def _pager(
@@ -341,19 +439,25 @@ def _pager(
     conflicts_only: bool,
     page_size: int,
 ) -> Pager[Item]:
-    def parse(answer: Answer) -> tuple[list[Item], str | None]:
-        result: Any = json.loads(answer.body)[0]
-        return [wire.listed_item(self.key, entry) for entry in result["items"]], result["nextStart"]
+    query = {**bounds, "conflictsOnly": arguments.check("conflicts_only", conflicts_only, bool), "etags": True}
+    return _search(self, query, reverse, limit, page_size, lambda entry: wire.listed_item(self.key, entry))
 
-    def fetch(start: str | None, size: int) -> Steps[tuple[list[Item], str | None]]:
-        body = wire.body([{**query, **wire.given(start=start, limit=size)}])
+
+def _search(
+    self: BasePartition,
+    query: Mapping[str, Any],
+    reverse: bool,
+    limit: int | None,
+    page_size: int,
+    parse_entry: Callable[[Any], T],
+) -> Pager[T]:
+    def parse(answer: Answer) -> tuple[list[T], str | None]:
+        result: Any = json.loads(answer.body)[0]
+        return [parse_entry(entry) for entry in result["items"]], result["nextStart"]
+
+    def fetch(start: str | None, size: int) -> Steps[tuple[list[T], str | None]]:
+        body = wire.body([{**query, **wire.given(partitionKey=self.key, reverse=reverse, start=start, limit=size)}])
         return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=body), parse)
 
-    query = {
-        "partitionKey": self.key,
-        **bounds,
-        "reverse": arguments.check("reverse", reverse, bool),
-        "conflictsOnly": arguments.check("conflicts_only", conflicts_only, bool),
-        "etags": True,
-    }
-    return Pager(fetch, bounds.get("start"), limit, page_size)
+    arguments.check("reverse", reverse, bool)
+    return Pager(fetch, query.get("start"), limit, page_size)

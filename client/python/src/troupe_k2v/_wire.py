@@ -50,6 +50,8 @@ def batch_call(writes: Iterable[Write]) -> Call:
     entries = [batch_entry(write) for write in writes]
     is_repeatable = all("ct" in entry for entry in entries)
     safety = Safety.REPEATABLE_WRITE if is_repeatable else Safety.SINGLE_WRITE
+    if any("if" in entry for entry in entries):
+        safety = Safety.IDENTIFIED_WRITE
     return Call("POST", safety, query={"tokens": ""}, body=body(entries))
 
 
@@ -64,7 +66,7 @@ def listed_item(partition_key: str, entry: Mapping[str, Any]) -> Item:
 def read_item(partition_key: str, sort_key: str, answer: Answer) -> Item:
     values = [] if answer.status == 404 else json.loads(answer.body)
     times = answer.headers.get("x-troupe-expires", "").replace(",", " ").split()
-    expires = [None if time == "never" else int(time) for time in times]
+    expires = [None if time == "never" else float(time) for time in times]
     return Item(partition_key, sort_key, *_siblings(values, expires), answer.headers[TOKEN], answer.headers[ETAG])
 
 
@@ -77,8 +79,8 @@ def versions(answer: Answer) -> list[Version]:
 
 
 def _siblings(
-    encoded: list[str | None], times: list[int | None] | None
-) -> tuple[tuple[bytes, ...], tuple[int | None, ...], bool]:
+    encoded: list[str | None], times: list[float | None] | None
+) -> tuple[tuple[bytes, ...], tuple[float | None, ...], bool]:
     """The live values, their times of expiry, and whether there is a tombstone."""
     values, expires = [], []
     for value, time in zip(encoded, times or [None] * len(encoded), strict=True):

@@ -1,0 +1,124 @@
+"""A lock with a lease and a fencing number. `Lock` and `AsyncLock` add the renewal in the background."""
+
+import math
+import os
+import time
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+from . import _arguments as arguments
+from . import _limits as limits
+from ._arguments import OMITTED, Duration, Omitted
+from ._effects import Steps
+from ._errors import InvalidRequest, K2VError, LockLost, LockTimeout, PreconditionFailed
+from ._partition import BasePartition, poll, transact
+from ._transaction import Op, Result, send
+
+FENCE = "~fence"
+"""The counter of all locks of a partition. It never expires, because its numbers must not start again."""
+
+
+class BaseLease:
+    """What the blocking and the asynchronous lease share."""
+
+    def __init__(self, partition: BasePartition, claim: Result, fence: int, seconds: float, asked_at: float) -> None:
+        self.fence = fence
+        """Higher than that of every earlier holder. A resource that refuses lower numbers is safe from a paused one."""
+        self._caller = partition._caller
+        self._partition_key = partition.key
+        self._name = claim.sort_key
+        self._etag = claim.etag
+        self._seconds = seconds
+        # From before the request, so that the lease ends here no later than in the cluster.
+        self._ends_at = asked_at + seconds
+
+    @property
+    def is_held(self) -> bool:
+        """False after a release, a refused renewal, or the end of the lease by this machine's monotonic clock."""
+        return time.monotonic() < self._ends_at
+
+
+L = TypeVar("L", bound=BaseLease)
+
+
+class BaseLock(Generic[L]):
+    """What the blocking and the asynchronous lock share."""
+
+    _partition_class: type[BasePartition]
+    _lease_class: type[L]
+
+    def __init__(self, partition: BasePartition, name: str, *, lease: Duration = limits.LEASE) -> None:
+        """The lock is the item `name`. The item `~fence` of the partition must never be deleted. No request is made."""
+        self._partition = arguments.check("partition", partition, self._partition_class)
+        self._caller = partition._caller
+        self._seconds = arguments.span("lease", lease)
+        self.name = arguments.key("the lock's name", name)
+        if name == FENCE:
+            raise InvalidRequest(f"{FENCE} holds the fencing numbers: give the lock another name")
+
+    def _acquire(self, *, timeout: Duration | Omitted = OMITTED) -> Steps[L | None]:
+        """Waits for the lock, and returns a lease that the caller must renew and release. `hold` does both.
+
+        The result is `None` after `timeout`, which may be exceeded by a second. A timeout of 0 tries once.
+        """
+        until = math.inf if timeout is OMITTED else time.monotonic() + arguments.seconds_or_zero("timeout", timeout)
+        ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds), Op.incr(FENCE)]
+        while True:
+            asked_at, token = time.monotonic(), None
+            try:
+                claim, fence = yield from transact(self._partition, ops)
+                lease = self._lease_class(self._partition, claim, fence.sum, self._seconds, asked_at)
+                # A failover may have taken longer than the lease.
+                if lease.is_held or (yield from renew(lease)):
+                    return lease
+            except PreconditionFailed as refusal:
+                if [failed.sort_key for failed in refusal.failed] != [self.name]:
+                    raise
+                token = refusal.failed[0].token
+            if (remaining := until - time.monotonic()) <= 0:
+                return None
+            if token:
+                yield from poll(self._partition, self.name, token, timeout=min(remaining, limits.POLL_REQUEST_MAX))
+
+    def _or_timeout(self, lease: L | None) -> L:
+        if lease is None:
+            raise LockTimeout(f"the lock {self.name!r} has another holder")
+        return lease
+
+
+def renew(self: BaseLease) -> Steps[bool]:
+    """Starts the lease again. Returns false if it had ended."""
+    asked_at = time.monotonic()
+    result = yield from _if_holder(self, Op.touch(self._name, condition=self._etag, expires_in=self._seconds))
+    if result:
+        self._etag = result.etag
+    self._ends_at = asked_at + self._seconds if result else -math.inf
+    return bool(result)
+
+
+def release(self: BaseLease) -> Steps[bool]:
+    """Frees the lock. Returns false if the lease had ended, and then leaves the next holder's alone."""
+    self._ends_at = -math.inf
+    return bool((yield from _if_holder(self, Op.delete(self._name, condition=self._etag))))
+
+
+def until_renewal(self: BaseLease) -> float:
+    """A renewal is due when a third of the lease has passed, which leaves time to fail over."""
+    return max(self._ends_at - time.monotonic() - self._seconds * 2 / 3, self._seconds / 30)
+
+
+def leave(self: BaseLease) -> Steps[LockLost | None]:
+    """Ends the block of `hold`. A failed release is no error there, because the lease ends by itself."""
+    was_held = self.is_held
+    with suppress(K2VError):
+        was_held &= yield from release(self)
+    return None if was_held else LockLost(f"the lease of {self._name!r} ended before the work did")
+
+
+def _if_holder(self: BaseLease, op: Op) -> Steps[Result | None]:
+    """The lease is the deadline: a silent node must not use it up, and an answer after it is of no use."""
+    try:
+        [result] = yield from send(self._caller, self._partition_key, [op], min(self._seconds, limits.DEADLINE))
+    except PreconditionFailed:
+        return None
+    return result

@@ -1,0 +1,50 @@
+"""A rate limit with fixed windows: one counter for each key, which expires with its window."""
+
+from dataclasses import dataclass
+
+from . import _arguments as arguments
+from ._arguments import Duration
+from ._effects import Steps
+from ._errors import InvalidRequest, PreconditionFailed
+from ._partition import BasePartition, incr
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The result of a hit. It is true if the hit is allowed."""
+
+    allowed: bool
+    remaining: int
+    """What the window still allows. It is 0 after a refusal, although a smaller cost may fit."""
+    retry_after: float
+    """After a refusal the seconds until the window ends, and otherwise 0."""
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
+class BaseRateLimit:
+    """What the blocking and the asynchronous rate limit share."""
+
+    _partition_class: type[BasePartition]
+
+    def __init__(self, partition: BasePartition, limit: int, window: Duration) -> None:
+        """The keys are items of `partition`, so each limit needs a partition of its own. No request is made."""
+        self._partition = arguments.check("partition", partition, self._partition_class)
+        self._caller = partition._caller
+        self._limit = arguments.count("limit", limit, least=1)
+        self._window = arguments.span("window", window)
+
+
+def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[Verdict]:
+    """Counts `cost` against `key` if it fits into the window. A refused hit is not counted."""
+    if arguments.count("cost", cost, least=1) > self._limit:
+        raise InvalidRequest(f"a cost of {cost} never fits into the limit of {self._limit}")
+    try:
+        used = yield from incr(self._partition, key, cost, max=self._limit, expires_in=self._window)
+    except PreconditionFailed as refusal:
+        # Any other item is not a counter of this class.
+        if [f.reason for f in refusal.failed] != ["aboveMax"] or (ends_at := refusal.failed[0].expires) is None:
+            raise
+        return Verdict(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
+    return Verdict(True, self._limit - used, 0)

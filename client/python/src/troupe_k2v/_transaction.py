@@ -1,0 +1,177 @@
+"""The operations of a transaction, their results, and the request that carries them."""
+
+import base64
+import json
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from . import _arguments as arguments
+from . import _limits as limits
+from . import _wire as wire
+from ._arguments import OMITTED, Duration, ExpiresAt, ExpiresIn, Omitted
+from ._calls import Answer, Call, Caller, Safety
+from ._effects import Steps
+from ._errors import InvalidRequest
+from ._items import Content, Value, Version, encode_value
+
+
+@dataclass(frozen=True)
+class Op:
+    """One operation of `transact`. The static methods make one.
+
+    A `condition` is `"absent"`, `"exists"`, or an ETag. With `get=True` the result has the item's earlier values.
+    """
+
+    _fields: Mapping[str, object]
+
+    @staticmethod
+    def get(sort_key: str, *, condition: str | Omitted = OMITTED) -> "Op":
+        """Reads an item."""
+        return _op(sort_key, {}, condition, get=True)
+
+    @staticmethod
+    def check(sort_key: str, condition: str) -> "Op":
+        """Makes the transaction depend on an item that it does not change."""
+        return _op(sort_key, {}, condition)
+
+    @staticmethod
+    def set(
+        sort_key: str,
+        value: Value,
+        *,
+        condition: str | Omitted = OMITTED,
+        get: bool = False,
+        expires_in: ExpiresIn = OMITTED,
+        expires_at: ExpiresAt = OMITTED,
+    ) -> "Op":
+        """Writes a value in place of all that the item has."""
+        return _op(sort_key, {"set": _base64(value), **arguments.expiry(expires_in, expires_at)}, condition, get)
+
+    @staticmethod
+    def delete(sort_key: str, *, condition: str | Omitted = OMITTED, get: bool = False) -> "Op":
+        """Deletes all values of an item."""
+        return _op(sort_key, {"delete": True}, condition, get)
+
+    @staticmethod
+    def incr(
+        sort_key: str,
+        by: int = 1,
+        *,
+        min: int | Omitted = OMITTED,
+        max: int | Omitted = OMITTED,
+        condition: str | Omitted = OMITTED,
+        get: bool = False,
+        expires_in: ExpiresIn = OMITTED,
+        expires_at: ExpiresAt = OMITTED,
+    ) -> "Op":
+        """Adds to an integer, as the partition's `incr` does."""
+        bounds = {name: arguments.integer(name, n) for name, n in (("min", min), ("max", max)) if n is not OMITTED}
+        action = {"add": arguments.integer("by", by), **bounds, **arguments.expiry(expires_in, expires_at)}
+        return _op(sort_key, action, condition, get)
+
+    @staticmethod
+    def touch(
+        sort_key: str,
+        *,
+        condition: str | Omitted = OMITTED,
+        get: bool = False,
+        expires_in: ExpiresIn = OMITTED,
+        expires_at: ExpiresAt = OMITTED,
+    ) -> "Op":
+        """Gives an item a new expiry, which may be `NEVER`. A missing item stays missing."""
+        if expires_in is OMITTED and expires_at is OMITTED:
+            raise InvalidRequest("touch needs expires_in or expires_at, which may be NEVER")
+        expiry: Mapping[str, object] = arguments.expiry(expires_in, expires_at) or {"expires": "never"}
+        return _op(sort_key, {"touch": True, **expiry}, condition, get)
+
+    @staticmethod
+    def enqueue(
+        value: Value,
+        *,
+        name: str | Omitted = OMITTED,
+        delay: Duration = 0,
+        expires_in: ExpiresIn = OMITTED,
+        expires_at: ExpiresAt = OMITTED,
+    ) -> "Op":
+        """Adds a job to the partition's `Queue`. Its name is random by default, and need not be unique."""
+        action = {"enqueue": _base64(value), **_delay(delay), **arguments.expiry(expires_in, expires_at)}
+        return _op(os.urandom(16).hex() if name is OMITTED else name, action)
+
+    @staticmethod
+    def requeue(sort_key: str, *, delay: Duration = 0) -> "Op":
+        """Makes the job with this key due after `delay`, under a new key. The transaction fails if the job is gone."""
+        return _op(sort_key, {"requeue": True, **_delay(delay)})
+
+
+@dataclass(frozen=True)
+class Result(Version):
+    """What one operation did. Credentials that do not allow reading learn only `sort_key`."""
+
+    sort_key: str
+    """After `enqueue` and `requeue`, the job's new key."""
+    existed: bool | None
+    """Whether the item had a value before the operation."""
+    expires: float | None
+    """When the item now expires, in Unix seconds."""
+    _sum: int | None = field(repr=False)
+    _before: Content | None = field(repr=False)
+
+    @property
+    def sum(self) -> int:
+        """The value after `Op.incr`."""
+        if self._sum is None:
+            raise AttributeError("only the result of Op.incr has a sum")
+        return self._sum
+
+    @property
+    def before(self) -> Content:
+        """The values that the operation found."""
+        if self._before is None:
+            raise AttributeError("only the result of Op.get, or of an operation with get=True, has the earlier values")
+        return self._before
+
+
+def send(caller: Caller, partition_key: str, ops: Iterable[Op], deadline: float | None = None) -> Steps[list[Result]]:
+    def parse(answer: Answer) -> list[Result]:
+        entries = json.loads(answer.body)["results"]
+        return [_result(partition_key, op, entry) for op, entry in zip(fields, entries, strict=True)]
+
+    fields = [arguments.check("an operation", op, Op)._fields for op in arguments.elements("ops", ops)]
+    if not fields:
+        return []
+    if len(fields) > limits.OPERATIONS_MAX:
+        raise InvalidRequest(f"one step takes at most {limits.OPERATIONS_MAX} items, not {len(fields)}: split them")
+    safety = Safety.READ if all(op.keys() <= {"sk", "if", "get"} for op in fields) else Safety.IDENTIFIED_WRITE
+    call = Call("POST", safety, partition_key, {"transact": ""}, body=wire.body({"ops": fields}), deadline=deadline)
+    return (yield from caller.call(call, parse))
+
+
+def _op(sort_key: str, action: Mapping[str, object], condition: str | Omitted = OMITTED, get: bool = False) -> Op:
+    fields = {"sk": arguments.key("the sort key", sort_key), **action}
+    if condition is not OMITTED:
+        fields["if"] = arguments.key("condition", condition)
+    if arguments.check("get", get, bool):
+        fields["get"] = True
+    return Op(fields)
+
+
+def _base64(value: Value) -> str:
+    return base64.b64encode(encode_value(value)).decode()
+
+
+def _delay(delay: Duration) -> dict[str, float]:
+    return {"delay": arguments.span("delay", delay)} if arguments.seconds_or_zero("delay", delay) else {}
+
+
+def _result(partition_key: str, op: Mapping[str, object], entry: Mapping[str, Any]) -> Result:
+    return Result(
+        entry.get("ct", ""),
+        entry.get("etag", ""),
+        entry["sk"],
+        entry.get("existed"),
+        entry.get("expires"),
+        entry["sum"] if "add" in op else None,
+        wire.content(partition_key, {**entry, "expires": entry.get("vExpires")}) if "get" in op else None,
+    )
