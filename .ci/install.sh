@@ -42,7 +42,7 @@ install_missing() { # PACKAGE...
     DEBIAN_FRONTEND=noninteractive setsid --wait apt-get install -qq -y --no-install-recommends "${missing[@]}" \
         >/dev/null || return
     for name in "${missing[@]}"; do
-        case $name in nginx | caddy | haproxy | prometheus)
+        case $name in nginx | caddy | haproxy | prometheus | redis-server)
             # Debian starts the services that it installs.
             { systemctl disable --now "$name" || invoke-rc.d "$name" stop; } >/dev/null 2>&1 || true ;;
         esac
