@@ -28,11 +28,12 @@ python_client() {
     fi
     "$python" -m ruff check --no-cache --quiet "$source"
     "$python" -m ruff format --no-cache --quiet --diff "$source/src" "$source/tests"
-    "$python" -m mypy --config-file "$source/pyproject.toml" "$source/src" "$source/tests"
+    # The part `adapters` has the libraries that the adapters' types need.
+    "$python" -m mypy --config-file "$source/pyproject.toml" --exclude /adapters/ "$source/src" "$source/tests"
     # For pip, 0 switches the isolation off: hatchling is installed already.
     PYTHON=$python PIP_NO_BUILD_ISOLATION=0 "$root/client/package.sh" release python
     "$python" -m pip install --quiet --no-index "release/troupe_k2v-$version-py3-none-any.whl"
-    for page in docs/tutorial.md docs/how-to/clients.md client/python/README.md; do
+    for page in docs/tutorial.md docs/how-to/{clients,writes,patterns}.md client/python/README.md; do
         try_examples "$page" py "$python"
     done
     suites+=("$python -m unittest discover client/python/tests")
