@@ -75,6 +75,23 @@ impl Client {
         )
     }
 
+    /// A Transact or a Take with a new id. `fields` is the rest of its JSON object.
+    pub(crate) fn post_with_id(&self, partition: &str, call: &str, fields: &str) -> Vec<u8> {
+        let request = self.node.request("POST", Some(partition), &[(call, "")]);
+        self.render(request.with_body(format!(r#"{{"id":"{}",{fields}}}"#, new_id())), "application/json")
+    }
+
+    /// [`Operation::Create`] of [`VALUE`], with a new id.
+    pub(crate) fn create_with_id(&self, Key { partition, sort }: &Key) -> Vec<u8> {
+        let request = self.node.request("PUT", Some(partition), &[("id", &new_id()), ("sort_key", sort)]);
+        self.render(request.with_body(VALUE).with("if-none-match", "*"), "*/*")
+    }
+
+    /// A write that takes effect if the item still has this ETag.
+    pub(crate) fn swap(&self, key: &Key, etag: &str, value: &[u8]) -> Vec<u8> {
+        self.render(self.insert(key, value).with("if-match", etag), "*/*")
+    }
+
     /// A PollItem that waits for the next write of a stored item.
     pub(crate) fn poll(&self, Key { partition, sort }: &Key) -> Vec<u8> {
         let token = self.node.get(partition, sort).token();
@@ -119,4 +136,8 @@ pub(crate) fn store(node: &troupe_harness::Client, batches: impl Iterator<Item =
 /// The causality token of a read.
 pub(crate) fn token(response: &Response<'_>) -> Option<String> {
     header(response.head, TOKEN).map(str::to_owned)
+}
+
+fn new_id() -> String {
+    format!("{}-{:032x}", jiff::Timestamp::now().as_millisecond(), rand::random::<u128>())
 }

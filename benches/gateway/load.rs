@@ -72,7 +72,7 @@ pub(crate) struct Failures {
 
 pub(crate) struct Connection {
     /// From 0, among the connections of a load.
-    number: usize,
+    pub(crate) number: usize,
     protocol: Protocol,
     stream: TcpStream,
     buffer: Vec<u8>,
@@ -232,7 +232,8 @@ impl Connection {
 }
 
 impl Measured {
-    fn without_failures(self) -> Measured {
+    /// Panics if an operation has failed.
+    pub(crate) fn without_failures(self) -> Measured {
         assert!(self.failures.is_empty(), "the server does not serve{}", self.failures);
         self
     }

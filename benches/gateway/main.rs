@@ -29,6 +29,7 @@ mod server;
 mod shape;
 mod slow_disk;
 mod table;
+mod transactions;
 mod workload;
 mod ycsb;
 mod zipfian;
@@ -107,6 +108,9 @@ struct Options {
     /// Deleted items in the queue of `deletions`
     #[arg(long, value_name = "ITEMS", default_value_t = 200_000)]
     deleted: usize,
+    /// Jobs that stay leased during the second half of `queue`
+    #[arg(long, value_name = "JOBS", default_value_t = 50_000)]
+    claimed: usize,
     /// Seconds of one measurement of `cold` and `ycsb`, which have no rounds
     #[arg(long = "span", value_name = "SECONDS", default_value_t = 5.0)]
     span_seconds: f64,
@@ -179,6 +183,9 @@ fn workloads() -> PossibleValuesParser {
     let with_own_table = [
         (idle::NAME, "Processor time and memory of each server before it gets any load"),
         (deletions::NAME, "`limit=1` behind a long run of deleted items"),
+        (transactions::COUNTER, "Fifty clients on one counter: `add` with ids, beside read and `If-Match`"),
+        (transactions::IDS, "`create` with and without request ids"),
+        (transactions::QUEUE, "Leased takes and acknowledgements by 1, 10 and 100 workers on one queue"),
         (polls::NAME, "Memory of waiting polls on a single node; with a cluster, only if named"),
         (
             footprint::NAME,
@@ -274,6 +281,7 @@ fn compare(options: &Options, folder: &Path) {
     if options.includes(deletions::NAME) {
         deletions::print(options, &own);
     }
+    transactions::print(options, &own);
 }
 
 /// Starts those of etcd and Redis that are installed or can be.

@@ -47,6 +47,7 @@ pub(crate) enum Workload {
     LoneInsert,
 }
 
+#[derive(Clone)]
 pub(crate) struct Key {
     pub(crate) partition: String,
     pub(crate) sort: String,
