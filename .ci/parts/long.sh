@@ -27,7 +27,7 @@ torture() {
     provide iproute2 libfaketime || skip "clock jumps" "apt cannot install libfaketime"
     draw_seed TROUPE_TORTURE_SEED
     TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture -- --nocapture 2>&1 | tee "$scratch/torture"
-    TROUPE_TORTURE_MODE=race cargo test --workspace --test torture keeps_its_promises -- --nocapture
+    TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 cargo test --workspace --test torture keeps_its_promises -- --nocapture
     TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture keeps_its_promises -- --nocapture
     local why
     why=$(sed -n 's/^skipped: torture: //p' "$scratch/torture")
@@ -59,10 +59,10 @@ benchmarks() {
     local gateway=(cargo test --workspace --bench gateway -- --seconds 0.05 --rounds 1 --rest 0.1 --partitions 10)
     cargo test --workspace --no-run --bench gateway --bench lane --bench neighbours --bench scale
     # The benchmark installs etcd and Redis itself, with apt.
-    "${gateway[@]}" --others --threads --items 1000 --deleted 1000 | tee "$scratch/gateway"
+    "${gateway[@]}" --others --threads --items 1000 --deleted 1000 --claimed 100 | tee "$scratch/gateway"
     "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
         --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
-    "${gateway[@]}" --no-disk-probe --cluster 3 --only insert
+    "${gateway[@]}" --no-disk-probe --cluster 3 --only insert,counter,queue --claimed 100
     "${gateway[@]}" --no-disk-probe --only backup --backup-items 2000 --partition-items 100 --span 0.1
     "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
     "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \

@@ -58,7 +58,7 @@ pub(crate) struct Arena {
     pub(crate) lost_data: bool,
     /// More lines for each configuration file.
     pub(crate) extra: String,
-    fakes_clocks: bool,
+    pub(crate) fakes_clocks: bool,
     begun: Instant,
     root: PathBuf,
 }

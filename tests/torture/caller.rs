@@ -108,6 +108,16 @@ impl Caller {
         request: Request,
         timeout: Duration,
     ) -> Option<Response> {
+        let mut connection = self.send(node, request, timeout)?;
+        let answer = connection.receive().ok()?;
+        if !answer.is_closing() {
+            self.connections.insert(node, connection);
+        }
+        Some(answer)
+    }
+
+    /// Sends a request, and returns the connection on which its response will arrive.
+    pub(crate) fn send(&mut self, node: IpAddr, request: Request, timeout: Duration) -> Option<Connection> {
         self.count.operations += 1;
         let addr = SocketAddr::new(node, K2V_PORT);
         let request = self.credentials.sign(request.with("host", &addr.to_string()));
@@ -120,11 +130,8 @@ impl Caller {
             std::thread::sleep(Duration::from_millis(20));
             return None;
         };
-        let answer = connection.set_timeout(timeout).and_then(|()| connection.call(&request)).ok()?;
-        if !answer.is_closing() {
-            self.connections.insert(node, connection);
-        }
-        Some(answer)
+        connection.set_timeout(timeout).and_then(|()| connection.send(&request.to_bytes())).ok()?;
+        Some(connection)
     }
 
     /// The outcome of a write, from its response.

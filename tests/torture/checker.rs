@@ -42,12 +42,17 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
     check_leaks(arena, at_rest);
     arena.say("each replica is asked alone");
     check_replicas(arena, &index);
+    check_logs(arena);
+    calm.ok()
+}
+
+/// No node has panicked.
+pub(crate) fn check_logs(arena: &Arena) {
     for at in 0..arena.members.len() {
         if let Some(line) = arena.log(at).lines().find(|line| line.contains("panicked at")) {
-            findings.add(format!("node {at} panicked: {line}"));
+            arena.findings.add(format!("node {at} panicked: {line}"));
         }
     }
-    calm.ok()
 }
 
 /// Checks the index of each node against a full count. Returns the partitions.

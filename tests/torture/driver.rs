@@ -112,7 +112,8 @@ pub(crate) fn disturb<T>(options: &Options, work: impl FnOnce(&Arena) -> JoinHan
     }
     run.report.not_done.iter().for_each(|why| println!("not done: {why}"));
     println!("{} faults struck", run.report.struck.values().map(|struck| struck.times).sum::<u64>());
-    (run.arena, work.join().expect("the work does not panic"))
+    let result = work.join().inspect_err(|_| keep_logs(&run.arena));
+    (run.arena, result.expect("the work does not panic"))
 }
 
 fn run(options: &Options) -> Report {

@@ -1,48 +1,61 @@
-//! Ten racers, each in a process of its own, compete through all nodes while nodes are killed and links are cut.
+//! Ten racers, each in a process of its own, compete through all nodes under faults, with answers dropped and requests
+//! doubled.
 //!
-//! All racers begin a round together. In it each tries to create the round's name, tries to increment a counter, adds a
-//! job to a queue and takes one, and checks a session that expires. Their records are judged after the race.
+//! All racers begin a round together. In it each writes to contested items, moves money in a bank, works on two queues,
+//! and checks a session that expires. Their records are judged after the race.
 
+mod bank;
+mod leases;
 mod linearizability;
 pub(crate) mod racer;
 mod record;
+mod sender;
 mod verdict;
 
-use crate::arena::{Arena, TIMEOUT};
-use crate::caller::Caller;
+use crate::arena::Arena;
+use crate::checker;
 use crate::driver::{self, Options, Pace};
-use crate::number;
+use crate::faults::ALL;
 use racer::{Racer, RacerSetup};
 use record::{RECORDS_MARK, Record};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const RACERS: u64 = 10;
 
-/// Half of the faults are kills.
-const FAULTS: [&str; 6] = ["kill", "cut-node", "kill", "cut-one-way", "kill", "bridge"];
+/// On a slow machine the race lasts longer than it was asked to, so that every workload has its turns.
+const ROUNDS_MIN: u64 = 10;
 
-/// `TROUPE_TORTURE_ROUNDS` rounds, 50 unless given.
+/// These interrupt a leader, so a mixture has more of them.
+const FREQUENT_FAULTS: [&str; 6] = ["kill", "cut-node", "kill", "cut-one-way", "kill", "bridge"];
+
+/// These take long and disturb no replica, so they strike only if they are named.
+const LEFT_OUT: [&str; 3] = ["revoke", "intruder", "http2-flood"];
+
 pub(crate) fn run() {
     // A kill together with a cut mostly leaves no quorum, and no round ends meanwhile.
-    let given = Options::given(0, Pace { calm_ms: 2000..4000, at_once: &[1, 1, 1, 1, 1, 2], ..Pace::fast() });
-    let faults = if given.faults.is_empty() { FAULTS.map(str::to_owned).to_vec() } else { given.faults };
-    let options = Options { faults, ..given };
-    let (rounds, begun) = (number("ROUNDS", 50), Instant::now());
+    let mut options =
+        Options::given(60, Pace { calm_ms: 1000..3000, at_once: &[1, 1, 1, 1, 1, 2], ..Pace::fast() });
+    if options.faults.is_empty() {
+        options.faults = mixture(options.seed);
+    }
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
-    let (mut arena, mut records) = driver::disturb(&options, |arena| {
+    let (mut arena, (rounds, mut records)) = driver::disturb(&options, |arena| {
         let racers =
             (0..RACERS).map(|racer| RacerProcess::start(&setup(arena, racer, options.seed))).collect();
-        std::thread::spawn(move || race(racers, rounds))
+        let end = Instant::now() + Duration::from_secs(options.seconds);
+        std::thread::spawn(move || race(racers, end))
     });
     arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
     arena.say("the race is over");
-    let setup = setup(&arena, RACERS, options.seed);
-    let caller = Caller::new(setup.nodes.clone(), &arena.credentials, &arena.findings, options.seed);
-    records.extend(Racer::new(RACERS, caller).inspect(rounds, TIMEOUT));
-    let violations = [arena.findings.all(), verdict::violations(&records)].concat();
-    println!("{rounds} rounds in {:.0} s: {}", begun.elapsed().as_secs_f64(), verdict::summary(&records));
+    let has_true_clocks = !arena.fakes_clocks;
+    // Progress counts only if the racers made it under the faults.
+    let idle = verdict::missing_progress(&records, has_true_clocks);
+    records.extend(Racer::new(setup(&arena, RACERS, options.seed)).inspect(rounds));
+    checker::check_logs(&arena);
+    let violations = [arena.findings.all(), idle, verdict::violations(&records, has_true_clocks)].concat();
+    arena.say(&format!("{rounds} rounds: {}", verdict::summary(&records)));
     violations.iter().for_each(|violation| println!("BROKEN: {violation}"));
     if !violations.is_empty() {
         driver::keep_logs(&arena);
@@ -50,23 +63,27 @@ pub(crate) fn run() {
     assert!(violations.is_empty(), "{} promises were broken", violations.len());
 }
 
-fn setup(arena: &Arena, racer: u64, seed: u64) -> RacerSetup {
-    let nodes = arena.replicas().into_iter().map(|at| arena.members[at].addr).collect();
-    let (key_id, secret) = (arena.credentials.key_id.clone(), arena.credentials.secret.clone());
-    RacerSetup { racer, seed, nodes, key_id, secret }
+/// Clocks jump only for every third seed, because the ends of sessions and leases cannot be judged then.
+fn mixture(seed: u64) -> Vec<String> {
+    let names = ALL.iter().filter(|fault| !fault.is_on_request).map(|fault| fault.name);
+    let names = names.filter(|name| !LEFT_OUT.contains(name) && (*name != "clock" || seed.is_multiple_of(3)));
+    names.chain(FREQUENT_FAULTS.repeat(2)).map(str::to_owned).collect()
 }
 
-/// Starts each round when all racers have finished the one before.
-fn race(mut racers: Vec<RacerProcess>, rounds: u64) -> Vec<Record> {
-    let mut records = Vec::new();
-    for round in 0..rounds {
-        racers.iter_mut().for_each(|racer| racer.begin(round));
+fn setup(arena: &Arena, racer: u64, seed: u64) -> RacerSetup {
+    let (key_id, secret) = (arena.credentials.key_id.clone(), arena.credentials.secret.clone());
+    RacerSetup { racer, seed, nodes: arena.addrs(), key_id, secret, has_true_clocks: !arena.fakes_clocks }
+}
+
+/// Starts each round when all racers have finished the one before. Returns the number of rounds, and their records.
+fn race(mut racers: Vec<RacerProcess>, end: Instant) -> (u64, Vec<Record>) {
+    let (mut rounds, mut records) = (0, Vec::new());
+    while rounds < ROUNDS_MIN || Instant::now() < end {
+        racers.iter_mut().for_each(|racer| racer.begin(rounds));
         records.extend(racers.iter_mut().flat_map(RacerProcess::records));
-        if (round + 1).is_multiple_of(500) {
-            println!("{} rounds are done", round + 1);
-        }
+        rounds += 1;
     }
-    records
+    (rounds, records)
 }
 
 /// This test program in the mode `racer`. It ends when its input does.

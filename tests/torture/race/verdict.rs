@@ -1,8 +1,29 @@
 //! Judges the records of all racers.
 
 use super::linearizability::is_linearizable;
-use super::record::{Operation, Record, Step};
+use super::record::{BankStep, Delivery, JobStep, Operation, Record, Step};
+use super::{bank, leases};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+/// The kinds of records without which a check would pass for lack of work.
+const PROGRESS: [&str; 14] = [
+    "reads",
+    "names won",
+    "increments",
+    "slots replaced",
+    "writes refused",
+    "transfers",
+    "transfers refused",
+    "isolated reads",
+    "jobs taken",
+    "jobs leased again",
+    "jobs acknowledged",
+    "answers dropped",
+    "concurrent copies",
+    "late copies",
+];
+const PROGRESS_OF_SESSIONS: [&str; 2] = ["live sessions shown", "expired sessions gone"];
 
 /// The number that a counter's value begins with.
 pub(super) fn count_of(value: &str) -> u64 {
@@ -10,65 +31,114 @@ pub(super) fn count_of(value: &str) -> u64 {
 }
 
 /// The promises that the records show broken. They end with a read of every item and with empty queues.
-pub(super) fn violations(records: &[Record]) -> Vec<String> {
+pub(super) fn violations(records: &[Record], has_true_clocks: bool) -> Vec<String> {
     let mut found = queue_violations(records);
-    let mut histories: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+    let (mut registers, mut banks, mut jobs, mut answers) =
+        (Vec::new(), Vec::new(), Vec::new(), BTreeMap::new());
     for record in records {
-        if let Record::Register(operation) = record {
-            histories.entry(&operation.key).or_default().push(operation);
-        } else if let Record::Finding(finding) = record {
-            found.push(finding.clone());
+        match record {
+            Record::Register(operation) => registers.push(operation),
+            Record::Bank(operation) => banks.push(operation),
+            Record::Job(operation) => jobs.push(operation),
+            Record::Answer { id, delivery, answer } => {
+                let first = *answers.entry(id).or_insert(answer);
+                if first != answer {
+                    found.push(format!(
+                        "the request {id} got {first}, and a copy ({delivery:?}) got {answer}"
+                    ));
+                }
+            }
+            Record::Finding(finding) => found.push(finding.clone()),
+            Record::Queued { .. } | Record::Taken { .. } | Record::Session { .. } => {}
         }
     }
-    for (key, mut history) in histories {
-        history.sort_by_key(|operation| operation.began_us);
-        let complaint = match is_linearizable(&history) {
-            true => outcome_violation(key, &history),
-            false => Some("is not linearizable".to_owned()),
-        };
-        found.extend(complaint.map(|complaint| {
-            let lines: Vec<String> = history.iter().map(|operation| format!("{operation:?}")).collect();
-            format!("{key} {complaint}:\n{}", lines.join("\n"))
-        }));
-    }
+    found.extend(check_each(registers, check_register));
+    found.extend(check_each(banks, bank::check));
+    found.extend(check_each(jobs, |history| leases::check(history, has_true_clocks)));
     found
+}
+
+/// A complaint for each kind of work that never succeeded.
+pub(super) fn missing_progress(records: &[Record], has_true_clocks: bool) -> Vec<String> {
+    let done: BTreeSet<&str> = records.iter().map(kind).collect();
+    let expected = PROGRESS.iter().chain(PROGRESS_OF_SESSIONS.iter().filter(|_| has_true_clocks));
+    expected.filter(|what| !done.contains(*what)).map(|what| format!("the race had no {what}")).collect()
 }
 
 /// What was done, so that a reader can see that the race was one.
 pub(super) fn summary(records: &[Record]) -> String {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     for record in records {
-        let what = match record {
-            Record::Register(Operation { step: Step::Read { .. }, .. }) => "reads",
-            Record::Register(Operation { step: Step::Written { .. }, key, .. }) => {
-                if is_counter(key) {
-                    "increments"
-                } else {
-                    "names won"
-                }
-            }
-            Record::Register(Operation { step: Step::Refused { .. }, .. }) => "writes refused",
-            Record::Register(Operation { step: Step::Unknown { .. }, .. }) => {
-                "writes with an unknown outcome"
-            }
-            Record::Queued { .. } => "jobs sent",
-            Record::Taken { .. } => "jobs taken",
-            Record::TakeUnknown => "takes with an unknown outcome",
-            Record::Session { is_live: true } => "live sessions shown",
-            Record::Session { is_live: false } => "expired sessions gone",
-            Record::Finding(_) => "findings",
-        };
-        *counts.entry(what).or_default() += 1;
+        *counts.entry(kind(record)).or_default() += 1;
     }
     counts.iter().map(|(what, count)| format!("{count} {what}")).collect::<Vec<_>>().join(", ")
+}
+
+fn kind(record: &Record) -> &'static str {
+    match record {
+        Record::Register(Operation { step, key, .. }) => match step {
+            Step::Read { .. } => "reads",
+            Step::Written { .. } if is_counter(key) => "increments",
+            Step::Written { .. } if is_slot(key) => "slots replaced",
+            Step::Written { .. } => "names won",
+            Step::Refused { .. } => "writes refused",
+            Step::Unknown { .. } => "writes without an id and with an unknown outcome",
+        },
+        Record::Bank(Operation { step, .. }) => match step {
+            BankStep::Done { .. } => "transfers",
+            BankStep::Refused(_) => "transfers refused",
+            BankStep::Read { .. } => "isolated reads",
+        },
+        Record::Job(Operation { step, .. }) => match step {
+            JobStep::Enqueued { .. } => "jobs enqueued",
+            JobStep::Leased { attempt: 1 } => "jobs leased",
+            JobStep::Leased { .. } => "jobs leased again",
+            JobStep::Requeued { .. } => "jobs requeued",
+            JobStep::Acknowledged { .. } => "jobs acknowledged",
+            JobStep::Overtaken { .. } => "workers overtaken",
+        },
+        Record::Answer { delivery, .. } => match delivery {
+            Delivery::Awaited => "answers awaited",
+            Delivery::AfterDrop => "answers dropped",
+            Delivery::Concurrent => "concurrent copies",
+            Delivery::Late => "late copies",
+        },
+        Record::Queued { .. } => "jobs sent",
+        Record::Taken { .. } => "jobs taken",
+        Record::Session { is_live: true } => "live sessions shown",
+        Record::Session { is_live: false } => "expired sessions gone",
+        Record::Finding(_) => "findings",
+    }
+}
+
+/// Checks the history of each key, and shows those that fail.
+fn check_each<S: Debug>(
+    mut operations: Vec<&Operation<S>>,
+    check: impl Fn(&[&Operation<S>]) -> Result<(), String>,
+) -> Vec<String> {
+    operations.sort_by_key(|&operation| (&operation.key, operation.began_us));
+    let complaint = |history: &[&Operation<S>]| {
+        let complaint = check(history).err()?;
+        let lines: Vec<String> = history.iter().map(|operation| format!("{operation:?}")).collect();
+        Some(format!("{}: {complaint}:\n{}", history[0].key, lines.join("\n")))
+    };
+    operations.chunk_by(|one, other| one.key == other.key).filter_map(complaint).collect()
+}
+
+fn is_slot(key: &str) -> bool {
+    key.starts_with("slots")
 }
 
 fn is_counter(key: &str) -> bool {
     key.starts_with("counters")
 }
 
-/// A name has exactly one owner, and a counter has counted each increment that took effect.
-fn outcome_violation(key: &str, history: &[&Operation]) -> Option<String> {
+/// The history is linearizable, a name has exactly one owner, and a counter has counted each increment that took effect.
+fn check_register(history: &[&Operation]) -> Result<(), String> {
+    if !is_linearizable(history) {
+        return Err("is not linearizable".to_owned());
+    }
+    let key = &history[0].key;
     let mut last = None;
     let mut stored = BTreeSet::new();
     for operation in history {
@@ -82,19 +152,22 @@ fn outcome_violation(key: &str, history: &[&Operation]) -> Option<String> {
         }
     }
     let (writes, counted) = (stored.len() as u64, if is_counter(key) { last.map_or(0, count_of) } else { 1 });
-    (writes != counted).then(|| format!("took {writes} writes instead of {counted}"))
+    if writes == counted || is_slot(key) {
+        Ok(())
+    } else {
+        Err(format!("took {writes} writes instead of {counted}"))
+    }
 }
 
-/// No job is taken twice, and one is missing only where the answer to a take was lost.
+/// No job of a queue without leases is taken twice, and none is lost.
 fn queue_violations(records: &[Record]) -> Vec<String> {
-    let (mut found, mut waiting, mut unknown_takes) = (Vec::new(), BTreeMap::new(), 0);
+    let (mut found, mut waiting) = (Vec::new(), BTreeMap::new());
     for record in records {
         if let Record::Queued { job, is_acknowledged } = record {
             waiting.insert(job, *is_acknowledged);
         }
     }
     for record in records {
-        unknown_takes += usize::from(matches!(record, Record::TakeUnknown));
         if let Record::Taken { job } = record
             && waiting.remove(job).is_none()
         {
@@ -102,12 +175,7 @@ fn queue_violations(records: &[Record]) -> Vec<String> {
         }
     }
     waiting.retain(|_, is_acknowledged| *is_acknowledged);
-    if waiting.len() > unknown_takes {
-        found.push(format!(
-            "{unknown_takes} takes had an unknown outcome, but more jobs are lost: {:?}",
-            waiting.keys()
-        ));
-    }
+    found.extend(waiting.keys().map(|job| format!("the job {job} is lost")));
     found
 }
 
@@ -119,16 +187,46 @@ mod tests {
     fn a_job_that_is_taken_twice_or_lost_is_found() {
         let queued = || Record::Queued { job: "a".to_owned(), is_acknowledged: true };
         let taken = || Record::Taken { job: "a".to_owned() };
-        assert_eq!(violations(&[queued(), taken()]).len(), 0);
-        assert_eq!(violations(&[queued(), Record::TakeUnknown]).len(), 0);
-        assert_eq!(violations(&[queued(), taken(), taken()]).len(), 1);
-        assert_eq!(violations(&[queued()]).len(), 1);
+        assert_eq!(violations(&[queued(), taken()], true).len(), 0);
+        assert_eq!(violations(&[queued(), taken(), taken()], true).len(), 1);
+        assert_eq!(violations(&[queued()], true).len(), 1);
+    }
+
+    #[test]
+    fn copies_of_a_request_with_different_answers_are_found() {
+        let answer = |id: &str, text: &str| Record::Answer {
+            id: id.to_owned(),
+            delivery: Delivery::Late,
+            answer: text.to_owned(),
+        };
+        assert_eq!(violations(&[answer("a", "412"), answer("b", "200"), answer("a", "412")], true).len(), 0);
+        assert_eq!(violations(&[answer("a", "412"), answer("b", "200"), answer("a", "200")], true).len(), 1);
+    }
+
+    #[test]
+    fn the_histories_of_slots_banks_and_jobs_are_judged() {
+        // A `set` that is carried out twice replaces its own value.
+        let twice =
+            Step::Written { expected: Some("a".to_owned()), value: "a".to_owned(), etag: String::new() };
+        let records = [
+            Record::Register(Operation::ended("slots-0/0", 0, twice)),
+            Record::Bank(Operation::ended("bank-0", 0, BankStep::Read { serial: 0, balances: [1, 0, 0, 0] })),
+            Record::Job(Operation::ended("lost", 0, JobStep::Enqueued { delay_ms: 0 })),
+        ];
+        assert_eq!(violations(&records, true).len(), 3);
+    }
+
+    #[test]
+    fn a_workload_without_progress_is_found() {
+        let missing = missing_progress(&[Record::Taken { job: "a".to_owned() }], false);
+        assert_eq!(missing.len(), PROGRESS.len() - 1);
+        assert!(missing.contains(&"the race had no transfers".to_owned()));
     }
 
     #[test]
     fn a_name_without_an_owner_is_found() {
         let step = Step::Read { value: None, etag: String::new() };
         let read = Operation { key: "names-0/0".to_owned(), began_us: 1, ended_us: 2, step };
-        assert_eq!(violations(&[Record::Register(read)]).len(), 1);
+        assert_eq!(violations(&[Record::Register(read)], true).len(), 1);
     }
 }
