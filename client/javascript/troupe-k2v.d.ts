@@ -1,6 +1,8 @@
 // Every method throws `InvalidRequest` for an option that it does not know, and for an argument of the wrong type. An
-// option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`, `condition`, an expiry) may be left out, but
-// must not be `undefined` or `null`.
+// option that narrows a call (`prefix`, `start`, `end`, `token`, `etag`, `condition`, `min`, `max`, an expiry) may be left
+// out, but must not be `undefined` or `null`.
+//
+// `timeout` and `deadline` are in milliseconds. All other times are in seconds, and may have a fraction.
 
 /**
  * Bytes are stored as they are, a string as UTF-8, and anything else as JSON. What JSON would lose is refused at any depth:
@@ -32,6 +34,12 @@ export interface BucketOptions {
   region?: string
   /** How many milliseconds a node may be silent before an attempt fails: 30,000 unless given. */
   timeout?: number
+  /**
+   * For how many milliseconds a write with a request id is repeated, beyond any `wait`: 60,000 unless given, at most 600,000.
+   * The first node gets a quarter of it to answer. All writes have an id, except `insert`, `resolve`, `deleteRange`, `delete`
+   * with a token, and `write` without a condition.
+   */
+  deadline?: number
 }
 
 export interface CallOptions {
@@ -41,9 +49,9 @@ export interface CallOptions {
 
 /** When a value expires: at most one of the two. Without either, it stays, unless `update` or `resolve` keeps an expiry. */
 export interface Expiry {
-  /** Seconds from now, rounded up. At most 30 years. */
+  /** Seconds from now, to the millisecond. At most 30 years. */
   expiresIn?: number | typeof NEVER
-  /** A time by the nodes' clocks, rounded up to a second. A number is in Unix seconds, like those of `Content.expires`. */
+  /** A time by the nodes' clocks, to the millisecond. A number is in Unix seconds, like those of `Content.expires`. */
   expiresAt?: Date | number | typeof NEVER
 }
 
@@ -122,6 +130,43 @@ export interface Write extends Expiry {
   condition?: string
 }
 
+/** One step of `transact`, with at most one of `set`, `delete`, `add`, `touch`, `enqueue` and `requeue`. */
+export interface Operation extends Expiry {
+  sortKey: string
+  /** `'absent'`, `'exists'`, or an ETag. */
+  condition?: string
+  /** Asks for the item's values before the operation. */
+  get?: boolean
+  set?: Value
+  delete?: true
+  /** With `min`, `max` and the expiry, as in `Partition.incr`. */
+  add?: number | bigint
+  min?: number | bigint
+  max?: number | bigint
+  /** Changes only the expiry, which must be given. */
+  touch?: true
+  /** Adds a job to the partition's `Queue`. `sortKey` is its name, and need not be unique. */
+  enqueue?: Value
+  /** Makes the job with this `sortKey` due after `delay`. It is refused if the job is gone. */
+  requeue?: true
+  /** Seconds until the job of `enqueue` or `requeue` is due. */
+  delay?: number
+}
+
+/** The version and `expires` are those after the operation. Credentials that may not read get only `sortKey`. */
+export interface OperationResult extends Version {
+  /** After `enqueue` and `requeue`, the job's new key. */
+  readonly sortKey: string
+  /** Whether the item had a live value before. */
+  readonly existed: boolean
+  /** In Unix seconds. */
+  readonly expires?: number
+  /** For `add`, and of the same type. */
+  readonly sum?: number | bigint
+  /** For `get`. */
+  readonly before?: Content
+}
+
 /** A partition and its counters: items, items with siblings, live values, and their total length. */
 export interface PartitionInfo {
   partitionKey: string
@@ -178,30 +223,51 @@ export class Bucket {
 
 /**
  * The items of a bucket that share a partition key. `fetch` cannot send the keys `.` and `..` in a path: for these two,
- * `get`, `poll`, `take`, `presign` and the writes that read first throw `InvalidRequest`.
+ * only `insert`, `create`, `replace`, `delete` with a token, `deleteRange`, listings and watches work.
  */
 export interface Partition {
   readonly key: string
   /** Reads an item. A missing one has no values, but a token and an ETag like any other. */
   get(sortKey: string, options?: CallOptions): Promise<Item>
+  /** Reads items at one instant, and returns them in the order of the keys. The limits are those of `transact`. */
+  getMany(sortKeys: Iterable<string>, options?: CallOptions): Promise<Item[]>
   /**
    * Waits until the item differs from the read or write that returned `token`, and reads it. The result is `undefined` if
    * the node stops, or if nothing changes within `timeout` milliseconds: 300,000 unless given, at most 600,000, rounded
    * up to a second.
    */
   poll(sortKey: string, token: string, options?: CallOptions & { timeout?: number }): Promise<Item | undefined>
+  /** Writes a value in place of all that the item has. Credentials that may not read get an empty version. */
+  set(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
+  /** Sets all of these items or none, with one expiry. The limits are those of `transact`. */
+  setMany(entries: Iterable<readonly [string, Value]>, options?: WriteOptions): Promise<Version[]>
+  setMany(entries: Record<string, Value>, options?: WriteOptions): Promise<Version[]>
+  /** K2V's plain deletion: of the values that `token` covers. */
+  delete(sortKey: string, options: CallOptions & { token: string }): Promise<Version>
   /**
-   * Writes a value in place of those that `token` covers. Given no token, it reads the item first. A value that another
-   * client writes concurrently remains as a sibling.
+   * Deletes the item, and tells credentials that may read whether it existed. If `etag` is not the item's,
+   * `PreconditionFailed` is thrown.
    */
-  put(sortKey: string, value: Value, options?: WriteOptions & { token?: string }): Promise<Version>
-  /** Adds a value without a read. Values that are already there become its siblings. */
-  insert(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
+  delete(sortKey: string, options?: CallOptions & { etag?: string }): Promise<boolean>
+  /** Deletes the item, and returns what it was. Of concurrent callers, one gets the value. */
+  pop(sortKey: string, options?: CallOptions): Promise<Content>
   /**
-   * Deletes the values that `token` covers. With `etag` instead, it deletes the item only if that is still its ETag, and
-   * otherwise throws `PreconditionFailed`. Given neither, it reads the item first.
+   * Adds `by` (1 unless given) to a decimal integer, and returns the sum. A missing item counts as 0, and only then does the
+   * expiry apply. Another value, or a sum beyond `min` or `max`, is `PreconditionFailed`. The bounds are those of safe
+   * integers unless given, so a sum is never rounded.
    */
-  delete(sortKey: string, options?: CallOptions & { token?: string; etag?: string }): Promise<Version>
+  incr(sortKey: string, options?: WriteOptions & { by?: number; min?: number; max?: number }): Promise<number>
+  /** The same with all 64 bits. Read such an item as `BigInt(item.text())`, because `json()` rounds it. */
+  incr(sortKey: string, options: WriteOptions & { by: bigint; min?: number | bigint; max?: number | bigint }): Promise<bigint>
+  /** Changes only the expiry, and says whether the item existed. A missing one stays missing. The ETag changes. */
+  touch(sortKey: string, options: WriteOptions & (Required<Pick<Expiry, 'expiresIn'>> | Required<Pick<Expiry, 'expiresAt'>>)): Promise<boolean>
+  /**
+   * Carries out all operations in one step, and returns their results in order, or none and throws `PreconditionFailed`.
+   * More than 1,000 operations or 16 MiB of items, or a sort key twice, is `InvalidRequest`. `deadline` replaces the bucket's.
+   */
+  transact(operations: Iterable<Operation>, options?: CallOptions & { deadline?: number }): Promise<OperationResult[]>
+  /** K2V's plain write. It replaces the values that `token` covers, and any others become its siblings. */
+  insert(sortKey: string, value: Value, options?: WriteOptions & { token?: string }): Promise<Version>
   /** Writes only if the item has no live value, and otherwise throws `PreconditionFailed`. */
   create(sortKey: string, value: Value, options?: WriteOptions): Promise<Version>
   /** Writes only if `etag` is still the item's ETag, and otherwise throws `PreconditionFailed`. */
@@ -221,23 +287,107 @@ export interface Partition {
   resolve<T extends Value | typeof DELETE>(sortKey: string, merge: (item: Item) => T | Promise<T>, options?: WriteOptions): Promise<Item>
   /**
    * Reads and deletes the first items of a range in one step, so that each goes to at most one client. The result may be
-   * shorter than `limit` (1 unless given, at most 1,000), and is empty only if the range is. After `OutcomeUnknown` items
-   * may have been deleted that no client received. `prefix`, `start` and `end` must not be empty.
+   * shorter than `limit` (1 unless given, at most 1,000), and is empty only if the range stays so for `wait` seconds (0 unless
+   * given). The items are lost if the caller crashes or aborts, and after `OutcomeUnknown`: a `Queue` loses none. `prefix`,
+   * `start` and `end` must not be empty.
    */
-  take(options?: RangeOptions & { reverse?: boolean; limit?: number }): Promise<Content[]>
+  take(options?: RangeOptions & { reverse?: boolean; limit?: number; wait?: number }): Promise<Content[]>
   /**
    * Deletes a range, which needs a `prefix`, `start` or `end` that is not empty, or with `all` the whole partition. Returns
-   * how many items it found, as may a concurrent call.
+   * how many items it found, as may a concurrent call. An item that is written, touched or leased meanwhile may remain.
    */
   deleteRange(options: RangeOptions & ({ prefix: string } | { start: string } | { end: string } | { all: true })): Promise<number>
   /** Streams the live items of a range. */
   items(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item, void>
   /** The same, with one request for each array. */
   pages(options?: ListOptions & { conflictsOnly?: boolean }): AsyncGenerator<Item[], void>
+  /** Streams the sort keys of a range's live items. No values are transferred. */
+  keys(options?: ListOptions): AsyncGenerator<string, void>
   /** Streams the partition's content, then every change. See `Bucket.watch`. */
   watch(options?: WatchOptions): AsyncGenerator<Change, void>
   /** A URL that allows one method (`GET` unless given) on one item, for an hour unless given, and at most a week. */
   presign(sortKey: string, options?: { method?: 'GET' | 'HEAD' | 'PUT' | 'DELETE'; expiresIn?: number }): Promise<string>
+}
+
+export interface AcquireOptions extends CallOptions {
+  /** Seconds to wait for another holder, rounded up. Then `PreconditionFailed` is thrown. Without it, the wait has no end. */
+  wait?: number
+}
+
+/**
+ * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is the item `name`, and counts
+ * in the item `~fence`, which must never be deleted. It is not reentrant, and waiters are served in no order.
+ */
+export class Lock {
+  constructor(partition: Partition, name: string, options?: { lease?: number })
+  /**
+   * Acquires the lock, renews it while `work` runs, and releases it. If it was lost before `work` returned, `LockLost` is
+   * thrown in place of the result. `work` must leave the event loop time for renewals, and must not release the lock.
+   */
+  hold<T>(work: (held: HeldLock) => T | Promise<T>, options?: AcquireOptions): Promise<T>
+  /** Acquires the lock, which the caller renews and releases. An aborted call may leave it taken for one lease. */
+  acquire(options?: AcquireOptions): Promise<HeldLock>
+}
+
+export interface HeldLock {
+  /** Greater than that of every earlier holder. A holder may stall beyond its lease, so have the resource refuse lower ones. */
+  readonly fence: number
+  /** False for good after a release, a refused renewal, or the end of the lease by this machine's monotonic clock. */
+  readonly isHeld: boolean
+  /** Aborted with `LockLost` when `isHeld` becomes false. */
+  readonly signal: AbortSignal
+  /** Begins a new lease. False if the lock is lost. */
+  renew(): Promise<boolean>
+  /** False if the lock had ended before. Another holder keeps it. */
+  release(): Promise<boolean>
+}
+
+/**
+ * Jobs in the order in which they become due. A job that is taken returns after `lease` seconds (30 unless given, at most a
+ * day) unless it is acknowledged, so it may run more than once. After `maxAttempts` it moves to the queue in the partition
+ * `deadLetter`, where a crash may leave it twice. Other items of the partition are not touched.
+ */
+export class Queue {
+  constructor(
+    partition: Partition,
+    options?: { lease?: number } & ({ maxAttempts: number; deadLetter: Partition } | { maxAttempts?: never; deadLetter?: never }),
+  )
+  /** Adds a job that is due after `delay` seconds, or at once. Returns its random name. */
+  put(value: Value, options?: CallOptions & { delay?: number }): Promise<string>
+  /** Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait` seconds (0 unless given). */
+  take(options?: CallOptions & { wait?: number; limit?: number }): Promise<Job[]>
+  /** Leases one job after the other, and acknowledges none. `signal` ends the loop, without an error. */
+  jobs(options?: CallOptions): AsyncGenerator<Job, void>
+}
+
+/**
+ * A leased job. Its methods return false if it was acknowledged or retried, or if another worker has taken it since. To
+ * acknowledge it together with other writes, give `transact` `{ sortKey: job.sortKey, delete: true, condition: 'exists' }`.
+ */
+export interface Job extends Content {
+  /** The same in every attempt, unlike `sortKey`. */
+  readonly name: string
+  /** How often the job was taken, including this time. */
+  readonly attempts: number
+  /** Deletes the job. */
+  ack(options?: CallOptions): Promise<boolean>
+  /** Gives the job back. It is due after `delay` seconds, or at once. */
+  retry(options?: CallOptions & { delay?: number }): Promise<boolean>
+  /** Keeps the job for `lease` seconds from now: the queue's unless given. */
+  extend(options?: CallOptions & { lease?: number }): Promise<boolean>
+}
+
+/**
+ * Allows each key a cost of `limit` within `window` seconds from its first hit. Around the end of a window, up to twice
+ * the limit may pass in a short time.
+ */
+export class RateLimit {
+  constructor(partition: Partition, options: { limit: number; window: number })
+  /**
+   * Counts `cost` (1 unless given, at most the limit) if it fits. Otherwise nothing is counted, `remaining` is 0, and
+   * `retryAfter` has the seconds until the window ends.
+   */
+  hit(key: string, options?: CallOptions & { cost?: number }): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
 }
 
 /** The base of all errors. `code` and `status` are the server's, if it answered. */
@@ -259,12 +409,17 @@ export class Denied extends K2VError {
   readonly serverTime?: number
 }
 
-/** A condition did not hold. Nothing was stored. */
+/** A condition did not hold, or an addition was refused. Nothing was stored. */
 export class PreconditionFailed extends K2VError {
   constructor(message: string, failed: PreconditionFailed['failed'])
   readonly name: 'PreconditionFailed'
-  /** The items whose conditions did not hold, with their present versions. */
-  readonly failed: (Version & { partitionKey: string; sortKey: string })[]
+  /** The items that caused the refusal, with their present versions, and their expiry in Unix seconds. */
+  readonly failed: (Version & {
+    partitionKey: string
+    sortKey: string
+    reason: 'condition' | 'notInteger' | 'severalValues' | 'overflow' | 'belowMin' | 'aboveMax'
+    expires?: number
+  })[]
 }
 
 /** The cluster could not serve the request. Certainly nothing was stored, so it may be repeated later. */
@@ -272,7 +427,7 @@ export class Unavailable extends K2VError {
   readonly name: 'Unavailable'
 }
 
-/** The write may or may not be stored, now or a moment later. Read the item to find out. */
+/** The write may or may not be stored, now or later. For one with a request id, see `BucketOptions.deadline`. */
 export class OutcomeUnknown extends K2VError {
   readonly name: 'OutcomeUnknown'
 }
@@ -280,6 +435,11 @@ export class OutcomeUnknown extends K2VError {
 /** An item has several live values where one was asked for. Look at `values`, or call `resolve`. */
 export class Conflict extends K2VError {
   readonly name: 'Conflict'
+}
+
+/** A lock has ended, and may have another holder. */
+export class LockLost extends K2VError {
+  readonly name: 'LockLost'
 }
 
 /**

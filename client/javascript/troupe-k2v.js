@@ -7,7 +7,20 @@
 const TIMEOUT = 30_000
 /** How long a probe may take: long enough for one lost SYN. */
 const PROBE_TIMEOUT = 3_000
-/** Attempts per call, including the first. The caller sees the error of the last one. */
+/** How long a call with a request id is repeated unless it is told, and how long the cluster keeps its outcome. */
+const DEADLINE = { usual: 60_000, longest: 600_000 }
+/**
+ * The first attempt gets this `share` of the deadline, but at least `shortest`, so that a silent node leaves time for others.
+ * Later ones get twice as much, in case all nodes are slow.
+ */
+const ATTEMPT_TIME = { share: 1 / 4, shortest: 1_000 }
+/** A longer wait for items or a lock is made of several requests: a repeated one waits anew, within the same deadline. */
+const REQUEST_WAIT_MAX = 20_000
+/** If a node's `Date` differs by more from this machine's time, the node's time is used. */
+const CLOCK_SKEW_MAX = 30_000
+/** The lease of a lock or a job unless it is told. */
+const LEASE_SECONDS = 30
+/** Attempts of a call without a request id, or of one that reaches no node. The caller sees the error of the last one. */
 const ATTEMPTS_MAX = 5
 /** The bound of the random pause between attempts doubles from `base` up to `longest`. */
 const BACKOFF = { base: 100, longest: 5_000 }
@@ -27,7 +40,7 @@ const RESPONSE_BYTES_MAX = 64 << 20
 const PRESIGNED_SECONDS_MAX = 604_800
 /** How long a poll waits unless it is told, and the longest wait that a server accepts. */
 const POLL_TIMEOUT = { usual: 300_000, longest: 600_000 }
-/** The longest `timeout` of a bucket: a day. A timer of more than 24 days would fire at once. */
+/** The longest `timeout` and `lease`: a day. A timer of more than 24 days would fire at once. */
 const TIMEOUT_MAX = 86_400_000
 /** An earlier `expiresAt`, in Unix seconds, is a duration given by mistake. Its value would be gone at once. */
 const EXPIRES_AT_MIN = 1_000_000_000
@@ -81,6 +94,10 @@ export class Conflict extends K2VError {
   name = 'Conflict'
 }
 
+export class LockLost extends K2VError {
+  name = 'LockLost'
+}
+
 // --- Buckets and partitions
 
 export const DELETE = Symbol('DELETE')
@@ -91,13 +108,13 @@ export class Bucket {
 
   constructor(options) {
     checkCount('Bucket', arguments, 1)
-    const { bucket, endpoints, credentials, region = 'garage', timeout = TIMEOUT } = checked('Bucket', options, BUCKET)
+    const { bucket, endpoints, credentials, ...settings } = checked('Bucket', options, BUCKET)
     if (!bucket || !endpoints || !credentials) {
       throw new InvalidRequest('a Bucket needs the options `bucket`, `endpoints` and `credentials`')
     }
     this.name = bucket
     const list = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
-    this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, region, timeout)
+    this.#caller = new Caller(bucket, list.map(parseEndpoint), credentials, settings)
   }
 
   static fromEnv(options) {
@@ -136,7 +153,7 @@ export class Bucket {
     checkCount('read', arguments, 2)
     const { signal } = checked('read', options, ['signal'])
     const queries = listOf('read', keys).map((pair) => {
-      if (!Array.isArray(pair) || pair.length !== 2) throw new InvalidRequest('read takes pairs of a partition key and a sort key')
+      if (!isPair(pair)) throw new InvalidRequest('read takes pairs of a partition key and a sort key')
       return { partitionKey: checkKey(pair[0]), start: checkKey(pair[1]), singleItem: true, etags: true }
     })
     const first = ({ partitionKey, items }) => (items.length ? new Item(partitionKey, items[0]) : undefined)
@@ -174,7 +191,7 @@ export class Bucket {
     const { expiresIn, prefix, allPartitions, read = true, write = false } = options
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller.credentials()
     if (parentToken) throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
-    const expires = Math.floor(this.#caller.now() / 1000) + lifetime(expiresIn, 'delegation')
+    const expires = Math.floor(this.#caller.now() / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
     const policy = jsonBytes({ expires, bucket: this.name, prefix, allPartitions: allPartitions || undefined, read, write })
     const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
     const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
@@ -190,9 +207,24 @@ class Partition {
     this.key = key
   }
 
+  /** For the classes that are built on a partition. Throws if `owner` was given something else. */
+  static callerOf(partition, owner) {
+    if (partition instanceof Partition) return partition.#caller
+    throw new InvalidRequest(`${owner} takes the result of \`bucket.partition(key)\`, not ${describe(partition)}`)
+  }
+
   async get(sortKey, options) {
     checkCount('get', arguments, 2)
     return this.#read(sortKey, checked('get', options, ['signal']))
+  }
+
+  async getMany(sortKeys, options) {
+    checkCount('getMany', arguments, 2)
+    const keys = listOf('getMany', sortKeys)
+    const reads = [...new Set(keys)].map((sortKey) => ({ sortKey, get: true }))
+    const results = await this.transact(reads, checked('getMany', options, ['signal']))
+    const items = new Map(results.map(({ sortKey, before, token, etag }) => [sortKey, Object.assign(before, { token, etag })]))
+    return keys.map((key) => items.get(key))
   }
 
   async poll(sortKey, token, options) {
@@ -204,26 +236,53 @@ class Partition {
     return this.#read(sortKey, { signal, wait: seconds * 1000 }, { causality_token: token, timeout: seconds })
   }
 
-  async put(sortKey, value, options) {
-    checkCount('put', arguments, 3)
-    const { token, signal, ...expiry } = checked('put', options, ['token', ...WRITE])
-    const entry = { v: encodeValue(value), ...encodeExpiry(expiry) }
-    return this.#write(sortKey, { ...entry, ct: token ?? (await this.get(sortKey, { signal })).token }, signal)
+  async set(sortKey, value, options) {
+    checkCount('set', arguments, 3)
+    return versionOf(await this.#apply({ sortKey, set: value, ...checked('set', options, WRITE) }))
   }
 
-  async insert(sortKey, value, options) {
-    checkCount('insert', arguments, 3)
-    const { signal, ...expiry } = checked('insert', options, WRITE)
-    return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry) }, signal)
+  async setMany(entries, options) {
+    checkCount('setMany', arguments, 2)
+    const { signal, ...expiry } = checked('setMany', options, WRITE)
+    const pairs = isPlainObject(entries) && !entries[Symbol.iterator] ? Object.entries(entries) : listOf('setMany', entries)
+    if (!pairs.every(isPair)) throw new InvalidRequest('setMany takes an object, a Map, or pairs of a sort key and a value')
+    const writes = pairs.map(([sortKey, set]) => ({ sortKey, set, ...expiry }))
+    return (await this.transact(writes, { signal })).map(versionOf)
   }
 
   async delete(sortKey, options) {
     checkCount('delete', arguments, 2)
     const { token, etag, signal } = checked('delete', options, ['token', 'etag', 'signal'])
     if (token && etag) throw new InvalidRequest('delete takes `token` or `etag`, not both')
-    if (token || etag) return this.#write(sortKey, { v: null, ct: token, if: etag }, signal)
-    const item = await this.get(sortKey, { signal })
-    return item.exists ? this.#write(sortKey, { v: null, ct: item.token }, signal) : { token: item.token, etag: item.etag }
+    if (token) return this.#write(sortKey, { v: null, ct: token }, signal)
+    return (await this.#apply({ sortKey, delete: true, ...(etag && { condition: etag }), signal })).existed
+  }
+
+  async pop(sortKey, options) {
+    checkCount('pop', arguments, 2)
+    return (await this.#apply({ sortKey, get: true, delete: true, ...checked('pop', options, ['signal']) })).before
+  }
+
+  async incr(sortKey, options) {
+    checkCount('incr', arguments, 2)
+    const { by = 1, ...rest } = checked('incr', options, ['by', 'min', 'max', ...WRITE])
+    return (await this.#apply({ sortKey, add: by, ...rest })).sum
+  }
+
+  async touch(sortKey, options) {
+    checkCount('touch', arguments, 2)
+    return (await this.#apply({ sortKey, touch: true, ...checked('touch', options, WRITE) })).existed
+  }
+
+  async transact(operations, options) {
+    checkCount('transact', arguments, 2)
+    return transact(this.#caller, this.key, listOf('transact', operations), checked('transact', options, ['deadline', 'signal']))
+  }
+
+  async insert(sortKey, value, options) {
+    checkCount('insert', arguments, 3)
+    const { token, signal, ...expiry } = checked('insert', options, ['token', ...WRITE])
+    return this.#write(sortKey, { v: encodeValue(value), ...encodeExpiry(expiry), ct: token }, signal)
   }
 
   async create(sortKey, value, options) {
@@ -272,11 +331,9 @@ class Partition {
 
   async take(options) {
     checkCount('take', arguments, 1)
-    const { signal, ...range } = checked('take', options, [...RANGE, 'reverse', 'limit', 'signal'])
+    const { wait = 0, signal, ...range } = checked('take', options, [...RANGE, 'reverse', 'limit', 'wait', 'signal'])
     checkNotEmpty('take', range, RANGE)
-    const body = jsonBytes(range)
-    const call = { method: 'POST', safety: SINGLE_WRITE, partitionKey: this.key, query: { take: '' }, body, signal }
-    return this.#caller.call(call, ({ text }) => JSON.parse(text).items.map((entry) => new Content(this.key, entry)))
+    return take(this.#caller, this.key, range, { until: after(wait), signal }, (entry) => new Content(this.key, entry))
   }
 
   async deleteRange(options) {
@@ -291,13 +348,13 @@ class Partition {
 
   async *pages(options) {
     checkCount('pages', arguments, 1)
-    const { prefix, end, reverse, conflictsOnly, signal, ...paging } = checked('a listing', options, [...LISTING, 'conflictsOnly'])
-    const parse = ({ text }) => {
-      const [{ items, nextStart }] = JSON.parse(text)
-      return [items.map((entry) => new Item(this.key, entry)), nextStart]
-    }
-    const query = { partitionKey: this.key, prefix, end, reverse, conflictsOnly, etags: true }
-    yield* paginate((start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse), paging)
+    const { conflictsOnly, ...listing } = checked('a listing', options, [...LISTING, 'conflictsOnly'])
+    yield* this.#list(listing, { conflictsOnly, etags: true }, (entry) => new Item(this.key, entry))
+  }
+
+  async *keys(options) {
+    checkCount('keys', arguments, 1)
+    for await (const page of this.#list(checked('keys', options, LISTING), { keysOnly: true }, ({ sk }) => sk)) yield* page
   }
 
   async *items(options) {
@@ -313,7 +370,7 @@ class Partition {
   async presign(sortKey, options) {
     checkCount('presign', arguments, 2)
     const { method = 'GET', expiresIn = 3600 } = checked('presign', options, ['method', 'expiresIn'])
-    const seconds = wholeSeconds(expiresIn)
+    const seconds = Math.ceil(duration(expiresIn))
     if (seconds > PRESIGNED_SECONDS_MAX) {
       throw new InvalidRequest(`a presigned URL is valid for at most ${PRESIGNED_SECONDS_MAX} seconds`)
     }
@@ -336,21 +393,72 @@ class Partition {
     })
   }
 
+  #list({ prefix, end, reverse, signal, ...paging }, flags, parseEntry) {
+    const parse = ({ text }) => {
+      const [{ items, nextStart }] = JSON.parse(text)
+      return [items.map(parseEntry), nextStart]
+    }
+    const query = { partitionKey: this.key, prefix, end, reverse, ...flags }
+    return paginate((start, limit) => this.#caller.call(search([{ ...query, start, limit }], signal), parse), paging)
+  }
+
+  async #apply({ signal, ...operation }) {
+    const [result] = await this.transact([operation], { signal })
+    return result
+  }
+
   async #write(sortKey, entry, signal) {
     const [version] = await write(this.#caller, [{ pk: this.key, sk: checkKey(sortKey), ...entry }], signal)
     return version
   }
 }
 
-/** Every write is an InsertBatch. Proxies send a PUT or DELETE again if its answer is lost, but not a POST. */
+/** An InsertBatch, also for one entry: proxies send a PUT or DELETE again if its answer is lost, but not a POST. */
 function write(caller, entries, signal) {
   const safety = entries.every((entry) => entry.ct) ? REPEATABLE_WRITE : SINGLE_WRITE
   const call = { method: 'POST', safety, query: { tokens: '' }, body: jsonBytes(entries), signal }
+  if (entries.some((entry) => entry.if)) Object.assign(call, identified((id) => ({ query: { tokens: '', id } })))
   return caller.call(call, ({ text }) => {
     const versions = JSON.parse(text)
     if (versions.length !== entries.length) throw new TypeError('it does not have one version for each write')
     return versions.map(({ ct, etag }) => ({ token: ct, etag }))
   })
+}
+
+/** JSON's numbers have 53 bits in JavaScript, so the integers of additions pass `stringify` and `parse` in quotes. */
+function transact(caller, partitionKey, operations, { deadline, signal }) {
+  if (!operations.length) return []
+  const ops = operations.map(encodeOperation)
+  const sumTypes = operations.map(({ add }) => (typeof add === 'bigint' ? BigInt : Number))
+  // Neither pattern matches within a key, because there its quotes would be escaped.
+  const encode = (id) => ({ body: utf8(JSON.stringify({ id, ops }).replace(/"(add|min|max)":"(-?\d+)"/g, '"$1":$2')) })
+  const writes = operations.some((operation) => ACTIONS.some((action) => action in operation))
+  const content = writes ? identified(encode) : { safety: READ, ...encode() }
+  return caller.call({ method: 'POST', partitionKey, query: { transact: '' }, ...content, deadline, signal }, ({ text }) => {
+    const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
+    if (results.length !== ops.length) throw new TypeError('it does not have one result for each operation')
+    return results.map(({ sk, existed, ct, etag, expires, sum, v, vExpires }, index) => {
+      const before = ops[index].get ? new Content(partitionKey, { sk, v, expires: vExpires }) : undefined
+      return { sortKey: sk, existed, token: ct, etag, expires, sum: sum && sumTypes[index](sum), before }
+    })
+  })
+}
+
+/** Takes what `selection` names. If there is nothing, it waits for it `until` a time of `performance.now`. */
+async function take(caller, partitionKey, selection, { until, signal }, parseEntry) {
+  for (;;) {
+    const wait = Math.ceil(clamp(until - performance.now(), 0, REQUEST_WAIT_MAX))
+    const content = identified((id) => ({ body: jsonBytes({ id, ...selection, wait: wait / 1000 || undefined }) }))
+    const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, wait, signal }
+    const taken = await caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
+    if (taken.length || performance.now() >= until) return taken
+    // A node that is stopping answers without waiting.
+    await backoff(1, BACKOFF, signal)
+  }
+}
+
+function versionOf({ token, etag }) {
+  return { token, etag }
 }
 
 /** Wraps the function of `update` or `resolve`. The result has its value for an item, and the entry that stores it. */
@@ -454,8 +562,27 @@ function refuseLoss(key, json) {
 function encodeExpiry({ expiresIn, expiresAt }) {
   if (expiresIn && expiresAt) throw new InvalidRequest('a write takes `expiresIn` or `expiresAt`, not both')
   if (expiresIn === NEVER || expiresAt === NEVER) return {}
-  if (expiresAt) return { expires: Math.ceil(unixSeconds(expiresAt)) }
-  return expiresIn && { ttl: lifetime(expiresIn, 'value') }
+  if (expiresAt) return { expires: roundSeconds(unixSeconds(expiresAt)) }
+  return expiresIn && { ttl: roundSeconds(lifetime(expiresIn, 'value')) }
+}
+
+/** An operation of a Transact. The server refuses fields that do not go together. */
+function encodeOperation(operation) {
+  const { sortKey, condition, expiresIn, expiresAt, ...fields } = checked('an operation', operation, OPERATION)
+  const expiry = encodeExpiry({ expiresIn, expiresAt })
+  if (fields.touch && !expiry) throw new InvalidRequest('touch needs `expiresIn` or `expiresAt`, which may be NEVER')
+  const op = { sk: checkKey(sortKey), if: condition, ...fields, ...expiry }
+  if (op.touch && !op.ttl) op.expires ??= 'never'
+  if (op.delay) op.delay = roundSeconds(op.delay)
+  if (typeof op.add === 'number') {
+    // The cluster then refuses a sum that a number would round.
+    if ([op.min, op.max].some((bound) => typeof bound === 'bigint')) throw new InvalidRequest('add a bigint if a bound is one')
+    op.min ??= Number.MIN_SAFE_INTEGER
+    op.max ??= Number.MAX_SAFE_INTEGER
+  }
+  for (const name of ['add', 'min', 'max']) if (name in op) op[name] = String(op[name])
+  for (const name of ['set', 'enqueue']) if (name in op) op[name] = encodeValue(op[name])
+  return op
 }
 
 function batchEntry(write) {
@@ -470,40 +597,362 @@ function batchEntry(write) {
   return { ...entry, v: null }
 }
 
+// --- Locks, queues and rate limits. The clients of all languages send the same operations.
+
+/** The counter from which all locks of a partition draw their fencing numbers. */
+const FENCE = '~fence'
+
+export class Lock {
+  #partition
+  #name
+  #lease
+
+  constructor(partition, name, options) {
+    checkCount('Lock', arguments, 3)
+    Partition.callerOf(partition, 'Lock')
+    if (checkKey(name) === FENCE) throw new InvalidRequest(`${FENCE} holds the fencing numbers: give the lock another name`)
+    this.#partition = partition
+    this.#name = name
+    this.#lease = roundSeconds(checked('Lock', options, ['lease']).lease ?? LEASE_SECONDS)
+  }
+
+  async acquire(options) {
+    checkCount('acquire', arguments, 1)
+    const { wait = Infinity, signal } = checked('acquire', options, ['wait', 'signal'])
+    const until = after(wait)
+    for (let lateAnswers = 0; lateAnswers < ATTEMPTS_MAX; ) {
+      const claim = { sortKey: this.#name, set: randomName(), condition: 'absent', expiresIn: this.#lease }
+      const end = after(this.#lease)
+      try {
+        const [{ etag }, { sum }] = await this.#partition.transact([claim, { sortKey: FENCE, add: 1 }], { signal })
+        if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: sum, end })
+        lateAnswers++
+      } catch (error) {
+        const holder = refusedFor('condition', error)
+        if (!(await this.#awaitRelease(holder.token, until, signal))) throw error
+      }
+    }
+    throw new LockLost(`acquiring ${JSON.stringify(this.#name)} takes longer than its lease: choose a longer one`)
+  }
+
+  async hold(work, options) {
+    checkCount('hold', arguments, 2)
+    if (typeof work !== 'function') throw new InvalidRequest(`hold takes a function, not ${describe(work)}`)
+    return HeldLock.during(await this.acquire(options), work)
+  }
+
+  /** False if the lock is still held at the time `until`. */
+  async #awaitRelease(token, until, signal) {
+    for (let left; (left = until - performance.now()) > 0; ) {
+      const item = await this.#partition.poll(this.#name, token, { timeout: Math.min(left, REQUEST_WAIT_MAX), signal })
+      if (item && !item.exists) return true
+      token = item?.token ?? token
+    }
+    return false
+  }
+}
+
+class HeldLock {
+  #partition
+  #name
+  #lease
+  #etag
+  /** When the lease ends at the earliest, as a time of `performance.now`. */
+  #end
+  #timer
+  #controller = new AbortController()
+  /** A renewal changes the ETag that the next request needs. */
+  #inTurn = serialiser()
+
+  constructor(partition, claim, { etag, fence, end }) {
+    this.#partition = partition
+    this.#name = claim.sortKey
+    this.#lease = claim.expiresIn
+    this.#etag = etag
+    this.fence = fence
+    this.signal = this.#controller.signal
+    this.#endAt(end)
+  }
+
+  /** Renews the lock while `work` runs, and then releases it. */
+  static async during(held, work) {
+    held.#keepRenewing()
+    let result, wasHeld, wasReleased
+    try {
+      result = await work(held)
+      wasHeld = held.isHeld
+    } finally {
+      // A lock that cannot be released expires. That must hide neither the result of the work nor its error.
+      wasReleased = await held.release().catch(() => true)
+    }
+    if (wasHeld && wasReleased) return result
+    throw held.signal.reason
+  }
+
+  get isHeld() {
+    // The timer is late if the event loop was blocked.
+    if (performance.now() >= this.#end) this.#lose()
+    return !this.signal.aborted
+  }
+
+  async renew() {
+    checkCount('renew', arguments, 0)
+    return this.#inTurn(async () => {
+      const end = after(this.#lease)
+      const isRenewed = this.isHeld && (await this.#ifHolder({ touch: true, expiresIn: this.#lease }))
+      if (isRenewed && this.isHeld) this.#endAt(end)
+      else this.#lose()
+      return this.isHeld
+    })
+  }
+
+  async release() {
+    checkCount('release', arguments, 0)
+    this.#lose()
+    return this.#inTurn(() => this.#ifHolder({ delete: true }))
+  }
+
+  async #ifHolder(action) {
+    const operation = { sortKey: this.#name, condition: this.#etag, ...action }
+    const deadline = clamp(this.#lease * 1000, ATTEMPT_TIME.shortest, DEADLINE.usual)
+    try {
+      const [{ etag, existed }] = await this.#partition.transact([operation], { deadline })
+      this.#etag = etag
+      return existed
+    } catch (error) {
+      refusedFor('condition', error)
+      return false
+    }
+  }
+
+  /** Renews whenever a third of the lease has passed. Failures reach the holder only as the end of its lease. */
+  async #keepRenewing() {
+    while (this.isHeld) {
+      try {
+        await pause(this.#end - after((this.#lease * 2) / 3), this.signal)
+        await this.renew()
+      } catch {
+        await pause((this.#lease * 1000) / 10, this.signal).catch(() => {})
+      }
+    }
+  }
+
+  #endAt(end) {
+    clearTimeout(this.#timer)
+    this.#end = end
+    this.#timer = setTimeout(() => this.#lose(), Math.max(0, end - performance.now()))
+  }
+
+  #lose() {
+    clearTimeout(this.#timer)
+    this.#controller.abort(new LockLost(`the lock ${JSON.stringify(this.#name)} is no longer held, and may have another holder`))
+  }
+}
+
+export class Queue {
+  #caller
+  #partition
+  #lease
+  #maxAttempts
+  #deadLetter
+
+  constructor(partition, options) {
+    checkCount('Queue', arguments, 2)
+    this.#caller = Partition.callerOf(partition, 'Queue')
+    const { lease = LEASE_SECONDS, maxAttempts, deadLetter } = checked('Queue', options, ['lease', 'maxAttempts', 'deadLetter'])
+    if (!maxAttempts !== !deadLetter) throw new InvalidRequest('a Queue takes both `maxAttempts` and `deadLetter`, or neither')
+    if (deadLetter?.key === partition.key) throw new InvalidRequest("`deadLetter` must have another key than the queue's partition")
+    this.#partition = partition
+    this.#lease = roundSeconds(lease)
+    this.#maxAttempts = maxAttempts ?? Infinity
+    this.#deadLetter = deadLetter
+  }
+
+  async put(value, options) {
+    checkCount('put', arguments, 2)
+    const { delay, signal } = checked('put', options, ['delay', 'signal'])
+    const name = randomName()
+    await this.#partition.transact([{ sortKey: name, enqueue: value, delay }], { signal })
+    return name
+  }
+
+  async take(options) {
+    checkCount('take', arguments, 1)
+    const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
+    const [partition, lease, until] = [this.#partition, this.#lease, after(wait)]
+    const parse = (entry) => new Job(partition, entry, lease)
+    for (;;) {
+      const taken = await take(this.#caller, partition.key, { lease, limit }, { until, signal }, parse)
+      const dead = taken.filter((job) => job.attempts > this.#maxAttempts)
+      if (!dead.length) return taken
+      // In this order, a crash doubles a dead letter instead of losing it.
+      await this.#deadLetter.transact(dead.map((job) => ({ sortKey: job.name, enqueue: job.value() })), { signal })
+      await partition.transact(dead.map(({ sortKey }) => ({ sortKey, delete: true })), { signal })
+      if (dead.length < taken.length) return taken.filter((job) => job.attempts <= this.#maxAttempts)
+    }
+  }
+
+  async *jobs(options) {
+    checkCount('jobs', arguments, 1)
+    const { signal } = checked('jobs', options, ['signal'])
+    try {
+      for (;;) yield* await this.take({ wait: Infinity, signal })
+    } catch (error) {
+      if (!signal?.aborted) throw error
+    }
+  }
+}
+
+class Job extends Content {
+  #partition
+  #lease
+  /** An extension changes the key that the next request needs. */
+  #inTurn = serialiser()
+
+  constructor(partition, entry, lease) {
+    super(partition.key, entry)
+    this.#partition = partition
+    this.#lease = lease
+    this.name = entry.name
+    this.attempts = entry.attempts
+  }
+
+  async ack(options) {
+    checkCount('ack', arguments, 1)
+    const { signal } = checked('ack', options, ['signal'])
+    return this.#inTurn(() => this.#partition.delete(this.sortKey, { signal }))
+  }
+
+  async retry(options) {
+    checkCount('retry', arguments, 1)
+    const { delay, signal } = checked('retry', options, ['delay', 'signal'])
+    // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
+    return this.#inTurn(async () => (await this.#requeue(delay, signal)) !== undefined)
+  }
+
+  async extend(options) {
+    checkCount('extend', arguments, 1)
+    const { lease = this.#lease, signal } = checked('extend', options, ['lease', 'signal'])
+    return this.#inTurn(async () => {
+      const sortKey = await this.#requeue(lease, signal)
+      this.sortKey = sortKey ?? this.sortKey
+      return sortKey !== undefined
+    })
+  }
+
+  /** The job's new key, unless the job is gone. */
+  async #requeue(delay, signal) {
+    try {
+      const [{ sortKey }] = await this.#partition.transact([{ sortKey: this.sortKey, requeue: true, delay }], { signal })
+      return sortKey
+    } catch (error) {
+      refusedFor('condition', error)
+      return undefined
+    }
+  }
+}
+
+export class RateLimit {
+  #caller
+  #partition
+  #limit
+  #window
+
+  constructor(partition, options) {
+    checkCount('RateLimit', arguments, 2)
+    this.#caller = Partition.callerOf(partition, 'RateLimit')
+    const { limit, window } = checked('RateLimit', options, ['limit', 'window'])
+    if (!limit || !window) throw new InvalidRequest('a RateLimit needs a positive `limit`, and a `window` in seconds')
+    this.#partition = partition
+    this.#limit = limit
+    this.#window = window
+  }
+
+  async hit(key, options) {
+    checkCount('hit', arguments, 2)
+    const { cost = 1, signal } = checked('hit', options, ['cost', 'signal'])
+    if (cost > this.#limit) throw new InvalidRequest(`a cost of ${cost} never fits into a limit of ${this.#limit}`)
+    try {
+      const used = await this.#partition.incr(key, { by: cost, max: this.#limit, expiresIn: this.#window, signal })
+      return { allowed: true, remaining: this.#limit - used, retryAfter: 0 }
+    } catch (error) {
+      const { expires = Infinity } = refusedFor('aboveMax', error)
+      return { allowed: false, remaining: 0, retryAfter: roundSeconds(Math.min(expires - this.#caller.now() / 1000, this.#window)) }
+    }
+  }
+}
+
+/** The one item that a request was refused for, if that was for this reason. Otherwise `error` is thrown. */
+function refusedFor(reason, error) {
+  if (error instanceof PreconditionFailed && error.failed.length === 1 && error.failed[0].reason === reason) return error.failed[0]
+  throw error
+}
+
+/** A function that runs each task after those that it was given before have ended. */
+function serialiser() {
+  let last = Promise.resolve()
+  return (task) => (last = last.then(task, task))
+}
+
 // --- Arguments
 
 const RANGE = ['prefix', 'start', 'end']
 const LISTING = [...RANGE, 'reverse', 'limit', 'pageSize', 'signal']
 const WRITE = ['expiresIn', 'expiresAt', 'signal']
 const ENTRY = ['partitionKey', 'sortKey', 'value', 'token', 'condition', 'expiresIn', 'expiresAt']
+const ACTIONS = ['set', 'delete', 'add', 'touch', 'enqueue', 'requeue']
+const OPERATION = ['sortKey', 'condition', 'get', ...ACTIONS, 'min', 'max', 'delay', 'expiresIn', 'expiresAt']
 const WATCH = ['since', 'onInterruption', 'signal']
-const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout']
+const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline']
 
 const BOOLEAN = { what: 'true or false', test: (value) => typeof value === 'boolean' }
 const STRING = { what: 'a string', test: (value) => typeof value === 'string' }
 const NAME = { what: 'a string that is not empty', test: isName }
+const COUNT = { what: 'a positive whole number', test: (value) => Number.isSafeInteger(value) && value > 0 }
+const ACTION = { what: 'true', test: (value) => value === true, narrows: true }
+// `encodeValue` checks it.
+const VALUE = { what: 'bytes, a string or JSON data', test: () => true, narrows: true }
+const INTEGER = {
+  what: 'a safe integer, or a bigint of 64 bits',
+  test: (value) => Number.isSafeInteger(value) || (typeof value === 'bigint' && BigInt.asIntN(64, value) === value),
+  narrows: true,
+}
 
 /**
  * What each option must be. `undefined` and `null` count as absent, unless the option `narrows` a call: a missing
  * variable would then make the call delete, overwrite, keep or reveal more than was meant.
  */
 const OPTIONS = {
+  add: INTEGER,
   all: BOOLEAN,
   allPartitions: BOOLEAN,
   bucket: { ...NAME, narrows: true },
+  by: INTEGER,
   condition: { what: "'absent', 'exists' or an ETag", test: isName, narrows: true },
   conflictsOnly: BOOLEAN,
+  cost: { ...COUNT, narrows: true },
   credentials: {
     what: 'a function, or an object with `accessKeyId` and `secretAccessKey`',
     test: (value) => typeof value === 'function' || isCredentials(value),
     narrows: true,
   },
+  deadLetter: { what: 'a partition', test: (value) => value instanceof Partition },
+  deadline: {
+    what: 'a positive number of milliseconds, at most ten minutes',
+    test: (value) => isPositive(value) && value <= DEADLINE.longest,
+  },
+  delay: {
+    what: 'a number of seconds, at most 30 years',
+    test: (value) => value === 0 || (isPositive(value) && value <= EXPIRES_IN_MAX.value.seconds),
+  },
+  delete: ACTION,
   end: { ...STRING, narrows: true },
   endpoints: {
     what: 'a URL or an array of URLs',
     test: (value) => isName(value) || (Array.isArray(value) && value.length > 0),
     narrows: true,
   },
+  enqueue: VALUE,
   etag: {
     what: "the `etag` of a read or a write ('absent', 'exists' and '*' are not ETags)",
     test: (value) => isName(value) && !['absent', 'exists', '*'].includes(value),
@@ -515,23 +964,32 @@ const OPTIONS = {
     narrows: true,
   },
   expiresIn: { what: 'a positive number of seconds', test: (value) => value === NEVER || isPositive(value), narrows: true },
+  get: BOOLEAN,
+  lease: { what: 'a positive number of seconds, at most a day', test: (value) => isPositive(value) && value * 1000 <= TIMEOUT_MAX },
   limit: { what: 'a whole number', test: (value) => Number.isSafeInteger(value) && value >= 0 },
+  max: INTEGER,
+  maxAttempts: COUNT,
   method: { what: 'GET, HEAD, PUT or DELETE', test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value) },
+  min: INTEGER,
   onInterruption: { what: 'a function', test: (value) => typeof value === 'function' },
-  pageSize: { what: 'a positive whole number', test: (value) => Number.isSafeInteger(value) && value > 0 },
+  pageSize: COUNT,
   partitionKey: NAME,
   prefix: { ...STRING, narrows: true },
   read: { ...BOOLEAN, narrows: true },
   region: NAME,
+  requeue: ACTION,
   reverse: BOOLEAN,
+  set: VALUE,
   signal: { what: 'an AbortSignal', test: (value) => typeof value.throwIfAborted === 'function' },
   since: STRING,
   sortKey: NAME,
   start: { ...STRING, narrows: true },
   timeout: { what: 'a positive number of milliseconds, at most a day', test: (value) => isPositive(value) && value <= TIMEOUT_MAX },
   token: { ...NAME, narrows: true },
-  // `encodeValue` checks it.
-  value: { test: () => true },
+  touch: ACTION,
+  value: VALUE,
+  wait: { what: 'a number of seconds, or Infinity', test: (value) => typeof value === 'number' && value >= 0 },
+  window: { what: 'a positive number of seconds', test: isPositive },
   write: BOOLEAN,
 }
 
@@ -580,16 +1038,30 @@ function checkKey(key) {
   return wellFormed(key)
 }
 
-function wholeSeconds(seconds) {
-  if (isPositive(seconds)) return Math.ceil(seconds)
+function duration(seconds) {
+  if (isPositive(seconds)) return seconds
   throw new InvalidRequest(`\`expiresIn\` must be a positive number of seconds, not ${describe(seconds)}`)
 }
 
 function lifetime(expiresIn, kind) {
-  const [seconds, longest] = [wholeSeconds(expiresIn), EXPIRES_IN_MAX[kind]]
+  const [seconds, longest] = [duration(expiresIn), EXPIRES_IN_MAX[kind]]
   if (seconds <= longest.seconds) return seconds
   const rule = `\`expiresIn\` of a ${kind} must be at most ${longest.text}, not ${seconds} seconds`
   throw new InvalidRequest(`${rule}: it counts from now, so do not add the present time`)
+}
+
+/** A positive time to the nearest millisecond. Rounding up would move times that a float cannot hold exactly. */
+function roundSeconds(seconds) {
+  return Math.max(1, Math.round(seconds * 1000)) / 1000
+}
+
+/** The time of `performance.now` in so many seconds. */
+function after(seconds) {
+  return performance.now() + seconds * 1000
+}
+
+function clamp(number, least, most) {
+  return Math.min(Math.max(number, least), most)
 }
 
 function unixSeconds(time) {
@@ -598,6 +1070,10 @@ function unixSeconds(time) {
 
 function isName(value) {
   return typeof value === 'string' && value !== ''
+}
+
+function isPair(value) {
+  return Array.isArray(value) && value.length === 2
 }
 
 function isPositive(value) {
@@ -700,10 +1176,20 @@ const ETAG = 'x-troupe-etag'
 // What repeating a call that may have been received can do.
 /** Nothing. */
 const READ = 'read'
+/** Nothing: the cluster knows it by its request id, and gives the same answer. */
+const IDENTIFIED_WRITE = 'identified write'
 /** At worst, it stores the same value twice. */
 const REPEATABLE_WRITE = 'repeatable write'
-/** It may add a sibling, fail because of its own first attempt, or take more items. */
+/** It may add a sibling, or delete newer items. */
 const SINGLE_WRITE = 'single write'
+
+/** The refusals that the cluster records for a request id. They hold for every copy of the request. */
+const RECORDED_REFUSALS = ['PreconditionFailed', 'QuotaExceeded', 'TooManyConcurrentValues', 'EntityTooLarge']
+
+/** Gives a call a request id. `withId` returns the `query` or the `body` that carries it. */
+function identified(withId) {
+  return { safety: IDENTIFIED_WRITE, withId }
+}
 
 function search(queries, signal) {
   return { method: 'POST', safety: READ, query: { search: '' }, body: jsonBytes(queries), signal }
@@ -720,8 +1206,8 @@ function parseEndpoint(text) {
 }
 
 /**
- * Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. A poll or a watch
- * has a `wait`: how long the node may keep it open.
+ * Makes the calls to one bucket. They stay with one endpoint until it fails, and then move to the next. A poll, a watch
+ * or a take has a `wait`: how long the node may keep it open.
  */
 class Caller {
   #bucket
@@ -731,22 +1217,24 @@ class Caller {
   #credentials
   #region
   #timeout
+  #deadline
   /** How far the nodes' clocks are ahead of this machine's. */
   #clockOffset = 0
 
-  constructor(bucket, endpoints, credentials, region, timeout) {
+  constructor(bucket, endpoints, credentials, { region = 'garage', timeout = TIMEOUT, deadline = DEADLINE.usual }) {
     this.#bucket = bucket
     this.#endpoints = endpoints
     this.#current = endpoints[0]
     this.#source = credentials
     this.#region = region
     this.#timeout = timeout
+    this.#deadline = deadline
   }
 
   /** Makes a call, and parses its successful answer. */
   async call(call, parse) {
-    const answer = await this.#repeat(call, async (endpoint) => {
-      const answer = await (await this.#send(endpoint, call, this.#timeout + (call.wait ?? 0))).answer()
+    const answer = await this.#repeat(call, async (endpoint, request, timeout) => {
+      const answer = await (await this.#send(endpoint, request, timeout)).answer()
       const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
       if (answer.ok || isMissingItem || (call.wait && answer.status === 304)) return answer
       throw refusal(call, answer)
@@ -772,7 +1260,7 @@ class Caller {
     this.#current = this.#endpoints[(this.#endpoints.indexOf(endpoint) + 1) % this.#endpoints.length]
   }
 
-  /** The present time, corrected by the last refusal that told a node's time. */
+  /** The present time, or the nodes' if this machine's clock was found wrong. */
   now() {
     return new Date(Date.now() + this.#clockOffset)
   }
@@ -800,25 +1288,28 @@ class Caller {
   }
 
   async #repeat(call, attempt) {
-    let unknown
-    for (let attempts = 1; ; attempts++) {
+    const attempts = new Attempts(call, this.#timeout, call.deadline ?? this.#deadline)
+    const newRequest = () => ({ ...call, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
+    for (let request = newRequest(); ; ) {
       const endpoint = this.#current
       try {
         if (call.safety === SINGLE_WRITE) await this.#probe(endpoint, call.signal)
-        return await attempt(endpoint)
+        return await attempt(endpoint, request, attempts.timeout())
       } catch (error) {
-        if (!(error instanceof K2VError)) throw error
-        if (error instanceof OutcomeUnknown) unknown = error
+        if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
         if (isTransient(error)) this.avoid(endpoint)
         const isRenewable = error.code === 'ExpiredToken' && typeof this.#source === 'function'
         if (isRenewable) this.#credentials = undefined
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffset = error.serverTime * 1000 - Date.now()
-        const mayRepeat = (isTransient(error) || isRenewable || isSkewed) && !(unknown && call.safety === SINGLE_WRITE)
-        // A later refusal does not undo an attempt that may have been applied.
-        if (!mayRepeat || attempts === ATTEMPTS_MAX) throw unknown ?? error
+        // Under a new id, a request that may have been applied would be applied again.
+        const needsNewId = !attempts.unknown && (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
+        if (needsNewId) request = newRequest()
+        attempts.fail(error, isRenewable || isSkewed || needsNewId)
+        const pauses = { ...BACKOFF, longest: attempts.allow(BACKOFF.longest) }
+        if (attempts.count % this.#endpoints.length === 0) await backoff(attempts.count, pauses, call.signal)
+        attempts.checkDeadline(error)
       }
-      if (attempts % this.#endpoints.length === 0) await backoff(attempts, BACKOFF, call.signal)
     }
   }
 
@@ -844,6 +1335,8 @@ class Caller {
     const exchange = new Exchange(endpoint, call, timeout)
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
     endpoint.answeredAt = performance.now()
+    const skew = Date.parse(exchange.response.headers.get('date')) - this.now()
+    if (Math.abs(skew) > CLOCK_SKEW_MAX) this.#clockOffset += skew
     return exchange
   }
 
@@ -853,6 +1346,61 @@ class Caller {
       throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
     }
     return `/${percentEncode(this.#bucket)}${partitionKey === undefined ? '' : `/${percentEncode(partitionKey)}`}`
+  }
+}
+
+/** The attempts of one call: how long the next may take, whether there is one, and what the caller is told if not. */
+class Attempts {
+  count = 0
+  /** The error of an attempt that may have been applied. */
+  unknown
+  #call
+  #timeout
+  #share = Infinity
+  #end = Infinity
+  #corrections = 0
+  /** Whether a request with an id has left this machine. From then on only the deadline ends its attempts. */
+  #isPending = false
+
+  constructor(call, timeout, deadline) {
+    if (call.safety === IDENTIFIED_WRITE) {
+      this.#share = Math.max(deadline * ATTEMPT_TIME.share, ATTEMPT_TIME.shortest)
+      this.#end = performance.now() + Math.min(deadline + (call.wait ?? 0), DEADLINE.longest)
+    }
+    this.#call = call
+    this.#timeout = timeout
+  }
+
+  /** How long the node of the next attempt may be silent. */
+  timeout() {
+    return this.allow(Math.min(this.#timeout, this.#share * (this.count ? 2 : 1)) + (this.#call.wait ?? 0))
+  }
+
+  /** `time`, or less if the deadline is nearer. */
+  allow(time) {
+    return Math.ceil(clamp(this.#end - performance.now(), 0, time))
+  }
+
+  /** Counts a failure, whose cause the client may have corrected. Throws the error of the call unless it goes on. */
+  fail(error, isCorrected) {
+    const { safety } = this.#call
+    this.count++
+    if (error instanceof OutcomeUnknown) this.unknown = error
+    if (safety === IDENTIFIED_WRITE) {
+      if (RECORDED_REFUSALS.includes(error.code)) throw error
+      if (isTransient(error) && (this.unknown || error.status)) this.#isPending = true
+    }
+    const isCurable = isTransient(error) || (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
+    const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending
+    // A later refusal does not undo an attempt that may have been applied.
+    if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) throw this.unknown ?? error
+  }
+
+  /** Throws the error of the call if its deadline has passed. `error` is the last failure. */
+  checkDeadline(error) {
+    if (performance.now() < this.#end) return
+    // "Not applied" speaks of one copy, and a proxy or a browser may have sent another.
+    throw this.unknown ?? (this.#isPending ? lost(this.#call, error.message, { cause: error }) : error)
   }
 }
 
@@ -878,7 +1426,7 @@ class Exchange {
     signal?.addEventListener('abort', this.#abort)
     const request = { method, headers, body, cache: 'no-store', redirect: 'manual', signal: this.#controller.signal }
     // Deno sends a request again if its connection breaks, unless the body is a stream.
-    if (globalThis.Deno && safety === SINGLE_WRITE) request.body = ReadableStream.from([body])
+    if (globalThis.Deno && safety !== READ) request.body = ReadableStream.from([body])
     this.response = await this.#await(fetch(url, request))
   }
 
@@ -946,7 +1494,7 @@ async function reserveSlot({ protocol, origin }) {
     })
     if (release !== null) return release
   }
-  const why = `this site has ${BROWSER_WAITS_MAX[protocol]} watches and polls open at ${origin}`
+  const why = `this site has ${BROWSER_WAITS_MAX[protocol]} watches, polls and waiting takes open at ${origin}`
   const message = `${why}, and the browser's other connections are kept for calls: follow several partitions with one watch`
   throw new Unavailable(message, { code: 'TooManyWaits' })
 }
@@ -986,7 +1534,7 @@ function refusal(call, { status, headers, text }) {
     const body = JSON.parse(text)
     if (body.code) [code, message] = [body.code, `${status} ${body.code}: ${body.message}`]
     if (code === 'RequestTimeTooSkewed' && new Date(body.serverTime * 1000) > 0) serverTime = body.serverTime
-    failed = (body.failed ?? []).map(({ pk, sk, ct, etag }) => ({ partitionKey: pk, sortKey: sk, token: ct, etag }))
+    failed = (body.failed ?? []).map(({ pk, sk, ct, ...rest }) => ({ partitionKey: pk, sortKey: sk, token: ct, ...rest }))
   } catch {
     // A proxy's error page: the status is enough.
   }
@@ -1000,6 +1548,10 @@ function refusal(call, { status, headers, text }) {
 
 /** A random pause whose bound doubles with each failure, so that clients that failed together return apart. */
 function backoff(failures, { base, longest }, signal) {
+  return pause(Math.random() * Math.min(longest, base * 2 ** (failures - 1)), signal)
+}
+
+function pause(time, signal) {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted()
     const end = () => {
@@ -1007,7 +1559,7 @@ function backoff(failures, { base, longest }, signal) {
       signal?.removeEventListener('abort', end)
       signal?.aborted ? reject(signal.reason) : resolve()
     }
-    const timer = setTimeout(end, Math.random() * Math.min(longest, base * 2 ** (failures - 1)))
+    const timer = setTimeout(end, Math.max(0, time))
     signal?.addEventListener('abort', end)
   })
 }
@@ -1107,6 +1659,11 @@ function jsonBytes(data) {
 
 function percentEncode(text) {
   return encodeURIComponent(wellFormed(text)).replace(/[!'()*]/g, (c) => `%${c.charCodeAt(0).toString(16).toUpperCase()}`)
+}
+
+/** 128 random bits in hex. */
+function randomName() {
+  return hex(crypto.getRandomValues(new Uint8Array(16)))
 }
 
 function hex(buffer) {

@@ -1,7 +1,8 @@
 // The behaviours of docs/reference/client-behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
 // and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
 
-import { Bucket, Conflict, DELETE, Denied, InvalidRequest, NEVER, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
+import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
+import { Conflict, Denied, InvalidRequest, LockLost, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
 
 /** @typedef {import('troupe-k2v').Item} Item */
 /** @typedef {AsyncGenerator<import('troupe-k2v').Change, void>} Watch */
@@ -40,10 +41,11 @@ class Fixture {
   /**
    * The test's partition, through an endpoint with a fault. A sound one follows if that never answers.
    * @param {string} fault
+   * @param {{ deadline?: number, timeout?: number }} options
    */
-  async behind(fault) {
+  async behind(fault, options = {}) {
     const spare = ['dead', 'silent'].includes(fault) ? [this.cluster.options.endpoints[2]] : []
-    return this.open({ endpoints: [...(await this.faulty([fault])), ...spare] }).partition(this.key)
+    return this.open({ endpoints: [...(await this.faulty([fault])), ...spare], ...options }).partition(this.key)
   }
 }
 
@@ -52,15 +54,15 @@ const behaviours = {
   async values_round_trip({ items }) {
     const bytes = Uint8Array.from({ length: 20_000 }, (_, index) => index)
     const document = { name: 'Änn', tags: [1, null, true] }
-    await items.put('bytes', bytes.subarray(1))
-    await items.put('empty', '')
-    await items.put('text', 'grün')
-    await items.put('json', document)
+    await items.set('bytes', bytes.subarray(1))
+    await items.set('empty', '')
+    await items.set('text', 'grün')
+    await items.set('json', document)
     equal((await items.get('bytes')).value(), bytes.slice(1))
     equal((await items.get('empty')).text(), '')
     equal((await items.get('text')).text(), 'grün')
     equal((await items.get('json')).json(), document)
-    for (const lossy of [NaN, new Map(), () => {}, { a: new Set() }, { a: [NaN] }, [undefined], [new Date(NaN)]]) await fails(InvalidRequest, () => items.put('lossy', lossy))
+    for (const lossy of [NaN, new Map(), () => {}, { a: new Set() }, { a: [NaN] }, [undefined], [new Date(NaN)]]) await fails(InvalidRequest, () => items.set('lossy', lossy))
   },
 
   async missing_item_has_no_value({ items }) {
@@ -92,14 +94,81 @@ const behaviours = {
     }
   },
 
-  async put_replaces_what_was_read({ items }) {
-    const { token } = await items.put('a', '1')
-    await items.put('a', '2', { token })
+  async insert_replaces_what_was_read({ items }) {
+    const { token } = await items.insert('a', '1')
+    await items.insert('a', '2', { token })
     equal((await items.get('a')).texts(), ['2'])
-    await items.put('a', '3', { token })
+    await items.insert('a', '3', { token })
     equal((await items.get('a')).texts().sort(), ['2', '3'])
-    await items.put('a', '4')
-    equal((await items.get('a')).texts(), ['4'])
+  },
+
+  async set_leaves_no_siblings({ items }) {
+    await race((racer) => items.insert('a', racer))
+    const counts = await race((racer) => items.set('a', racer).then(async () => (await items.get('a')).values.length))
+    equal(counts, Array(RACERS).fill(1))
+  },
+
+  async many_items_are_set_and_read_in_one_step({ items }) {
+    await race(async (racer) => {
+      await items.setMany({ a: racer, b: racer })
+      const [a, ...rest] = await texts(items, 'abza')
+      equal([typeof a, rest], ['string', [a, undefined, a]])
+    })
+    await items.replace('a', 'x', { etag: (await items.getMany(['a']))[0].etag })
+    await fails(InvalidRequest, () => items.setMany(new Map(range(1001).map((index) => [`${index}`, index]))))
+    equal([await collect(items.keys()), await items.setMany({}), await items.getMany([])], [['a', 'b'], [], []])
+  },
+
+  async pop_has_one_winner({ items }) {
+    await items.setMany({ a: '1', b: '2' })
+    equal((await race(() => items.pop('a'))).flatMap((item) => item.texts()), ['1'])
+    equal([await items.delete('a'), await items.delete('b'), await items.delete('b')], [false, true, false])
+  },
+
+  async incr_counts_within_its_bounds({ items }) {
+    equal(await items.incr('n', { by: -1, expiresAt: 4e9 }), -1)
+    equal(ascending(await race(() => items.incr('n', { expiresIn: 60 }))), range(RACERS))
+    equal((await items.get('n')).expires, [4e9])
+    await items.set('word', 'one')
+    equal(await refusals(() => items.incr('n', { max: 0 })), ['n aboveMax'])
+    equal(await refusals(() => items.incr('n', { by: -RACERS, min: 0 })), ['n belowMin'])
+    equal(await refusals(() => items.incr('word')), ['word notInteger'])
+  },
+
+  async sums_are_never_rounded({ items }) {
+    const [key, largest] = ['","add":"1","sum":2', 2n ** 63n - 1n]
+    equal((await items.incr(key, { by: largest })) === largest, true)
+    equal(await refusals(() => items.incr(key, { by: 1n })), [`${key} overflow`])
+    equal(await refusals(() => items.incr(key, { by: -1 })), [`${key} aboveMax`])
+    equal((await items.getMany([key]))[0].text(), `${largest}`)
+  },
+
+  async touch_changes_only_the_expiry({ items }) {
+    await items.set('a', '1', { expiresIn: 3600 })
+    equal([await items.touch('a', { expiresAt: 4e9 }), (await items.getMany(['a']))[0].expires], [true, [4e9]])
+    equal([await items.touch('a', { expiresIn: NEVER }), (await items.get('a')).expires], [true, [null]])
+    equal([await items.touch('b', { expiresIn: 60 }), await texts(items, 'ab')], [false, ['1', undefined]])
+  },
+
+  async transact_is_all_or_nothing({ items }) {
+    await items.setMany({ a: 'old', d: 'old' })
+    /** @type {import('troupe-k2v').Operation[]} */
+    const operations = [
+      { sortKey: 'a', get: true },
+      { sortKey: 'b', set: 'new', condition: 'absent', expiresAt: 4e9 },
+      { sortKey: 'c', add: 2 },
+      { sortKey: 'd', delete: true },
+    ]
+    const [a, b, c, d] = await items.transact(operations)
+    equal([a.before?.text(), b.existed, b.expires, b.etag, c.sum, d.existed], ['old', false, 4e9, (await items.get('b')).etag, 2, true])
+    equal(await refusals(() => items.transact(operations)), ['b condition'])
+    equal(await texts(items, 'abcd'), ['old', 'new', '2', undefined])
+  },
+
+  async keys_are_listed_without_values({ items }) {
+    await items.setMany([...'abcde'].map((sortKey) => [sortKey, 'x']))
+    await items.delete('c')
+    equal(await collect(items.keys({ start: 'b', pageSize: 2 })), ['b', 'd', 'e'])
   },
 
   async value_skips_tombstones({ items }) {
@@ -156,16 +225,100 @@ const behaviours = {
       return jobs
     })
     equal(ascending(taken.flat()), range(11))
+    const [[awaited]] = await Promise.all([items.take({ wait: 60 }), sleep(100).then(() => items.set('late', 12))])
+    equal(awaited.json(), 12)
+  },
+
+  async lock_has_one_holder({ items }) {
+    const lock = new Lock(items, 'leader')
+    /** @type {number[]} */
+    const steps = []
+    await race(() => lock.hold(async ({ fence }) => [steps.push(fence), await items.get('leader'), steps.push(fence)]))
+    equal(steps, range(RACERS).flatMap((index) => [index + 1, index + 1]))
+    await fails(RangeError, () => lock.hold(() => Promise.reject(new RangeError())))
+    const held = await lock.acquire({ wait: 0 })
+    for (const wait of [0, 1]) equal(await refusals(() => lock.acquire({ wait })), ['leader condition'])
+    equal(await Promise.all([held.renew(), held.renew()]), [true, true])
+    equal([await held.release(), await held.release(), held.isHeld], [true, false, false])
+  },
+
+  async lock_is_renewed_or_known_lost({ items }) {
+    const renewed = new Lock(items, 'renewed', { lease: 5 }).hold(async (held) => {
+      await sleep(5500)
+      return [held.isHeld, (await items.get('renewed')).exists]
+    })
+    const old = await new Lock(items, 'left', { lease: 2 }).acquire()
+    await new Lock(items, 'left').hold(async ({ fence }) => {
+      equal([fence > old.fence, old.isHeld, old.signal.reason.name], [true, false, 'LockLost'])
+      equal([await old.renew(), await old.release()], [false, false])
+    })
+    await fails(LockLost, () => new Lock(items, 'broken').hold(() => items.delete('broken')))
+    equal(await renewed, [true, true])
+  },
+
+  async queue_redelivers_until_acknowledged({ items }) {
+    const [queue, hasty] = [new Queue(items), new Queue(items, { lease: 0.2 })]
+    await items.set('state', 'kept')
+    const name = await queue.put({ to: 'ann' })
+    const [first] = await hasty.take({ wait: 60 })
+    const [second] = await queue.take({ wait: 60 })
+    equal([await first.ack(), await first.extend(), await first.retry()], [false, false, false])
+    equal([await second.retry(), await second.ack()], [true, false])
+    const [third] = await hasty.take({ wait: 60 })
+    equal([await third.extend({ lease: 60 }), await queue.take({ wait: 0.4 })], [true, []])
+    equal(await Promise.all([third.extend(), third.ack()]), [true, true])
+    equal([first, second, third].map((job) => [job.name, job.attempts, job.json().to]), [1, 2, 3].map((count) => [name, count, 'ann']))
+    equal(await collect(items.keys()), ['state'])
+  },
+
+  async queue_delays_and_waits({ items }) {
+    const queue = new Queue(items, { lease: 3600 })
+    await queue.put('in an hour', { delay: 3600 })
+    for (const job of 'abc') await queue.put(job)
+    await queue.put('d', { delay: 0.5 })
+    const [controller, seen] = [new AbortController(), (await queue.take({ limit: 2 })).map((job) => job.text())]
+    for await (const job of queue.jobs({ signal: controller.signal })) {
+      if (seen.push(job.text()) === 4) controller.abort()
+    }
+    equal([seen.join(''), await queue.take()], ['abcd', []])
+  },
+
+  async queue_moves_failing_jobs_to_dead_letters({ kv, key, items }) {
+    const deadLetter = kv.partition(`${key}/dead`)
+    const queue = new Queue(items, { maxAttempts: 2, deadLetter })
+    const name = await queue.put('poison')
+    for (const _ of range(2)) await (await queue.take({ wait: 60 }))[0].retry()
+    await queue.put('sound')
+    equal((await queue.take({ wait: 60 })).map((job) => job.text()), ['sound'])
+    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[name, 'poison']])
+    equal((await collect(items.keys())).length, 1)
+    await fails(InvalidRequest, () => new Queue(items, { maxAttempts: 2, deadLetter: items }))
+    // @ts-expect-error
+    await fails(InvalidRequest, () => new Queue(items, { maxAttempts: 2 }))
+  },
+
+  async rate_limit_admits_exactly_its_limit({ items }) {
+    const limit = new RateLimit(items, { limit: 5, window: 3600 })
+    const hits = await Promise.all(range(8).map(() => limit.hit('ann')))
+    equal(ascending(hits.filter((hit) => hit.allowed).map((hit) => hit.remaining)), range(5))
+    await items.touch('ann', { expiresIn: 1000 })
+    const { retryAfter } = await limit.hit('ann')
+    equal(1 < retryAfter && retryAfter <= 1001, true)
+    equal(await limit.hit('bob', { cost: 3 }), { allowed: true, remaining: 2, retryAfter: 0 })
+    await fails(InvalidRequest, () => limit.hit('bob', { cost: 6 }))
   },
 
   async values_expire({ items }) {
     const before = Math.floor(Date.now() / 1000)
-    await items.put('long', 'x', { expiresIn: 3600 })
-    await items.create('short', 'x', { expiresIn: 1 })
+    await items.set('long', 'x', { expiresIn: 3600 })
+    await items.create('short', 'x', { expiresIn: 0.25 })
     const [expires] = (await items.get('long')).expires
     equal(before + 3600 <= Number(expires) && Number(expires) <= Date.now() / 1000 + 3601, true)
     while ((await items.get('short')).exists) await sleep(200)
     equal((await collect(items.items())).map((item) => [item.sortKey, item.expires]), [['long', [expires]]])
+    await items.set('exact', 'x', { expiresAt: new Date(4_102_444_800_123) })
+    await items.update('exact', () => 'y')
+    equal((await items.get('exact')).expires, [4_102_444_800.123])
   },
 
   async batches_write_and_read_many_items({ kv, key }) {
@@ -202,12 +355,12 @@ const behaviours = {
   },
 
   async watch_yields_content_then_changes({ key, items }) {
-    await items.put('a', '1')
+    await items.set('a', '1')
     const controller = new AbortController()
     const watch = items.watch({ signal: controller.signal })
     equal((await next(watch)).kind, 'reset')
     equal(await untilReady(watch), [`${key} a 1`])
-    await items.put('b', '2')
+    await items.set('b', '2')
     await items.replace('b', '3', { etag: (await untilItem(watch, 'b', '2')).etag })
     await items.delete('a')
     await untilItem(watch, 'a', undefined)
@@ -222,7 +375,7 @@ const behaviours = {
     const [some, every] = [kv.watch([a, b]), kv.watch({ prefix: key })]
     equal(await untilReady(some), [`${a} x 1`])
     equal(await untilReady(every), [`${a} x 1`, `${c} x 1`])
-    await kv.partition(b).put('x', '2')
+    await kv.partition(b).set('x', '2')
     for (const watch of [some, every]) {
       equal((await untilItem(watch, 'x', '2')).partitionKey, b)
       await watch.return()
@@ -245,7 +398,7 @@ const behaviours = {
     await fails(Denied, () => writer.partition(bob).get('a'))
     equal(await (await fetch(await writer.partition(ann).presign('a'))).text(), '1')
     equal((await reader.partition(ann).get('a')).text(), '1')
-    await fails(Denied, () => reader.partition(ann).put('a', '2'))
+    await fails(Denied, () => reader.partition(ann).set('a', '2'))
     await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600, prefix: key }))
   },
 
@@ -257,7 +410,8 @@ const behaviours = {
     await fails(Denied, () => stranger.partition(key).get('a'))
     await fails(Denied, () => next(stranger.watch([key])))
     const nowhere = fixture.open({ endpoints: await fixture.faulty(Array(5).fill('dead')) })
-    await fails(Unavailable, () => nowhere.partition(key).create('a', '1'))
+    await fails(Unavailable, () => nowhere.partition(key).insert('a', '1'))
+    if (!cluster.isBrowser) await fails(Unavailable, () => nowhere.partition(key).set('a', '1'))
     await fails(Unavailable, () => next(nowhere.watch([key])))
     const controller = new AbortController()
     controller.abort()
@@ -276,23 +430,41 @@ const behaviours = {
 
   async lost_answer_is_repeated_only_if_safe(fixture) {
     const { key, items, losses } = fixture
+    const { token } = await items.get('a')
     for (const loss of losses) {
-      await (await fixture.behind(loss)).put('a', '1')
+      await (await fixture.behind(loss)).insert('a', '1', { token })
       equal((await items.get('a')).text(), '1')
-      await fails(OutcomeUnknown, async () => (await fixture.behind(loss)).create('b', '2'))
-      await fails(OutcomeUnknown, async () => (await fixture.behind(loss)).take())
-      equal((await items.take({ limit: 9 })).map((job) => job.sortKey), ['b'])
+      await fails(OutcomeUnknown, async () => (await fixture.behind(loss)).insert('b', '2'))
     }
     // The attempts after the first are certainly not applied, but the first is.
     const lossy = fixture.open({ endpoints: await fixture.faulty(['bad-gateway', ...Array(4).fill('refuse')]) })
-    await fails(OutcomeUnknown, () => lossy.partition(key).put('c', '3'))
+    await fails(OutcomeUnknown, () => lossy.partition(key).insert('a', '3', { token }))
+  },
+
+  async lost_answer_is_applied_once(fixture) {
+    for (const loss of ['lose', 'bad-gateway']) {
+      equal(await (await fixture.behind(loss)).incr('n'), 1)
+      await (await fixture.behind(loss)).create('a', 'first')
+      equal((await (await fixture.behind(loss)).take()).map((item) => item.text()), ['first'])
+      equal((await (await fixture.behind(loss)).pop('n')).json(), 1)
+    }
+  },
+
+  async refusal_after_a_lost_answer_is_unknown(fixture) {
+    // A browser would hide a closed connection by sending the request again. There a 502 is the loss, and this endpoint only denies.
+    const [endpoint] = await fixture.faulty(['lose-deny'])
+    if (fixture.cluster.isBrowser) await fixture.open({ endpoints: endpoint }).partition(fixture.key).incr('other').catch(() => {})
+    const endpoints = [...(await fixture.faulty(fixture.cluster.isBrowser ? ['bad-gateway'] : [])), endpoint]
+    await fails(OutcomeUnknown, () => fixture.open({ endpoints }).partition(fixture.key).incr('n'))
+    equal((await fixture.items.get('n')).json(), 1)
   },
 
   async update_stops_at_an_unknown_outcome(fixture) {
     let calls = 0
-    const lossy = await fixture.behind(fixture.losses[0])
+    const { token } = await fixture.items.get('n')
+    const lossy = await fixture.behind('lose-all', { deadline: 1500 })
     await fails(OutcomeUnknown, () => lossy.update('n', (item) => (calls++, increment(item))))
-    equal([calls, (await fixture.items.get('n')).json()], [1, 1])
+    equal([calls, (await fixture.items.poll('n', token))?.json()], [1, 1])
   },
 
   async widest_action_must_be_spelt_out({ kv, key, items, cluster }) {
@@ -308,7 +480,14 @@ const behaviours = {
       await fails(InvalidRequest, () => anyKv.delegate({ expiresIn: 600, ...slip }))
     }
     for (const slip of [60, { etag }, { ttl: 60 }, { token: undefined }, { expiresIn: undefined }, { expiresAt: 60 }]) {
-      await fails(InvalidRequest, () => anyItems.put('a', '2', slip))
+      await fails(InvalidRequest, () => anyItems.set('a', '2', slip))
+      await fails(InvalidRequest, () => anyItems.insert('a', '2', slip))
+    }
+    for (const slip of [5, { max: undefined }, { by: 0.5 }, { by: 2 ** 53 }, { by: 2n ** 63n }, { max: 1n }]) {
+      await fails(InvalidRequest, () => anyItems.incr('a', slip))
+    }
+    for (const slip of [{ set: undefined }, { delete: false }, { delete: true, condition: undefined }, { touch: true }]) {
+      await fails(InvalidRequest, () => anyItems.transact([{ sortKey: 'a', get: true, ...slip }]))
     }
     for (const slip of [etag, { etag: undefined }]) await fails(InvalidRequest, () => anyItems.delete('a', slip))
     for (const slip of [undefined, null]) await fails(InvalidRequest, () => anyItems.update('a', () => slip))
@@ -329,15 +508,16 @@ const behaviours = {
   },
 
   async poll_waits_for_a_change({ items }) {
-    const { token } = await items.put('a', '1')
+    const { token } = await items.set('a', '1')
     equal(await items.poll('a', token, { timeout: 1000 }), undefined)
-    const [changed] = await Promise.all([items.poll('a', token), items.put('a', '2')])
+    const [changed] = await Promise.all([items.poll('a', token), items.set('a', '2')])
     equal(changed?.text(), '2')
   },
 
-  async conditional_write_is_not_repeated_by_a_proxy(fixture) {
-    await fails(OutcomeUnknown, async () => (await fixture.behind('repeat')).create('n', 0))
-    await fails(OutcomeUnknown, async () => (await fixture.behind('repeat')).update('n', increment))
+  async write_repeated_by_a_proxy_is_applied_once(fixture) {
+    const items = await fixture.behind('repeat')
+    await items.create('n', 0)
+    equal(await items.incr('n'), 1)
     equal((await fixture.items.get('n')).json(), 1)
   },
 
@@ -354,7 +534,7 @@ const behaviours = {
     const watch = fixture.open({ endpoints: endpoint }).watch(keys)
     await untilReady(watch)
     await fixture.control(`/cut/${new URL(endpoint).port}`)
-    await fixture.kv.partition(keys[63]).put('a', '1')
+    await fixture.kv.partition(keys[63]).set('a', '1')
     let change
     while ((change = await next(watch)).kind !== 'item') equal(change.kind, 'ready')
     equal(change.item.partitionKey, keys[63])
@@ -370,6 +550,9 @@ const behaviours = {
       equal(await (await fetch(await kv.partition(key).presign('a', { expiresIn: 600 }))).text(), '1')
       const credentials = await kv.delegate({ expiresIn: 600, prefix: key })
       equal((await fixture.open({ credentials }).partition(key).get('a')).text(), '1')
+      // A signature may be ten minutes ahead, but an id may not.
+      Date.now = () => now() + 600_000
+      equal(await fixture.open({ endpoints: fixture.cluster.options.endpoints[1] }).partition(key).incr('n'), 1)
     } finally {
       Date.now = now
     }
@@ -381,18 +564,18 @@ const behaviours = {
     const watches = range(isBrowser ? 4 : 101).map(() => items.watch())
     for (const watch of watches) await untilReady(watch)
     if (isBrowser) equal((await fails(Unavailable, () => next(items.watch()))).code, 'TooManyWaits')
-    await items.put('a', '1')
+    await items.set('a', '1')
     for (const watch of watches) await watch.return()
   },
 
   async cancelled_calls_leave_the_client_usable({ items }) {
-    const { token } = await items.put('a', '1')
+    const { token } = await items.set('a', '1')
     for (const round of range(20)) {
       const controller = new AbortController()
       setTimeout(() => controller.abort(), round)
       await fails(DOMException, () => items.poll('a', token, { signal: controller.signal }))
     }
-    await items.put('a', '2')
+    await items.set('a', '2')
     equal((await items.poll('a', token))?.text(), '2')
   },
 }
@@ -402,25 +585,20 @@ const behaviours = {
  * @param {Fixture} fixture
  */
 async function killNode(fixture) {
-  let [isKilled, unknown, interruptions] = [false, 0, 0]
+  let [isKilled, interruptions] = [false, 0]
   const watch = fixture.open().partition(fixture.key).watch({ onInterruption: () => interruptions++ })
   await untilReady(watch)
   const killing = fixture.control('/kill').then(() => (isKilled = true))
   const acknowledged = []
   for (let after = 0; after < 3; ) {
     const wasKilled = await Promise.race([killing, sleep(100).then(() => isKilled)])
-    try {
-      acknowledged.push(await fixture.items.update('n', increment))
-      after += Number(wasKilled)
-    } catch (error) {
-      if (!(error instanceof OutcomeUnknown)) throw error
-      unknown++
-    }
+    acknowledged.push(await fixture.items.incr('n'), await fixture.items.update('n', increment))
+    after += Number(wasKilled)
   }
   const final = (await fixture.items.get('n')).json(0)
   await untilItem(watch, 'n', `${final}`)
   await watch.return()
-  return { acknowledged, unknown, final, interruptions }
+  return { acknowledged, final, interruptions }
 }
 
 /**
@@ -436,18 +614,22 @@ export function suite(cluster) {
   const killed = () => (kill ??= killNode(new Fixture(cluster)))
   const duringKill = {
     async calls_survive_a_killed_node() {
-      const { acknowledged, unknown, final } = await killed()
-      equal(new Set(acknowledged).size, acknowledged.length)
-      equal(acknowledged.length <= final && final <= acknowledged.length + unknown, true)
+      const { acknowledged, final } = await killed()
+      equal(acknowledged, range(final).map((count) => count + 1))
     },
     async watch_survives_a_killed_node() {
       equal((await killed()).interruptions > 0, true)
     },
   }
-  const silent = async () => void (await (await new Fixture(cluster).behind('silent')).create('a', '1'))
+  const silent = async () => {
+    const fixture = new Fixture(cluster)
+    const [plain, identified] = [await fixture.behind('silent'), await fixture.behind('silent', { deadline: 20_000 })]
+    await Promise.all([plain.insert('a', '1'), identified.incr('b')])
+    equal(await texts(fixture.items, 'ab'), ['1', '1'])
+  }
   return [
     ...all('three nodes'),
-    ['a silent endpoint gets no conditional write', silent],
+    ['writes get past a silent endpoint', silent],
     ...Object.entries(duringKill),
     ...all('first node killed'),
   ]
@@ -482,6 +664,16 @@ const race = (racer) => Promise.all(range(RACERS).map(racer))
 const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds))
 /** @type {(items: AsyncIterable<Item>) => Promise<string>} */
 const sortKeys = async (items) => (await collect(items)).map((item) => item.sortKey).join('')
+
+/** @param {import('troupe-k2v').Partition} items @param {string} letters */
+async function texts(items, letters) {
+  return (await items.getMany([...letters])).map((item) => item.text())
+}
+
+/** @param {() => unknown} action */
+async function refusals(action) {
+  return (await fails(PreconditionFailed, action)).failed.map(({ sortKey, reason }) => `${sortKey} ${reason}`)
+}
 
 /** @template T @param {AsyncIterable<T>} stream */
 async function collect(stream) {

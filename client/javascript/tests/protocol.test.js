@@ -5,7 +5,7 @@ import { createHash } from 'node:crypto'
 import { readFileSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { test } from 'node:test'
-import { Bucket, Denied, InvalidRequest, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
+import { Bucket, Denied, InvalidRequest, Lock, LockLost, OutcomeUnknown, Signer, Unavailable } from 'troupe-k2v'
 
 const VECTORS = new URL('../../../tests/vectors/sigv4/', import.meta.url)
 const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
@@ -14,7 +14,7 @@ const ITEM = { headers: { 'x-garage-causality-token': 't', 'x-troupe-etag': '"e"
 /** Runs `body` with a bucket whose requests `answer` gets. */
 async function answeredBy(answer, body, credentials = KEY) {
   const real = globalThis.fetch
-  globalThis.fetch = async (url, request) => answer(new URL(url), request)
+  globalThis.fetch = async (url, request) => answer(new URL(url), { ...request, body: await new Response(request.body).text() })
   try {
     await body(new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials }))
   } finally {
@@ -64,10 +64,57 @@ test('a write to the only endpoint was certainly not applied if its connection i
   await assert.rejects(kv.partition('p').create('a', '1'), Unavailable)
 })
 
+/** Makes an addition whose attempts get these refusals and then succeed. Returns its outcome, and the id of each attempt. */
+async function addAfter(...refusals) {
+  let [ids, outcome] = [[], undefined]
+  const answer = (_, { body }) => {
+    const [status, code, headers] = refusals[ids.push(JSON.parse(body).id) - 1] ?? [200]
+    return Response.json({ code, results: [{ sum: 1 }] }, { status, headers })
+  }
+  await answeredBy(answer, async (kv) => (outcome = await kv.partition('p').incr('n').catch((error) => error.name)))
+  return { outcome, ids }
+}
+
+test('a request keeps its id, and is repeated more often than one without', async () => {
+  const { outcome, ids } = await addAfter([503, '', { 'x-troupe-applied': 'no' }], [500], [502], [503], [504])
+  assert.deepEqual([outcome, ids], [1, Array(6).fill(ids[0])])
+})
+
+test("an id of the wrong time is replaced by one of the node's time", async () => {
+  const { outcome, ids } = await addAfter([409, 'RequestIdExpired', { date: new Date(4e12).toUTCString() }])
+  assert.deepEqual([outcome, Math.round(parseInt(ids[1]) / 1e7)], [1, 4e5])
+})
+
+test('only a recorded refusal settles a request that may have been applied', async () => {
+  for (const [status, code, expected] of [
+    [409, 'RequestIdExpired', 'OutcomeUnknown'],
+    [400, 'RequestIdTooNew', 'OutcomeUnknown'],
+    [507, 'InsufficientStorage', 'OutcomeUnknown'],
+    [413, undefined, 'OutcomeUnknown'],
+    [413, 'EntityTooLarge', 'InvalidRequest'],
+    [403, 'QuotaExceeded', 'Denied'],
+    [412, 'PreconditionFailed', 'PreconditionFailed'],
+  ]) {
+    assert.equal((await addAfter([502], [status, code])).outcome, expected, code)
+  }
+})
+
+test('a holder that is cut off or stalls learns by its own clock that the lock is lost', async () => {
+  const answer = (_, { body }) => {
+    const isClaim = body.includes('~fence')
+    return Response.json({ results: [{ etag: '"e"' }, { sum: 1 }] }, { status: isClaim ? 200 : 507 })
+  }
+  const cutOff = ({ signal }) => signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
+  const stall = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600)
+  await answeredBy(answer, async (kv) => {
+    for (const work of [cutOff, stall]) await assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 0.5 }).hold(work), LockLost)
+  })
+})
+
 test('a listing asks for less after an answer that is too large', () => {
   const endless = () => new ReadableStream({ pull: (controller) => controller.enqueue(new Uint8Array(1 << 20)) })
   const page = JSON.stringify([{ items: [{ sk: 'a', v: [''] }], nextStart: null }])
-  const answer = (_, { body }) => new Response(JSON.parse(new TextDecoder().decode(body))[0].limit > 250 ? endless() : page)
+  const answer = (_, { body }) => new Response(JSON.parse(body)[0].limit > 250 ? endless() : page)
   return answeredBy(answer, async (kv) => assert.equal((await kv.partition('p').items().next()).value.sortKey, 'a'))
 })
 
@@ -75,7 +122,7 @@ test('a watch resumes from the last complete event', () => {
   const resumed = []
   const events = ': alive\r\n\r\nevent: ready\r\ndata: {}\r\nid: 1\r\n\r\nid: 2\n\nid: 3\nevent: item\ndata: {"pk'
   const answer = (url, { body }) => {
-    if (resumed.push([url.host, JSON.parse(new TextDecoder().decode(body)).lastEventId]) === 2) return new Response('', { status: 403 })
+    if (resumed.push([url.host, JSON.parse(body).lastEventId]) === 2) return new Response('', { status: 403 })
     const singleBytes = ReadableStream.from([...events].map((character) => Uint8Array.of(character.charCodeAt(0))))
     return new Response(singleBytes, { headers: { 'content-type': 'text/event-stream' } })
   }
@@ -132,7 +179,7 @@ test('a Unix time is not a duration', () =>
     await items.insert('a', '1', { expiresIn: 30 * year })
     for (const expiresIn of [2 * year, slip]) await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
     for (const expiresIn of [31 * year, slip]) {
-      await refuses(() => items.put('a', '1', { expiresIn }), /30 years.*present time/)
+      await refuses(() => items.set('a', '1', { expiresIn }), /30 years.*present time/)
       await refuses(() => items.update('a', () => '1', { expiresIn }), /30 years/)
       await refuses(() => kv.write([{ partitionKey: 'p', sortKey: 'a', value: '1', expiresIn }]), /30 years/)
     }
