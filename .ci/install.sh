@@ -9,7 +9,7 @@ packages() {
         provide_python "$name" || true
     done
     provide_conda traefik || true
-    provide chromium node-typescript || true
+    provide chromium node-typescript node-keyv || true
     provide_python console || true
     provide_python python_js || true
     provide_conda deno || true
@@ -63,6 +63,7 @@ is_installed() { # PACKAGE
         nodejs) command -v node ;;
         node-typescript) command -v tsc ;;
         node-aws4) node -e 'require("aws4")' ;;
+        node-keyv) node -e 'require("keyv")' ;;
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
 }

@@ -53,8 +53,14 @@ javascript_client() {
         try_examples "$page" mjs node
     done
     suites+=("node --test --test-reporter=dot $tests/*.test.js")
+    if provide node-keyv; then
+        suites+=("node --test --test-reporter=dot $tests/adapters.js")
+    else
+        skip "the JavaScript adapters" "apt cannot install Keyv"
+    fi
     if provide node-typescript; then
-        tsc --strict --noEmit --allowJs --checkJs --target es2022 --module node16 "$tests/behaviours.js"
+        tsc --strict --noEmit --allowJs --checkJs --target es2022 --module node16 "$tests/behaviours.js" \
+            node_modules/troupe-k2v/adapters/*.d.ts
     else
         skip "the types of the JavaScript client" "apt cannot install TypeScript"
     fi

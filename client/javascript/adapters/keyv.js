@@ -1,0 +1,108 @@
+// @ts-self-types="./keyv.d.ts"
+
+import { Bucket, InvalidRequest } from '../troupe-k2v.js'
+import { applyAll, deleteAll, expiring } from './operations.js'
+
+/** A longer key, such as a URL, is stored under its hash. */
+const SORT_KEY_BYTES_MAX = 1_024
+/** Begins the sort keys that are hashes. Their values are `[key, value]` in JSON. */
+const HASHED = '#'
+
+export default class KeyvTroupe {
+  /** Keyv 4 and 5 search `opts.url` of every store that has an iterator. */
+  opts = { url: '' }
+  #bucket
+  #prefix
+  #namespace
+
+  constructor({ prefix = 'keyv/', ...options } = {}) {
+    this.#bucket = Bucket.fromEnv(options)
+    this.#prefix = this.#bucket.partition(prefix).key
+  }
+
+  get namespace() {
+    return this.#namespace
+  }
+
+  /** Keyv does not tell `clear` its namespace, so with a shared store one Keyv would delete the entries of another. */
+  set namespace(namespace) {
+    if (this.#namespace !== undefined && namespace !== this.#namespace) {
+      const rule = `this store belongs to the namespace ${JSON.stringify(this.#namespace)}`
+      throw new InvalidRequest(`${rule}: give each Keyv a store of its own, and name the namespace in its constructor`)
+    }
+    this.#namespace = namespace
+  }
+
+  async get(key) {
+    return entryOf(await this.#partition.get(await sortKeyOf(key)))[1]
+  }
+
+  async getMany(keys) {
+    return (await this.#each(keys, { get: true })).map(({ before }) => entryOf(before)[1])
+  }
+
+  async has(key) {
+    return (await this.get(key)) !== undefined
+  }
+
+  async hasMany(keys) {
+    return (await this.getMany(keys)).map((value) => value !== undefined)
+  }
+
+  async set(key, value, ttl) {
+    return (await this.setMany([{ key, value, ttl }]))[0]
+  }
+
+  async setMany(entries) {
+    return (await applyAll(this.#partition, await Promise.all(entries.map(writeOf)))).map(() => true)
+  }
+
+  async delete(key) {
+    return this.deleteMany([key])
+  }
+
+  async deleteMany(keys) {
+    return (await this.#each(keys, { delete: true })).some(({ existed }) => existed)
+  }
+
+  async clear() {
+    await deleteAll(this.#partition)
+  }
+
+  async *iterator() {
+    for await (const item of this.#partition.items()) yield entryOf(item)
+  }
+
+  on() {
+    return this
+  }
+
+  get #partition() {
+    return this.#bucket.partition(this.#prefix + (this.#namespace ?? ''))
+  }
+
+  async #each(keys, action) {
+    const sortKeys = await Promise.all(keys.map(sortKeyOf))
+    return applyAll(this.#partition, sortKeys.map((sortKey) => ({ sortKey, ...action })))
+  }
+}
+
+async function sortKeyOf(key) {
+  if (typeof key !== 'string') throw new InvalidRequest('a key must be a string')
+  const encoder = new TextEncoder()
+  if (key && key.isWellFormed() && !key.startsWith(HASHED) && encoder.encode(key).length <= SORT_KEY_BYTES_MAX) return key
+  // JSON keeps lone surrogates apart, and UTF-8 does not.
+  const hash = await crypto.subtle.digest('SHA-256', encoder.encode(JSON.stringify(key)))
+  return HASHED + btoa(String.fromCharCode(...new Uint8Array(hash)))
+}
+
+async function writeOf({ key, value, ttl }) {
+  if (typeof value !== 'string') throw new InvalidRequest("this store keeps strings: leave Keyv's serialisation on")
+  const sortKey = await sortKeyOf(key)
+  const write = { sortKey, set: sortKey.startsWith(HASHED) ? [key, value] : value }
+  return ttl == null || ttl === 0 ? write : expiring(write, ttl / 1000)
+}
+
+function entryOf(item) {
+  return item.sortKey.startsWith(HASHED) ? item.json([]) : [item.sortKey, item.text()]
+}
