@@ -165,8 +165,8 @@ impl BatchDelete {
 /// The wire format of the result of one read query.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct WirePage {
-    items: Vec<WireEntry>,
+struct WirePage<T> {
+    items: Vec<T>,
     more: bool,
     #[serde(default)]
     next_start: Option<String>,
@@ -181,7 +181,7 @@ struct WireDeleted {
 
 /// One page for each of `sent` read queries.
 pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, InvalidResponse> {
-    let pages: Vec<WirePage> = serde_json::from_slice(body)?;
+    let pages: Vec<WirePage<WireEntry>> = serde_json::from_slice(body)?;
     check_count(sent, pages.len())?;
     pages
         .into_iter()
@@ -192,6 +192,17 @@ pub(crate) fn parse_pages(body: &[u8], sent: usize) -> Result<Vec<Page<Entry>>, 
             })
         })
         .collect()
+}
+
+/// The page of one query for keys only.
+pub(crate) fn parse_keys(body: &[u8]) -> Result<Page<String>, InvalidResponse> {
+    #[derive(Deserialize)]
+    struct WireKey {
+        sk: String,
+    }
+    let [page]: [WirePage<WireKey>; 1] = serde_json::from_slice(body)?;
+    let items = page.items.into_iter().map(|key| key.sk).collect();
+    Ok(Page { items, next_start: next_start(page.more, page.next_start)? })
 }
 
 /// One count of deleted items for each of `sent` delete queries.
@@ -231,7 +242,7 @@ mod tests {
         );
         check_json(
             &BatchInsert::new("p", "s", "").if_absent().expires_in(std::time::Duration::from_millis(1_500)),
-            r#"{"pk":"p","sk":"s","ct":null,"v":"","if":"absent","ttl":2}"#,
+            r#"{"pk":"p","sk":"s","ct":null,"v":"","if":"absent","ttl":1.5}"#,
         );
         check_json(
             &BatchRead::range("p", KeyRange::all().prefix("x").end("y").limit(3).reverse()).tombstones(),

@@ -7,6 +7,7 @@ use crate::call::Call;
 use crate::client::CallResponse;
 use crate::client::K2vClient;
 use crate::error::Error;
+use crate::expiry::Expiry;
 use crate::index::{self, PartitionCounts};
 use crate::item::{Entry, Item};
 use crate::poll::{self, Changes, PollRange};
@@ -178,7 +179,7 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn insert_batch(&self, ops: &[BatchInsert]) -> Result<(), Error> {
-        if ops.iter().any(|op| op.condition.is_some() || op.expiry.is_some()) {
+        if ops.iter().any(|op| op.condition.is_some() || op.expiry.and_then(Expiry::parameter).is_some()) {
             return self.write_batch(ops).await.map(drop);
         }
         let call = Call::insert_batch(&self.name, ops)?;

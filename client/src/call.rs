@@ -5,16 +5,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::batch::{BatchDelete, BatchInsert, BatchRead};
 use crate::condition::Condition;
 use crate::error::InvalidArgument;
 use crate::expiry::{Expiry, whole_seconds};
 use crate::limits;
+use crate::op::Op;
 use crate::percent;
 use crate::poll::{PollRange, WireQuery};
 use crate::range::KeyRange;
 use crate::retry::Safety;
+use crate::seconds::Seconds;
 use crate::take::WireTake;
 use crate::token::{CausalityToken, SeenMarker};
 use crate::value::{IntoData, Value};
@@ -49,7 +52,7 @@ pub struct Call {
     pub(crate) token: Option<HeaderValue>,
     pub(crate) body: Bytes,
     pub(crate) safety: Safety,
-    /// How long the server may hold the response back, for a poll.
+    /// How long the server may hold the response back, for a poll or a take.
     pub(crate) held: Option<Duration>,
 }
 
@@ -134,7 +137,7 @@ impl Call {
         check_options(op)?;
         let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
         let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
-        let expiry = op.expiry.map(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
+        let expiry = op.expiry.and_then(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
         let mut pairs = vec![("sort_key", sort_key(&op.sort_key)?)];
         pairs.extend(expiry.as_ref().map(|(name, seconds)| (*name, seconds.as_str())));
         pairs.sort_unstable();
@@ -229,7 +232,41 @@ impl Call {
     pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
         let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::ConditionalWrite);
         call.query = query([("take", "")]);
+        call.held = take.wait.map(Seconds::duration);
         call.with_json(take)
+    }
+
+    pub(crate) fn transact(bucket: &str, pk: &str, ops: &[Op]) -> Result<Self, InvalidArgument> {
+        #[derive(Serialize)]
+        struct WireTransact<'a> {
+            ops: &'a [Op],
+        }
+        for op in ops {
+            sort_key(op.sort_key())?;
+        }
+        let safety = if ops.iter().all(Op::is_read) { Safety::Read } else { Safety::ConditionalWrite };
+        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, safety);
+        call.query = query([("transact", "")]);
+        call.with_json(&WireTransact { ops })
+    }
+
+    /// Lists the sort keys of a range.
+    pub(crate) fn read_keys(bucket: &str, search: &BatchRead) -> Result<Self, InvalidArgument> {
+        let mut keys_only = json!(search);
+        keys_only["keysOnly"] = true.into();
+        Self::read_batch(bucket, std::slice::from_ref(search))?.with_json(&[keys_only])
+    }
+
+    /// A copy with a request id. It becomes the first field of a body that is an object. The body of a batch is a list,
+    /// so there it becomes the first query parameter.
+    pub(crate) fn with_id(&self, id: &str) -> Self {
+        let mut copy = self.clone();
+        match self.body.strip_prefix(b"{") {
+            Some(b"}") => copy.body = format!(r#"{{"id":"{id}"}}"#).into(),
+            Some(fields) => copy.body = [format!(r#"{{"id":"{id}","#).as_bytes(), fields].concat().into(),
+            None => copy.query = format!("id={id}&{}", self.query),
+        }
+        copy
     }
 
     /// Opens or resumes a stream of events. Keys and id are in the body, because together they may not fit in a URL.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::retry::Failure;
 
 pub use argument::InvalidArgument;
-pub use remote::{FailedCondition, RemoteError};
+pub use remote::{FailedCondition, FailureReason, RemoteError};
 pub use response::InvalidResponse;
 
 /// A call that failed.
@@ -37,8 +37,7 @@ pub enum Error {
     /// The request was signed for another region or service than the server's.
     #[error("the server does not accept this signature's region or service ({0})")]
     WrongRegion(Box<RemoteError>),
-    /// The condition of a write does not hold. The error has the item's present [`etag`](RemoteError::etag), or the
-    /// [`failed`](RemoteError::failed) items of a batch.
+    /// A condition does not hold, or an addition was refused. The error lists the [`failed`](RemoteError::failed) items.
     #[error("the condition does not hold, and nothing was written ({0})")]
     PreconditionFailed(Box<RemoteError>),
     /// The item holds too many concurrent values: read it, and write with its token.
@@ -115,6 +114,9 @@ pub enum Error {
         /// How often the item was read and written.
         rounds: u32,
     },
+    /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client may hold it.
+    #[error("the lock was lost before the work was done")]
+    LockLost,
     /// The item has several live values, where one is needed.
     #[error("the item holds {count} concurrent values: resolve them first")]
     Siblings {
@@ -125,7 +127,7 @@ pub enum Error {
     #[error("the value cannot be converted from or to JSON")]
     Json(#[source] serde_json::Error),
     /// The server lacks Troupe's extensions of K2V: it sent no ETag, or no stream of events. Nothing was written.
-    #[error("the server supports neither conditions, nor expiry, nor events")]
+    #[error("the server supports neither transactions, nor conditions, nor expiry, nor events")]
     Unsupported,
 }
 
@@ -175,6 +177,7 @@ impl Error {
             | Self::InvalidResponse(_)
             | Self::InvalidArgument(_)
             | Self::StillConflicting { .. }
+            | Self::LockLost
             | Self::Siblings { .. }
             | Self::Json(_)
             | Self::Unsupported => None,
@@ -198,7 +201,9 @@ impl Error {
             | Self::Json(_)
             | Self::Unsupported => ErrorClass::InvalidRequest,
             Self::AccessDenied(_) | Self::ClockSkew(_) | Self::WrongRegion(_) => ErrorClass::Denied,
-            Self::PreconditionFailed(_) | Self::StillConflicting { .. } => ErrorClass::PreconditionFailed,
+            Self::PreconditionFailed(_) | Self::StillConflicting { .. } | Self::LockLost => {
+                ErrorClass::PreconditionFailed
+            }
             Self::Unavailable(_)
             | Self::InsufficientStorage(_)
             | Self::Server(_)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::{Error, InvalidResponse};
 use crate::expiry;
+use crate::seconds::Seconds;
 use crate::token::{CausalityToken, ETag};
 use crate::value::Value;
 
@@ -18,7 +19,7 @@ use crate::value::Value;
 pub struct Item {
     /// Covers exactly these values: a write that carries it replaces them.
     pub token: CausalityToken,
-    /// The concurrent values. Empty only if [`Partition::get`](crate::Partition::get) found no item.
+    /// The concurrent values. Empty only if a [`Partition`](crate::Partition) found no item.
     pub values: Vec<Value>,
     /// `None` if the server has no conditions, or in a listing that did not ask for ETags.
     pub etag: Option<ETag>,
@@ -123,7 +124,7 @@ pub(crate) struct WireEntry {
     #[serde(default)]
     etag: Option<ETag>,
     #[serde(default)]
-    expires: Vec<Option<u64>>,
+    expires: Vec<Option<Seconds>>,
 }
 
 impl TryFrom<WireEntry> for Entry {

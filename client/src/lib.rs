@@ -1,5 +1,26 @@
 //! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
 //!
+//! A [`Partition`] has the calls that most applications need. Each of these writes is one request, is applied exactly
+//! once, and needs Troupe. [`Lock`], [`Queue`] and [`RateLimit`] are built on them.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), k2v_client::Error> {
+//! use std::time::Duration;
+//! use k2v_client::{Bucket, Expiry, Op};
+//! let ann = Bucket::from_env()?.partition("ann");
+//! ann.set("session", "secret").expires_in(Duration::from_secs(60)).await?;
+//! ann.touch("session", Expiry::In(Duration::from_secs(3600))).await?;
+//! let logins = ann.incr("logins", 1).await?;
+//! ann.transact(&[Op::incr("credit", -5).min(0), Op::set("plan", "gold")]).await?;
+//! println!("{:?}", ann.get("plan").await?.value()?);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # The calls of K2V
+//!
+//! [`K2vClient`] and [`Bucket`] have the nine calls of the protocol, which work with every server.
+//!
 //! ```no_run
 //! use k2v_client::K2vClient;
 //!
@@ -35,7 +56,7 @@
 //! # Items, values and tokens
 //!
 //! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one [`Value`], and
-//! several after concurrent writes. Nothing is lost then: the next writer reads all values and decides how to merge
+//! several after concurrent plain writes. Nothing is lost then: the next writer reads all values and decides how to merge
 //! them. Every read returns a [`CausalityToken`], and a write that carries it replaces exactly the values that were
 //! read.
 //!
@@ -44,26 +65,6 @@
 //! let users = client.bucket("users");
 //! let item = users.read_item("ann", "email").await?;
 //! users.insert_item("ann", "email", "ann@example.org", Some(&item.token)).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Writes that decide, values that end
-//!
-//! A [`Partition`] has the calls that most applications need. They use Troupe's conditional writes, so that of several
-//! racing clients exactly one succeeds, and its expiry.
-//!
-//! ```no_run
-//! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
-//! use std::time::Duration;
-//! use k2v_client::{KeyRange, Union};
-//! let ann = bucket.partition("ann");
-//! let created = ann.create("email", "ann@example.org").await?;
-//! ann.replace("email", "ann@example.com", &created.etag).await?;
-//! let logins: u64 = ann.update_json("logins", |logins| logins.unwrap_or(0) + 1).await?;
-//! ann.put("session", "secret").expires_in(Duration::from_secs(3600)).await?;
-//! ann.resolve("groups", &Union::lines()).await?;
-//! let mail = ann.take(&KeyRange::all().prefix("inbox/").limit(10)).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -91,6 +92,9 @@
 //! refusal from an unavailable server; [`Error::class`] groups the errors. A failed write was not applied, unless the
 //! error is [`Error::OutcomeUnknown`].
 //!
+//! Transactions, takes and conditional writes carry a request id, so the cluster applies them once. They are repeated
+//! until their [deadline](RetryPolicy::deadline).
+//!
 //! Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails. So are writes with
 //! a token: at worst a retry stores the same value twice, readers see it once, and the next write replaces both. Other
 //! writes are retried only if they certainly had no effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
@@ -108,6 +112,7 @@ mod batch;
 mod bucket;
 mod call;
 mod client;
+mod clock;
 pub mod compat;
 mod condition;
 mod cursor;
@@ -126,17 +131,26 @@ mod item;
 mod item_limits;
 mod json;
 pub mod limits;
+mod lock;
+mod nonce;
+mod op;
 mod pages;
 mod partition;
 mod percent;
 mod poll;
+mod queue;
 mod range;
+mod rate_limit;
 mod resolve;
 mod retry;
+mod seconds;
+#[cfg(feature = "tower-sessions")]
+mod session_store;
 mod setting;
 mod sign;
 mod take;
 mod token;
+mod transact;
 mod update;
 mod value;
 mod watch;
@@ -148,7 +162,9 @@ pub use call::Call;
 pub use client::{ClientBuilder, K2vClient};
 pub use condition::Condition;
 pub use delegation::{Delegation, Scope, TemporaryCredentials};
-pub use error::{Error, ErrorClass, FailedCondition, InvalidArgument, InvalidResponse, RemoteError, Source};
+pub use error::{
+    Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse, RemoteError, Source,
+};
 pub use events::Event;
 pub use expiry::Expiry;
 pub use http_client::HttpClient;
@@ -156,18 +172,26 @@ pub use index::PartitionCounts;
 pub use item::{Entry, Item};
 pub use item_limits::ItemLimits;
 pub use json::to_json;
+pub use lock::{HeldLock, Lock};
+pub use op::{Op, OpResult};
 pub use pages::{Items, Partitions};
 pub use partition::Partition;
 pub use poll::{Changes, PollRange};
+pub use queue::{Job, Queue};
 pub use range::{KeyRange, Page};
+pub use rate_limit::{Hit, RateLimit};
 pub use resolve::{LastBy, Resolver, Union};
 pub use retry::{RepeatWrites, RetryPolicy};
+pub use seconds::Seconds;
+#[cfg(feature = "tower-sessions")]
+pub use session_store::TroupeStore;
 pub use take::Taken;
 pub use token::{CausalityToken, ETag, SeenMarker};
+pub use transact::Write;
 pub use update::{Resolve, Update};
 pub use value::{IntoData, Value};
 pub use watch::Watch;
-pub use write::{Write, Written};
+pub use write::{Insert, Written};
 
 /// Compiles the examples in this package's README.
 #[cfg(doctest)]

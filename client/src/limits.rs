@@ -26,6 +26,29 @@ pub const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(45);
 /// a node.
 pub const ATTEMPTS_MAX: u32 = 5;
 
+/// How long a write with a request id is repeated: enough for a cluster to restart. The caller then sees
+/// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
+pub const DEADLINE: Duration = Duration::from_secs(60);
+
+/// How long servers promise to know the outcome of a request id. A later deadline is cut to this.
+pub const DEADLINE_MAX: Duration = Duration::from_secs(600);
+
+/// How many copies of such a write fit before its deadline if each times out: one for each of three nodes, and one more.
+pub const COPIES_MIN: u32 = 4;
+
+/// Request ids follow a node's `Date` if it is further than this from their clock. Nodes tolerate five minutes.
+pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The longest wait of one Take; a longer wait is several requests. A repeated request waits from the start again, and
+/// must still end before the deadline.
+pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// The default lease of a lock or a job.
+pub const LEASE: Duration = Duration::from_secs(30);
+
+/// The pause after a failed renewal of a lock. Renewals go on until the lease ends.
+pub const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
+
 /// The pause before the first retry is random, from zero up to this.
 pub const BACKOFF_BASE: Duration = Duration::from_millis(100);
 
@@ -33,7 +56,7 @@ pub const BACKOFF_BASE: Duration = Duration::from_millis(100);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// How long one of several endpoints may be silent. After that, a waiting read fails over to an endpoint that responds,
-/// and a write is sent only after a successful probe. Clients that write less than once a second pay one extra round
+/// and a plain write is sent only after a successful probe. Clients that write less than once a second pay one extra round
 /// trip for this.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 

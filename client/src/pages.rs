@@ -5,11 +5,12 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream};
 
-use crate::batch::BatchRead;
+use crate::batch::{BatchRead, parse_keys};
 use crate::bucket::Bucket;
+use crate::call::Call;
 use crate::cursor::Cursor;
 use crate::error::{Error, InvalidResponse};
 use crate::index::PartitionCounts;
@@ -148,6 +149,18 @@ impl Items {
     pub fn etags(mut self) -> Self {
         self.query.etags = true;
         self
+    }
+
+    /// Only the sort keys, from the start of the range. Troupe then sends no values.
+    pub fn keys(self) -> BoxStream<'static, Result<String, Error>> {
+        let (range, Self { bucket, query, page_size, .. }) = (self.query.range.clone(), self);
+        let fetch: FetchPage<String> = Box::new(move |range| {
+            let call = Call::read_keys(&bucket.name, &BatchRead { range, ..query.clone() });
+            let client = bucket.client.clone();
+            Box::pin(async move { client.send(&call?).await?.json(parse_keys) })
+        });
+        let mut pages = Pages::new(range, page_size, fetch);
+        Box::pin(stream::poll_fn(move |cx| pages.poll_item(cx)))
     }
 
     fn begin(&self) -> Pages<Entry> {

@@ -1,25 +1,27 @@
 //! A handle on one partition: the calls of an application.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::stream::BoxStream;
 use http::Method;
 
 use crate::batch::{BatchDelete, BatchInsert};
 use crate::bucket::Bucket;
 use crate::call::Call;
-use crate::error::{Error, InvalidArgument};
+use crate::error::{Error, InvalidResponse};
 use crate::item::Item;
+use crate::limits;
 use crate::pages::Items;
 use crate::range::{KeyRange, check_bounds};
 use crate::take::{self, Taken, WireTake};
-use crate::token::{CausalityToken, ETag};
-use crate::value::{IntoData, Value};
+use crate::token::CausalityToken;
+use crate::value::IntoData;
 use crate::watch::Watch;
-use crate::write::Write;
+use crate::write::Insert;
 
 /// One partition of a bucket, whose items are named by their sort keys.
 ///
-/// The calls rely on Troupe's extensions of K2V: tokens on writes and on missing items, conditions and expiry. With
+/// The calls rely on Troupe's extensions of K2V: transactions, expiry, and tokens on writes and missing items. With
 /// another server they fail with [`Error::Unsupported`] before they write. The calls of [`Bucket`] work with every
 /// server, and so does [`resolve`](Self::resolve).
 ///
@@ -34,7 +36,7 @@ use crate::write::Write;
 ///     Err(error) => return Err(error),
 /// }
 /// let groups: Option<Vec<String>> = users.get("ann").await?.json()?;
-/// users.put("guest", to_json(&groups)?).expires_in(Duration::from_secs(3600)).await?;
+/// users.set("guest", to_json(&groups)?).expires_in(Duration::from_secs(3600)).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -69,31 +71,10 @@ impl Partition {
         self.bucket.get(&self.key, sk.as_ref()).await
     }
 
-    /// Writes a value in place of those that a [token](Write::token) covers. Given neither a token nor a condition, it
-    /// reads the item first. A value that another client writes in between stays as a sibling.
-    pub fn put(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_> {
-        self.write(sk.into(), value.into())
-    }
-
-    /// Adds a value without a read. Values that the item already has become its siblings.
-    pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_> {
-        Write { reads_first: false, ..self.put(sk, value) }
-    }
-
-    /// Writes a value only if the item has no live one. Of concurrent creators, one succeeds.
-    pub fn create(&self, sk: impl Into<String>, value: impl IntoData) -> Write<'_> {
-        self.put(sk, value).if_absent()
-    }
-
-    /// Writes a value only if the item is unchanged since the read or write that returned `etag`.
-    pub fn replace(&self, sk: impl Into<String>, value: impl IntoData, etag: &ETag) -> Write<'_> {
-        self.put(sk, value).if_match(etag)
-    }
-
-    /// Deletes the values that a [token](Write::token) covers, or the item if a [condition](Write::if_match) holds.
-    /// Given neither, it reads the item first.
-    pub fn delete(&self, sk: impl Into<String>) -> Write<'_> {
-        self.write(sk.into(), Value::Tombstone)
+    /// K2V's plain write. It replaces the values that its [token](Insert::token) covers, and all others become its
+    /// siblings. [`set`](Self::set) leaves none.
+    pub fn insert(&self, sk: impl Into<String>, value: impl IntoData) -> Insert<'_> {
+        Insert { bucket: &self.bucket, op: BatchInsert::new(&self.key, sk, value) }
     }
 
     /// Deletes the items whose sort keys begin with `prefix`, and returns their number. For other ranges and the whole
@@ -112,21 +93,17 @@ impl Partition {
     /// is empty.
     ///
     /// # Errors
-    /// After [`Error::OutcomeUnknown`], items may be deleted that no client has received.
+    /// After [`Error::OutcomeUnknown`], or if the future is dropped, items may be deleted that no client has received.
+    /// A [`Queue`](crate::Queue) loses none.
     /// [`Error::InvalidArgument`] if the prefix, start or end of the range is empty.
     pub async fn take(&self, range: &KeyRange) -> Result<Vec<Taken>, Error> {
-        check_bounds([&range.prefix, &range.start, &range.end])?;
-        self.send_take(&WireTake { range, single_item: false }).await
+        self.take_waiting(range, Duration::ZERO).await
     }
 
-    /// Reads and deletes one item in one step. `None` if it has no live value.
-    ///
-    /// # Errors
-    /// As [`take`](Self::take).
-    pub async fn take_item(&self, sk: impl Into<String>) -> Result<Option<Taken>, Error> {
-        let sk = Some(sk.into()).filter(|sk| !sk.is_empty()).ok_or(InvalidArgument::EmptySortKey)?;
-        let range = KeyRange::all().start(sk);
-        Ok(self.send_take(&WireTake { range: &range, single_item: true }).await?.pop())
+    /// Like [`take`](Self::take), but waits up to `wait` for the range to have an item.
+    pub async fn take_waiting(&self, range: &KeyRange, wait: Duration) -> Result<Vec<Taken>, Error> {
+        check_bounds([&range.prefix, &range.start, &range.end])?;
+        self.send_take(range, None, wait, take::parse).await
     }
 
     /// Waits until the item differs from the read or write that returned `token`, and reads it. `None` if nothing
@@ -147,7 +124,7 @@ impl Partition {
         let sk = sk.as_ref();
         let mut item = self.get(sk).await?;
         while item.is_tombstone() {
-            item = self.poll(sk, &item.token, crate::limits::WATCH_POLL_TIMEOUT).await?.unwrap_or(item);
+            item = self.poll(sk, &item.token, limits::WATCH_POLL_TIMEOUT).await?.unwrap_or(item);
         }
         Ok(item)
     }
@@ -155,6 +132,11 @@ impl Partition {
     /// The items with their ETags, as a stream: see [`Bucket::items`].
     pub fn items(&self) -> Items {
         self.bucket.items(&self.key).etags()
+    }
+
+    /// The sort keys of the live items of a range, as a stream. No values are transferred.
+    pub fn keys(&self, range: KeyRange) -> BoxStream<'static, Result<String, Error>> {
+        self.bucket.items(&self.key).range(range).keys()
     }
 
     /// The content and then every change, with ETags, as a stream: see [`Bucket::watch`].
@@ -179,13 +161,27 @@ impl Partition {
         self.presign(Method::PUT, sk.as_ref(), valid_for)
     }
 
-    pub(crate) fn write(&self, sk: String, value: Value) -> Write<'_> {
-        Write { bucket: &self.bucket, op: BatchInsert::new(&self.key, sk, value), reads_first: true }
-    }
-
-    async fn send_take(&self, query: &WireTake<'_>) -> Result<Vec<Taken>, Error> {
-        let call = Call::take(&self.bucket.name, &self.key, query)?;
-        self.bucket.client.write(&call, |answer| answer.json(take::parse)).await
+    pub(crate) async fn send_take<T>(
+        &self,
+        range: &KeyRange,
+        lease: Option<Duration>,
+        wait: Duration,
+        parse: impl Fn(&[u8]) -> Result<Vec<T>, InvalidResponse>,
+    ) -> Result<Vec<T>, Error> {
+        let started = Instant::now();
+        loop {
+            let part = wait.saturating_sub(started.elapsed()).min(limits::TAKE_WAIT_MAX);
+            let take = WireTake {
+                range,
+                lease: lease.map(Into::into),
+                wait: (!part.is_zero()).then(|| part.into()),
+            };
+            let call = Call::take(&self.bucket.name, &self.key, &take)?;
+            let taken = self.bucket.client.write(&call, |answer| answer.json(&parse)).await?;
+            if !taken.is_empty() || started.elapsed() >= wait {
+                return Ok(taken);
+            }
+        }
     }
 
     fn presign(&self, method: Method, sk: &str, valid_for: Duration) -> Result<String, Error> {

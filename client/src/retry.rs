@@ -6,9 +6,8 @@
 //! A write *without* a token usually comes from a client that never reads. Nothing would remove its duplicates, which
 //! count against the server's limit of concurrent values, so by default it is not retried.
 //!
-//! A write with a condition, or a take, is never retried once the server may have received it. A retry would be refused
-//! because of its own first attempt, or would take further items. Every call is retried if it certainly had no effect:
-//! it was not sent, or the server's 503 has the header `x-troupe-applied: no`.
+//! Every call is retried if it certainly had no effect: it was not sent, or the server's 503 has the header
+//! `x-troupe-applied: no`. Writes with a request id have their own rules, in `client/once.rs`.
 //!
 //! A retry is visible in one case: if another client read the first copy and overwrote it in between, the late copy
 //! reappears beside the newer value. Nothing is lost, but there is a conflict to resolve. [`RepeatWrites::Never`]
@@ -18,7 +17,7 @@ use std::time::Duration;
 
 use crate::limits;
 
-/// Which writes are retried when their outcome is unknown. Conditional writes and takes never are.
+/// Which plain writes are retried when their outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RepeatWrites {
     /// None. The caller sees [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown).
@@ -37,13 +36,17 @@ pub enum RepeatWrites {
 /// zero and that maximum ("full jitter"), so clients that failed together do not retry together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
-    /// The total number of attempts; 1 means no retries.
+    /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
+    /// How long a transaction, take or conditional write may last, besides the time that it was asked to wait: by
+    /// default a minute, and at most ten. These carry a request id. Once a copy is sent, they are repeated until this
+    /// deadline, beyond `attempts_max`.
+    pub deadline: Duration,
     /// The longest pause before the first retry.
     pub backoff_base: Duration,
     /// The longest pause before any retry.
     pub backoff_max: Duration,
-    /// Which writes are retried when their outcome is unknown.
+    /// Which plain writes are retried when their outcome is unknown.
     pub repeat_writes: RepeatWrites,
 }
 
@@ -84,16 +87,10 @@ impl RetryPolicy {
     }
 
     fn tolerates_repeat(&self, safety: Safety) -> bool {
-        match (safety, self.repeat_writes) {
-            (Safety::Read, RepeatWrites::Never | RepeatWrites::WithToken | RepeatWrites::Always)
-            | (Safety::CoveredWrite, RepeatWrites::WithToken | RepeatWrites::Always)
-            | (Safety::BlindWrite, RepeatWrites::Always) => true,
-            (Safety::CoveredWrite, RepeatWrites::Never)
-            | (Safety::BlindWrite, RepeatWrites::Never | RepeatWrites::WithToken)
-            | (
-                Safety::ConditionalWrite,
-                RepeatWrites::Never | RepeatWrites::WithToken | RepeatWrites::Always,
-            ) => false,
+        match self.repeat_writes {
+            RepeatWrites::Never => safety.is_idempotent(),
+            RepeatWrites::WithToken => safety != Safety::BlindWrite,
+            RepeatWrites::Always => true,
         }
     }
 }
@@ -108,6 +105,7 @@ impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             attempts_max: limits::ATTEMPTS_MAX,
+            deadline: limits::DEADLINE,
             backoff_base: limits::BACKOFF_BASE,
             backoff_max: limits::BACKOFF_MAX,
             repeat_writes: RepeatWrites::default(),
@@ -115,7 +113,7 @@ impl Default for RetryPolicy {
     }
 }
 
-/// What a retry of a call can do to the data, from the least harm to the most.
+/// What a retry of a call can do to the data. A batch has the last kind that one of its writes has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Safety {
     /// It changes nothing.
@@ -124,8 +122,14 @@ pub(crate) enum Safety {
     CoveredWrite,
     /// A retry may leave a concurrent value behind.
     BlindWrite,
-    /// Its effect depends on the item's state, which an earlier attempt may have changed.
+    /// Its effect depends on the item's state, so it gets a request id, and a retry changes nothing.
     ConditionalWrite,
+}
+
+impl Safety {
+    pub(crate) fn is_idempotent(self) -> bool {
+        matches!(self, Self::Read | Self::ConditionalWrite)
+    }
 }
 
 /// How often a call was tried, and whether the next attempt goes to another server.
@@ -175,8 +179,7 @@ mod tests {
 
     use super::*;
 
-    const ALL_SAFETIES: [Safety; 4] =
-        [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite, Safety::ConditionalWrite];
+    const ALL_SAFETIES: [Safety; 3] = [Safety::Read, Safety::CoveredWrite, Safety::BlindWrite];
 
     fn at_the_same_server(made: u32) -> Attempts {
         Attempts { made, elsewhere: false }
@@ -219,18 +222,18 @@ mod tests {
             let verdicts = ALL_SAFETIES.map(|safety| policy.verdict(attempts, safety, failure, 0.5));
             verdicts.map(|verdict| verdict == Verdict::RepeatAfter(Duration::ZERO))
         };
-        assert_eq!(repeated(Failure::NotSent), [true; 4]);
-        assert_eq!(repeated(Failure::Untrusted), [true; 4]);
-        assert_eq!(repeated(Failure::OutcomeUnknown), [true, true, false, false]);
-        assert_eq!(repeated(Failure::TimedOut), [true, true, false, false]);
-        assert_eq!(repeated(Failure::Final), [false; 4]);
+        assert_eq!(repeated(Failure::NotSent), [true; 3]);
+        assert_eq!(repeated(Failure::Untrusted), [true; 3]);
+        assert_eq!(repeated(Failure::OutcomeUnknown), [true, true, false]);
+        assert_eq!(repeated(Failure::TimedOut), [true, true, false]);
+        assert_eq!(repeated(Failure::Final), [false; 3]);
     }
 
     #[test]
     fn a_write_of_unknown_outcome_is_repeated_as_the_policy_says() {
         check(RepeatWrites::Never, Failure::OutcomeUnknown, &[Safety::Read]);
         check(RepeatWrites::WithToken, Failure::OutcomeUnknown, &[Safety::Read, Safety::CoveredWrite]);
-        check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES[..3]);
+        check(RepeatWrites::Always, Failure::OutcomeUnknown, &ALL_SAFETIES);
     }
 
     #[test]

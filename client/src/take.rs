@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::error::InvalidResponse;
 use crate::expiry;
 use crate::range::KeyRange;
+use crate::seconds::Seconds;
 use crate::value::Value;
 
-/// An item that [`take`](crate::Partition::take) removed. No other client took these values.
+/// An item that [`take`](crate::Partition::take) or [`pop`](crate::Partition::pop) removed. No other client
+/// took these values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taken {
     /// The sort key.
@@ -21,19 +23,31 @@ pub struct Taken {
     pub expires: Vec<Option<SystemTime>>,
 }
 
+impl Taken {
+    pub(crate) fn new(
+        sort_key: String,
+        values: &[Value],
+        expires: &[Option<Seconds>],
+    ) -> Result<Self, InvalidResponse> {
+        let values: Vec<Bytes> = values.iter().filter_map(Value::data).cloned().collect();
+        Ok(Self { sort_key, expires: expiry::times(expires, values.len())?, values })
+    }
+}
+
 /// The body of a request.
 #[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
 pub(crate) struct WireTake<'a> {
     #[serde(flatten)]
     pub(crate) range: &'a KeyRange,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) single_item: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lease: Option<Seconds>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) wait: Option<Seconds>,
 }
 
 #[derive(Deserialize)]
-struct WirePage {
-    items: Vec<WireTaken>,
+pub(crate) struct WirePage<T> {
+    pub(crate) items: Vec<T>,
 }
 
 #[derive(Deserialize)]
@@ -41,14 +55,10 @@ struct WireTaken {
     sk: String,
     v: Vec<Value>,
     #[serde(default)]
-    expires: Vec<Option<u64>>,
+    expires: Vec<Option<Seconds>>,
 }
 
 pub(crate) fn parse(body: &[u8]) -> Result<Vec<Taken>, InvalidResponse> {
-    let page: WirePage = serde_json::from_slice(body)?;
-    let taken = |wire: WireTaken| {
-        let values: Vec<Bytes> = wire.v.iter().filter_map(Value::data).cloned().collect();
-        Ok(Taken { sort_key: wire.sk, expires: expiry::times(&wire.expires, values.len())?, values })
-    };
-    page.items.into_iter().map(taken).collect()
+    let page: WirePage<WireTaken> = serde_json::from_slice(body)?;
+    page.items.into_iter().map(|wire| Taken::new(wire.sk, &wire.v, &wire.expires)).collect()
 }

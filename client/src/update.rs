@@ -13,6 +13,7 @@ use crate::expiry::{Expiry, expiry_methods};
 use crate::item::Item;
 use crate::json::to_json;
 use crate::limits;
+use crate::op::Op;
 use crate::partition::Partition;
 use crate::resolve::Resolver;
 use crate::retry::jittered_pause;
@@ -21,21 +22,9 @@ use crate::value::Value;
 /// Computes the value to write, and the result of the update if that write succeeds.
 type Change<'a, T> = Box<dyn FnMut(&Item) -> Result<(Value, T), Error> + Send + 'a>;
 
-/// The expiry of a value that is computed from an item.
-#[derive(Clone, Copy, Debug, Default)]
-struct NewExpiry {
-    given: Option<Expiry>,
-    /// Whether the item's expiry is dropped if none is given.
-    is_permanent: bool,
-}
-
-impl NewExpiry {
-    const NEVER: Self = Self { given: None, is_permanent: true };
-
-    fn of(self, value: &Value, replaced: &Item) -> Option<Expiry> {
-        let kept = replaced.expires_at().filter(|_| !self.is_permanent).map(Expiry::At);
-        self.given.or(kept).filter(|_| !value.is_tombstone())
-    }
+/// The expiry of a value that is computed from an item: the given one, or else the item's.
+fn new_expiry(given: Option<Expiry>, replaced: &Item) -> Expiry {
+    given.or(replaced.expires_at().map(Expiry::At)).unwrap_or(Expiry::Never)
 }
 
 /// An update of one item, made by [`Partition::update`] or [`Partition::update_json`]. Set its options, then await it.
@@ -46,16 +35,11 @@ pub struct Update<'a, T> {
     partition: &'a Partition,
     sk: String,
     change: Change<'a, T>,
-    expiry: NewExpiry,
+    expiry: Option<Expiry>,
 }
 
 impl<T> Update<'_, T> {
-    expiry_methods!(expiry.given);
-
-    /// The new value does not expire, even if the old one would have.
-    pub fn never_expires(self) -> Self {
-        Self { expiry: NewExpiry::NEVER, ..self }
-    }
+    expiry_methods!(expiry);
 
     async fn run(mut self) -> Result<T, Error> {
         for round in 0..limits::UPDATE_ROUNDS_MAX {
@@ -63,9 +47,11 @@ impl<T> Update<'_, T> {
             let item = self.partition.get(&self.sk).await?;
             let etag = item.etag()?;
             let (value, result) = (self.change)(&item)?;
-            let mut write = self.partition.write(self.sk.clone(), value).if_match(etag);
-            write.op.expiry = self.expiry.of(&write.op.value, &item);
-            match write.await {
+            let op = match value {
+                Value::Data(data) => Op::set(&self.sk, data).expiry(new_expiry(self.expiry, &item)),
+                Value::Tombstone => Op::delete(&self.sk),
+            };
+            match self.partition.transact(&[op.if_match(etag)]).await {
                 Ok(_) => return Ok(result),
                 // Only this error proves that another writer was faster. After an unknown outcome, another round could
                 // apply the change to its own result.
@@ -104,16 +90,11 @@ pub struct Resolve<'a> {
     partition: &'a Partition,
     sk: String,
     resolver: &'a (dyn Resolver + Sync),
-    expiry: NewExpiry,
+    expiry: Option<Expiry>,
 }
 
 impl Resolve<'_> {
-    expiry_methods!(expiry.given);
-
-    /// The merged value does not expire, even if all that it replaces would have.
-    pub fn never_expires(self) -> Self {
-        Self { expiry: NewExpiry::NEVER, ..self }
-    }
+    expiry_methods!(expiry);
 
     async fn run(self) -> Result<Value, Error> {
         let Partition { bucket, key } = self.partition;
@@ -128,7 +109,7 @@ impl Resolve<'_> {
             pause_before(round).await;
             let mut merged =
                 BatchInsert::new(key, &self.sk, self.resolver.resolve(&item.values)).token(&item.token);
-            merged.expiry = self.expiry.of(&merged.value, &item);
+            merged.expiry = merged.value.data().map(|_| new_expiry(self.expiry, &item));
             bucket.insert_batch(&[merged]).await?;
         }
         Err(Error::StillConflicting { rounds: limits::UPDATE_ROUNDS_MAX })
@@ -178,7 +159,7 @@ impl Partition {
             let value: Value = change(item.value()?).into();
             Ok((value.clone(), value))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: NewExpiry::default() }
+        Update { partition: self, sk: sk.into(), change, expiry: None }
     }
 
     /// Like [`update`](Self::update), for a value in JSON.
@@ -187,8 +168,8 @@ impl Partition {
     /// As [`update`](Self::update), and [`Error::Json`] if the stored value is not a `T`.
     ///
     /// ```no_run
-    /// # async fn example(counters: k2v_client::Partition) -> Result<(), k2v_client::Error> {
-    /// let visits: u64 = counters.update_json("visits", |visits| visits.unwrap_or(0) + 1).await?;
+    /// # async fn example(scores: k2v_client::Partition) -> Result<(), k2v_client::Error> {
+    /// let best: u64 = scores.update_json("ann", |best| best.unwrap_or(0).max(70)).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -201,7 +182,7 @@ impl Partition {
             let changed = change(item.json()?);
             Ok((Value::Data(to_json(&changed)?), changed))
         });
-        Update { partition: self, sk: sk.into(), change, expiry: NewExpiry::default() }
+        Update { partition: self, sk: sk.into(), change, expiry: None }
     }
 
     /// Merges an item's concurrent values, if it has several, and returns its final value. This works with every
@@ -219,7 +200,7 @@ impl Partition {
     /// # }
     /// ```
     pub fn resolve<'a>(&'a self, sk: impl Into<String>, resolver: &'a (impl Resolver + Sync)) -> Resolve<'a> {
-        Resolve { partition: self, sk: sk.into(), resolver, expiry: NewExpiry::default() }
+        Resolve { partition: self, sk: sk.into(), resolver, expiry: None }
     }
 }
 

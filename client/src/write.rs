@@ -1,4 +1,4 @@
-//! Writes that return their token and ETag, and may have a condition or an expiry.
+//! K2V's own writes, when they return their token and ETag, and may have a condition or an expiry.
 //!
 //! A server without these extensions, such as Garage, ignores them and stores a plain write. Such a server sends no
 //! ETags. So a client that has not yet seen an ETag reads the item before it writes, and refuses the write if the
@@ -11,12 +11,13 @@ use crate::batch::{BatchInsert, check_count};
 use crate::bucket::Bucket;
 use crate::call::Call;
 use crate::client::CallResponse;
-use crate::condition::condition_methods;
 use crate::error::{Error, InvalidResponse};
 use crate::expiry::expiry_methods;
 use crate::token::{CausalityToken, ETag};
 
 /// The result of a write. It serves the next write of the item without a read.
+///
+/// After a `set` by an access key that may not read, both fields are empty, and calls refuse them.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Written {
     /// Covers the new value and what it replaced.
@@ -26,57 +27,35 @@ pub struct Written {
     pub etag: ETag,
 }
 
-/// A write or deletion of one item, made by a [`Partition`](crate::Partition). Set its options, then await it.
+/// A plain write, made by [`Partition::insert`](crate::Partition::insert). Set its options, then await it.
 ///
 /// # Errors
-/// [`Error::PreconditionFailed`] if it has a condition that does not hold. [`Error::OutcomeUnknown`] if the answer was
-/// lost and the write is not one that may be [repeated](crate::RetryPolicy). A write whose future is dropped may be
-/// applied too.
+/// [`Error::OutcomeUnknown`] if the answer was lost and the write is not one that may be
+/// [repeated](crate::RetryPolicy). A write whose future is dropped may be applied too.
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is awaited"]
-pub struct Write<'a> {
+pub struct Insert<'a> {
     pub(crate) bucket: &'a Bucket,
     pub(crate) op: BatchInsert,
-    /// Whether a write with neither token nor condition takes its token from a read.
-    pub(crate) reads_first: bool,
 }
 
-impl Write<'_> {
-    /// Replaces what `token` covers, instead of reading the item first. A write with a condition takes no token.
+impl Insert<'_> {
+    /// Replaces what `token` covers.
     pub fn token(mut self, token: &CausalityToken) -> Self {
         self.op.token = Some(token.clone());
         self
     }
 
-    condition_methods!(op.condition);
     expiry_methods!(op.expiry);
 
     async fn send(self) -> Result<Written, Error> {
-        let Self { bucket, mut op, reads_first } = self;
-        if reads_first && op.token.is_none() && op.condition.is_none() {
-            op.token = Some(bucket.get(&op.partition_key, &op.sort_key).await?.token);
-        }
-        let call = Call::write(&bucket.name, &op)?;
-        bucket.require_extensions(std::slice::from_ref(&op)).await?;
-        if op.condition.is_none() {
-            return bucket.client.write(&call, CallResponse::written).await;
-        }
-        let parse =
-            |body: &[u8]| -> Result<[Written; 1], InvalidResponse> { Ok(serde_json::from_slice(body)?) };
-        match bucket.client.write(&call, |answer| answer.json(parse)).await {
-            Ok([written]) => Ok(written),
-            Err(Error::PreconditionFailed(mut remote)) => {
-                if let Some(item) = remote.failed.first().cloned() {
-                    (remote.token, remote.etag) = (Some(item.token), Some(item.etag));
-                }
-                Err(Error::PreconditionFailed(remote))
-            }
-            Err(error) => Err(error),
-        }
+        let call = Call::write(&self.bucket.name, &self.op)?;
+        self.bucket.require_extensions(std::slice::from_ref(&self.op)).await?;
+        self.bucket.client.write(&call, CallResponse::written).await
     }
 }
 
-impl<'a> IntoFuture for Write<'a> {
+impl<'a> IntoFuture for Insert<'a> {
     type Output = Result<Written, Error>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
@@ -89,7 +68,7 @@ impl Bucket {
     /// Writes several values like [`insert_batch`](Self::insert_batch), and returns the result of each, in order.
     ///
     /// If any write has a condition, the batch must name one partition, each item once, and at most 1,000 items. It is
-    /// then applied wholly or not at all, and never repeated once the server may have received it.
+    /// then applied wholly or not at all, and exactly once.
     ///
     /// # Errors
     /// [`Error::PreconditionFailed`], whose [`failed`](crate::RemoteError::failed) names the items.
@@ -119,14 +98,24 @@ impl Bucket {
 
     /// Fails if a read of the first item shows that the server lacks the extensions.
     async fn require_extensions(&self, ops: &[BatchInsert]) -> Result<(), Error> {
-        let Some(first) = ops.first().filter(|_| !self.client.has_seen_etag()) else { return Ok(()) };
-        match self.get(&first.partition_key, &first.sort_key).await {
+        let Some(first) = ops.first() else { return Ok(()) };
+        match self.require_etags(&first.partition_key, &first.sort_key).await {
+            // A key that may only write can set an expiry, but no condition. The answer to the write is checked anyway.
+            Err(Error::AccessDenied(_)) if ops.iter().all(|op| op.condition.is_none()) => Ok(()),
+            checked => checked,
+        }
+    }
+
+    /// Fails with [`Error::Unsupported`] unless the server has sent an ETag before, or sends one for this item.
+    pub(crate) async fn require_etags(&self, pk: &str, sk: &str) -> Result<(), Error> {
+        if self.client.has_seen_etag() {
+            return Ok(());
+        }
+        match self.get(pk, sk).await {
             Ok(item) => item.etag().map(drop),
             // The head of the answer has arrived.
             Err(Error::ResponseTooLarge { .. }) if self.client.has_seen_etag() => Ok(()),
             Err(Error::ResponseTooLarge { .. }) => Err(Error::Unsupported),
-            // A key that may only write can set an expiry, but no condition. The answer to the write is checked anyway.
-            Err(Error::AccessDenied(_)) if ops.iter().all(|op| op.condition.is_none()) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -63,7 +63,7 @@ async fn keys_of_any_content_come_back() {
     {
         // Alone, and at the start and the end of a path, where normalisation would change it.
         for key in [key.to_owned(), format!("{own}{key}"), format!("{key}{own}")] {
-            bucket.partition(&key).put(&key, &key).await.unwrap();
+            bucket.partition(&key).set(&key, &key).await.unwrap();
             assert_eq!(bucket.read_item(&key, &key).await.unwrap().values, [Value::from(&key)], "{key:?}");
             let listed: Vec<_> = bucket.items(&key).prefix(&key).try_collect().await.unwrap();
             assert_eq!(listed[0].sort_key, key);

@@ -8,16 +8,19 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Delegation, Error, ErrorClass, Event, Items, K2vClient,
-    KeyRange, Partition, Scope, Union, Value, to_json,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Delegation, Error, ErrorClass, Event, Expiry, FailureReason,
+    Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy, Scope, Union, Value,
+    to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{BUCKET, Cluster, free_address};
 
 const HOUR: Duration = Duration::from_secs(3600);
+const MOMENT: Duration = Duration::from_millis(250);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_library_has_the_behaviours_of_every_client() {
@@ -36,8 +39,18 @@ async fn the_library_has_the_behaviours_of_every_client() {
         values_round_trip();
         missing_item_has_no_value();
         naughty_keys_round_trip(&bucket);
-        put_replaces_what_was_read();
-        value_skips_tombstones();
+        insert_replaces_what_was_read();
+        value_skips_tombstones(&bucket);
+        set_leaves_no_siblings();
+        many_items_are_set_and_read_in_one_step();
+        pop_has_one_winner();
+        touch_changes_only_the_expiry();
+        transact_is_all_or_nothing();
+        keys_are_listed_without_values();
+        lock_is_renewed_or_known_lost();
+        queue_delays_and_waits();
+        queue_moves_failing_jobs_to_dead_letters(&bucket);
+        key_that_cannot_read_sets_deletes_and_enqueues(&bucket, &endpoints[1]);
         resolve_merges_siblings();
         create_has_one_winner();
         batches_write_and_read_many_items(&bucket);
@@ -48,7 +61,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
         widest_action_must_be_spelt_out(&bucket, &endpoints[1]);
         update_keeps_the_expiry();
         poll_waits_for_a_change();
-        conditional_write_is_not_repeated_by_a_proxy(&cluster);
+        write_repeated_by_a_proxy_is_applied_once(&cluster);
         etag_survives_a_compressing_proxy(&cluster);
         watch_of_many_partitions_resumes(&cluster, &bucket);
         wrong_clock_is_corrected(&cluster);
@@ -76,6 +89,12 @@ async fn the_library_has_the_behaviours_of_every_client() {
         replace_needs_the_current_etag();
         update_counts_every_increment();
         take_hands_out_each_item_once();
+        incr_counts_within_its_bounds();
+        lock_has_one_holder();
+        queue_redelivers_until_acknowledged();
+        rate_limit_admits_exactly_its_limit();
+        lost_answer_is_applied_once(&cluster);
+        refusal_after_a_lost_answer_is_unknown(&cluster);
         values_expire();
         conditional_batch_is_all_or_nothing(&bucket);
         presigned_urls_need_no_credentials(&bucket);
@@ -88,7 +107,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
 }
 
 /// The cluster's bucket, for a new client of these endpoints.
-pub(crate) fn bucket_at(cluster: &Cluster, endpoints: &str) -> Bucket {
+fn bucket_at(cluster: &Cluster, endpoints: &str) -> Bucket {
     let key = &cluster.credentials;
     K2vClient::new(&key.region, endpoints, &key.key_id, &key.secret).unwrap().bucket(BUCKET)
 }
@@ -133,17 +152,17 @@ async fn behind_proxy(
 
 async fn values_round_trip(partition: &Partition) {
     for value in [Bytes::from_iter(0..=255), Bytes::new(), "grüß 🦀".into()] {
-        partition.put("s", &value).await.unwrap();
+        partition.set("s", &value).await.unwrap();
         assert_eq!(partition.get("s").await.unwrap().value().unwrap(), Some(&value));
     }
-    partition.put("s", to_json(&("ann", 7)).unwrap()).await.unwrap();
+    partition.set("s", to_json(&("ann", 7)).unwrap()).await.unwrap();
     assert_eq!(partition.get("s").await.unwrap().json().unwrap(), Some(("ann".to_owned(), 7)));
 }
 
 async fn missing_item_has_no_value(partition: &Partition) {
     let missing = partition.get("s").await.unwrap();
     assert_eq!(missing.value().unwrap(), None);
-    let (awaited, written) = tokio::join!(partition.wait_for("s"), partition.put("s", "v").into_future());
+    let (awaited, written) = tokio::join!(partition.wait_for("s"), partition.set("s", "v").into_future());
     assert_eq!(awaited.unwrap().etag, Some(written.unwrap().etag));
     assert!(partition.poll("s", &missing.token, HOUR).await.unwrap().is_some());
     partition.delete("s").await.unwrap();
@@ -161,20 +180,202 @@ async fn naughty_keys_round_trip(partition: &Partition, bucket: &Bucket) {
     assert_eq!(class(partition.get("").await), ErrorClass::InvalidRequest);
 }
 
-async fn put_replaces_what_was_read(partition: &Partition) {
-    let one = partition.put("s", "one").await.unwrap();
+async fn insert_replaces_what_was_read(partition: &Partition) {
+    let one = partition.insert("s", "one").await.unwrap();
     partition.insert("s", "unseen").await.unwrap();
-    partition.put("s", "two").token(&one.token).await.unwrap();
+    partition.insert("s", "two").token(&one.token).await.unwrap();
     let values = BTreeSet::from_iter(partition.get("s").await.unwrap().values);
     assert_eq!(values, BTreeSet::from(["two".into(), "unseen".into()]));
-    partition.put("s", "three").await.unwrap();
-    assert_eq!(partition.get("s").await.unwrap().values, ["three".into()]);
 }
 
-async fn value_skips_tombstones(partition: &Partition) {
-    let old = partition.put("s", "old").await.unwrap();
+async fn set_leaves_no_siblings(partition: &Partition) {
+    try_join_all(["a", "b"].map(|value| partition.insert("s", value).into_future())).await.unwrap();
+    join_all((0..8).map(async |racer: u8| {
+        partition.set("s", [racer]).await.unwrap();
+        assert_eq!(partition.get("s").await.unwrap().values.len(), 1);
+    }))
+    .await;
+}
+
+async fn many_items_are_set_and_read_in_one_step(partition: &Partition) {
+    join_all((0..8).map(async |racer: u8| {
+        partition.set_many([("a", [racer]), ("b", [racer])], Expiry::In(HOUR)).await.unwrap();
+        let items = partition.get_many(["b", "a", "missing", "a"]).await.unwrap();
+        assert_eq!(items["a"].values, items["b"].values);
+        assert!(items["a"].expires_at().is_some() && items["missing"].is_tombstone());
+    }))
+    .await;
+    let too_many = (0..=1_000).map(|number| (number.to_string(), "v"));
+    assert_eq!(class(partition.set_many(too_many, Expiry::Never).await), ErrorClass::InvalidRequest);
+    assert_eq!(sort_keys(partition.items()).await, ["a", "b"]);
+    assert!(partition.get_many([""; 0]).await.unwrap().is_empty());
+}
+
+async fn pop_has_one_winner(partition: &Partition) {
+    partition.set_many([("a", ""), ("b", "")], Expiry::Never).await.unwrap();
+    let popped = try_join_all((0..8).map(|_| partition.pop("a").into_future())).await.unwrap();
+    assert_eq!(popped.into_iter().flatten().flat_map(|taken| taken.values).collect::<Vec<_>>(), [""]);
+    assert_eq!([partition.delete("b").await.unwrap(), partition.delete("b").await.unwrap()], [true, false]);
+}
+
+#[track_caller]
+fn reason(result: Result<impl Debug, Error>) -> FailureReason {
+    result.unwrap_err().remote().unwrap().failed[0].reason
+}
+
+async fn incr_counts_within_its_bounds(partition: &Partition) {
+    partition.incr("n", 0).expires_in(HOUR).await.unwrap();
+    let expiry = partition.get("n").await.unwrap().expires_at().unwrap();
+    let sums = try_join_all((0..10).map(|_| partition.incr("n", 1).expires_in(HOUR * 2).into_future())).await;
+    assert_eq!(BTreeSet::from_iter(sums.unwrap()), BTreeSet::from_iter(1..=10));
+    assert_eq!(partition.get("n").await.unwrap().expires_at(), Some(expiry));
+    assert_eq!(reason(partition.incr("n", 1).max(10).await), FailureReason::AboveMax);
+    assert_eq!(reason(partition.incr("n", -11).min(0).await), FailureReason::BelowMin);
+    assert_eq!(reason(partition.incr("n", i64::MAX).await), FailureReason::Overflow);
+    assert_eq!(partition.incr("n", i64::MIN).await.unwrap(), i64::MIN + 10);
+    partition.set("n", "1.5").await.unwrap();
+    assert_eq!(reason(partition.incr("n", 1).await), FailureReason::NotInteger);
+}
+
+async fn touch_changes_only_the_expiry(partition: &Partition) {
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(4_000_000_000_001);
+    partition.set("s", "v").expires_in(HOUR).await.unwrap();
+    for (expiry, expected) in [(Expiry::At(time), Some(time)), (Expiry::Never, None)] {
+        assert!(
+            partition.touch("s", expiry).await.unwrap() && !partition.touch("missing", expiry).await.unwrap()
+        );
+        let item = partition.get("s").await.unwrap();
+        assert_eq!((item.expires_at(), item.values), (expected, vec!["v".into()]));
+    }
+    assert_eq!(sort_keys(partition.items()).await, ["s"]);
+}
+
+async fn transact_is_all_or_nothing(partition: &Partition) {
+    partition.set("a", "old").await.unwrap();
+    let ops =
+        [Op::set("a", "new").and_get(), Op::incr("n", 5), Op::check("open", &k2v_client::Condition::Exists)];
+    let refused = partition.transact(&ops).await.unwrap_err();
+    let failed = refused.remote().unwrap().failed.iter().map(|item| (item.sort_key.as_str(), item.reason));
+    assert_eq!(Vec::from_iter(failed), [("open", FailureReason::Condition)]);
+    partition.set("open", "").await.unwrap();
+    let results = partition.transact(&ops).await.unwrap();
+    assert_eq!(
+        (&results[0].values, results[1].sum, results[2].existed),
+        (&Some(vec!["old".into()]), Some(5), Some(true))
+    );
+    assert_eq!(partition.get("a").await.unwrap().etag, results[0].etag);
+}
+
+async fn keys_are_listed_without_values(partition: &Partition) {
+    partition.set_many(["a", "b1", "b2", "b3"].map(|sk| (sk, "v")), Expiry::Never).await.unwrap();
+    partition.delete("b2").await.unwrap();
+    for keys in
+        [partition.keys(KeyRange::all().prefix("b")), partition.items().start("b").page_size(1).keys()]
+    {
+        assert_eq!(keys.try_collect::<Vec<_>>().await.unwrap(), ["b1", "b3"]);
+    }
+}
+
+async fn key_that_cannot_read_sets_deletes_and_enqueues(
+    partition: &Partition,
+    bucket: &Bucket,
+    endpoint: &str,
+) {
+    let rights = Delegation { read: false, ..Delegation::read_write(Scope::AllPartitions, HOUR) };
+    let writer = delegated(bucket, &rights, endpoint).partition(partition.key());
+    writer.set_many([("a", "v"), ("b", "v")], Expiry::Never).await.unwrap();
+    writer.delete("a").await.unwrap();
+    assert_eq!(class(writer.pop("b").await), ErrorClass::Denied);
+    assert_eq!(sort_keys(partition.items()).await, ["b"]);
+    Queue::new(&writer).put("job").await.unwrap();
+}
+
+async fn lock_has_one_holder(partition: &Partition) {
+    let lock = Lock::new(partition, "lock").lease(HOUR);
+    join_all((0..5).map(async |_| {
+        let work = async |fence| {
+            assert_eq!(partition.incr("steps", 1).await.unwrap(), 2 * fence - 1);
+            assert_eq!(partition.incr("steps", 1).await.unwrap(), 2 * fence);
+        };
+        lock.acquire().await.unwrap().run(work).await.unwrap();
+    }))
+    .await;
+    let holder = lock.acquire().await.unwrap().run(|_| std::future::pending::<()>());
+    tokio::select! {
+        ended = holder => panic!("{ended:?}"),
+        other = lock.try_acquire(MOMENT) => assert!(other.unwrap().is_none()),
+    }
+    assert_eq!(lock.acquire().await.unwrap().fence(), 7, "dropped work releases its lock");
+    partition.set("~fence", "broken").await.unwrap();
+    assert_eq!(reason(Lock::new(partition, "other").acquire().await), FailureReason::NotInteger);
+}
+
+async fn lock_is_renewed_or_known_lost(partition: &Partition) {
+    let lease = Duration::from_secs(4);
+    let lock = Lock::new(partition, "lock").lease(lease);
+    let other = lock.acquire().await.unwrap().run(|_| lock.try_acquire(lease + MOMENT)).await.unwrap();
+    assert!(other.unwrap().is_none());
+    let mut old = lock.clone().lease(lease / 4).acquire().await.unwrap();
+    let new = lock.acquire().await.unwrap();
+    assert!(!old.is_held() && new.fence() > old.fence());
+    assert!(!old.renew().await.unwrap() && !old.release().await.unwrap());
+    let work = async |_| {
+        assert!(partition.delete("lock").await.unwrap());
+        std::future::pending::<()>().await;
+    };
+    assert!(matches!(new.run(work).await, Err(Error::LockLost)));
+}
+
+async fn queue_redelivers_until_acknowledged(partition: &Partition) {
+    let queue = Queue::new(partition).lease(MOMENT);
+    let (name, mut jobs) = (queue.put("v").await.unwrap(), queue.jobs());
+    let mut first = jobs.try_next().await.unwrap().unwrap();
+    let mut second = jobs.try_next().await.unwrap().unwrap();
+    assert!(!first.extend(HOUR).await.unwrap() && !first.ack().await.unwrap());
+    assert!(second.extend(HOUR).await.unwrap() && queue.take(MOMENT * 2, 1).await.unwrap().is_empty());
+    assert!(second.retry(Duration::ZERO).await.unwrap());
+    let third = jobs.try_next().await.unwrap().unwrap();
+    assert_eq!((&third.name, third.attempts, &third.value[..]), (&name, 3, &b"v"[..]));
+    assert!(third.ack().await.unwrap() && sort_keys(partition.items()).await.is_empty());
+}
+
+async fn queue_delays_and_waits(partition: &Partition) {
+    let queue = Queue::new(partition).lease(HOUR);
+    let values =
+        async |wait| Vec::from_iter(queue.take(wait, 9).await.unwrap().into_iter().map(|job| job.value));
+    queue.put_delayed("late", HOUR).await.unwrap();
+    for value in ["c", "a", "b"] {
+        queue.put(value).await.unwrap();
+    }
+    assert_eq!(values(Duration::ZERO).await, ["c", "a", "b"]);
+    assert_eq!(tokio::join!(values(HOUR), queue.put_delayed("soon", MOMENT)).0, ["soon"]);
+}
+
+async fn queue_moves_failing_jobs_to_dead_letters(partition: &Partition, bucket: &Bucket) {
+    let dead = bucket.partition("dead letters");
+    let queue = Queue::new(partition).dead_letter(1, &dead);
+    let name = queue.put("bad").await.unwrap();
+    queue.take(HOUR, 1).await.unwrap().remove(0).retry(Duration::ZERO).await.unwrap();
+    queue.put("good").await.unwrap();
+    assert_eq!(queue.take(Duration::ZERO, 1).await.unwrap()[0].value, "good");
+    assert_eq!(Queue::new(&dead).take(HOUR, 1).await.unwrap()[0].name, name);
+    assert_eq!(sort_keys(partition.items()).await.len(), 1);
+    assert_eq!(class(queue.dead_letter(1, partition).take(HOUR, 1).await), ErrorClass::InvalidRequest);
+}
+
+async fn rate_limit_admits_exactly_its_limit(partition: &Partition) {
+    let limit = RateLimit::new(partition, 5, HOUR);
+    let hits = try_join_all((0..12).map(|_| limit.hit("ann", 1))).await.unwrap();
+    let (allowed, refused): (Vec<_>, Vec<_>) = hits.into_iter().partition(|hit| hit.allowed);
+    assert_eq!(BTreeSet::from_iter(allowed.iter().map(|hit| hit.remaining)), BTreeSet::from_iter(0..5));
+    assert_eq!(refused.iter().filter(|hit| (HOUR / 2..=HOUR).contains(&hit.retry_after)).count(), 7);
+    assert!(limit.hit("bob", 5).await.unwrap().allowed);
+}
+
+async fn value_skips_tombstones(partition: &Partition, bucket: &Bucket) {
+    let old = partition.set("s", "old").await.unwrap();
     partition.insert("s", "new").await.unwrap();
-    partition.delete("s").token(&old.token).await.unwrap();
+    bucket.delete_item(partition.key(), "s", &old.token).await.unwrap();
     assert!(partition.get("s").await.unwrap().values.contains(&Value::Tombstone));
     assert_eq!(text(partition, "s").await.unwrap(), "new");
     partition.insert("s", "another").await.unwrap();
@@ -206,7 +407,7 @@ async fn replace_needs_the_current_etag(partition: &Partition) {
     let two = partition.replace("s", "two", &one.etag).await.unwrap();
     let refused = partition.replace("s", "three", &one.etag).await.unwrap_err();
     assert_eq!(refused.class(), ErrorClass::PreconditionFailed);
-    assert_eq!(refused.remote().unwrap().etag.as_ref(), Some(&two.etag));
+    assert_eq!(refused.remote().unwrap().failed[0].etag, two.etag);
     assert_eq!(class(partition.delete("s").if_match(&one.etag).await), ErrorClass::PreconditionFailed);
     let listed = partition.items().try_next().await.unwrap().unwrap().item;
     assert_eq!((listed.etag().unwrap(), &listed.values[..]), (&two.etag, &["two".into()][..]));
@@ -228,8 +429,8 @@ async fn update_counts_every_increment(partition: &Partition) {
 async fn take_hands_out_each_item_once(partition: &Partition) {
     let keys: Vec<String> = (10..30).map(|number| number.to_string()).collect();
     try_join_all(keys.iter().map(|key| partition.insert(key, key).into_future())).await.unwrap();
-    assert_eq!(partition.take_item("29").await.unwrap().unwrap().values, ["29"]);
-    assert_eq!(partition.take_item("29").await.unwrap(), None);
+    assert_eq!(partition.pop("29").await.unwrap().unwrap().values, ["29"]);
+    assert_eq!(partition.pop("29").await.unwrap(), None);
     let taker = async |_| {
         let mut mine = Vec::new();
         loop {
@@ -247,12 +448,12 @@ async fn take_hands_out_each_item_once(partition: &Partition) {
 
 async fn values_expire(partition: &Partition) {
     let before = SystemTime::now();
-    partition.put("long", "v").expires_in(HOUR).await.unwrap();
+    partition.set("long", "v").expires_in(HOUR).await.unwrap();
     let expires = partition.get("long").await.unwrap().expires_at().unwrap();
     let second = Duration::from_secs(1);
     assert!((before + HOUR - second..=SystemTime::now() + HOUR + second).contains(&expires));
     assert_eq!(partition.items().try_next().await.unwrap().unwrap().item.expires, [Some(expires)]);
-    partition.update("short", |_| "v").expires_in(second).await.unwrap();
+    partition.update("short", |_| "v").expires_in(MOMENT).await.unwrap();
     let mut item = partition.get("short").await.unwrap();
     while item.value().unwrap().is_some() {
         item = partition.poll("short", &item.token, HOUR).await.unwrap().unwrap();
@@ -302,12 +503,12 @@ async fn listings_stream_across_pages(partition: &Partition, bucket: &Bucket) {
 }
 
 async fn watch_yields_content_then_changes(partition: &Partition) {
-    partition.put("old", "v").await.unwrap();
+    partition.set("old", "v").await.unwrap();
     let mut watch = partition.watch();
     let content = watch.try_next().await.unwrap().unwrap();
     assert!(content.is_whole && content.items.len() == 1 && content.items[0].sort_key == "old");
-    for (sk, write) in [("new", partition.put("new", "v")), ("old", partition.delete("old"))] {
-        let etag = Some(write.await.unwrap().etag);
+    for (sk, write) in [("new", Op::set("new", "v")), ("old", Op::delete("old"))] {
+        let etag = partition.transact(&[write]).await.unwrap().remove(0).etag;
         // An item may be delivered twice.
         let is_it = |entry: &k2v_client::Entry| entry.sort_key == sk && entry.item.etag == etag;
         while !watch.try_next().await.unwrap().unwrap().items.iter().any(is_it) {}
@@ -368,7 +569,7 @@ async fn delegated_credentials_are_confined(partition: &Partition, bucket: &Buck
     let reader = delegated(bucket, &Delegation::read(scope(), HOUR), endpoint);
     writer.partition(partition.key()).create("s", "v").await.unwrap();
     assert_eq!(text(&reader.partition(partition.key()), "s").await.unwrap(), "v");
-    assert_eq!(class(reader.partition(partition.key()).put("s", "w").await), ErrorClass::Denied);
+    assert_eq!(class(reader.partition(partition.key()).set("s", "w").await), ErrorClass::Denied);
     assert_eq!(class(writer.partition("elsewhere").get("s").await), ErrorClass::Denied);
     assert_eq!(class(writer.delegate(&Delegation::read(scope(), HOUR))), ErrorClass::InvalidRequest);
     presigned_urls_need_no_credentials(&writer.partition(partition.key()), &writer).await;
@@ -388,7 +589,7 @@ async fn dead_endpoint_is_skipped(partition: &Partition, cluster: &Cluster) {
     let fresh = || bucket_at(cluster, &endpoints).partition(partition.key());
     fresh().create("s", "v").await.unwrap();
     assert_eq!(text(&fresh(), "s").await.unwrap(), "v");
-    assert!(fresh().take_item("s").await.unwrap().is_some());
+    assert!(fresh().pop("s").await.unwrap().is_some());
 }
 
 async fn unapplied_write_is_repeated(partition: &Partition, cluster: &Cluster) {
@@ -401,21 +602,49 @@ async fn unapplied_write_is_repeated(partition: &Partition, cluster: &Cluster) {
 async fn lost_answer_is_repeated_only_if_safe(partition: &Partition, cluster: &Cluster) {
     let but_the_second = |number| if number == 1 { Fate::Pass } else { Fate::LoseAnswer };
     let (lossy, proxy) = behind_proxy(partition, cluster, but_the_second).await;
-    lossy.put("a", "v").await.unwrap();
-    assert_eq!(proxy.writes(), 2);
-    assert_eq!(class(lossy.create("b", "v").await), ErrorClass::OutcomeUnknown);
-    assert_eq!(class(lossy.take(&KeyRange::all()).await), ErrorClass::OutcomeUnknown);
-    assert_eq!((proxy.writes(), sort_keys(partition.items()).await), (4, vec!["b".to_owned()]));
+    lossy.insert("a", "v").token(&lossy.get("a").await.unwrap().token).await.unwrap();
+    assert_eq!(class(lossy.insert("b", "v").await), ErrorClass::OutcomeUnknown);
+    assert_eq!(proxy.writes(), 3);
+}
+
+async fn lost_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
+    let every_other = |number| if number % 2 == 0 { Fate::LoseAnswer } else { Fate::Pass };
+    let (lossy, proxy) = behind_proxy(partition, cluster, every_other).await;
+    assert_eq!(lossy.incr("a", 1).await.unwrap(), 1);
+    lossy.create("b", "v").await.unwrap();
+    let batch = [BatchInsert::new(partition.key(), "c", "v").if_absent()];
+    bucket_at(cluster, &proxy.endpoint).write_batch(&batch).await.unwrap();
+    assert_eq!(lossy.pop("b").await.unwrap().unwrap().values, ["v"]);
+    assert_eq!(lossy.take(&KeyRange::all()).await.unwrap()[0].values, ["1"]);
+    let queue = Queue::new(&lossy);
+    queue.put("job").await.unwrap();
+    let job = queue.take(HOUR, 9).await.unwrap().remove(0);
+    assert!(job.attempts == 1 && job.ack().await.unwrap());
+    assert!(Lock::new(&lossy, "lock").acquire().await.unwrap().release().await.unwrap());
+    assert_eq!(sort_keys(partition.items()).await, ["c", "~fence"]);
+}
+
+async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: &Cluster) {
+    let lost_then_denied = |number| if number == 0 { Fate::LoseAnswer } else { Fate::Deny };
+    let (lossy, _proxy) = behind_proxy(partition, cluster, lost_then_denied).await;
+    assert_eq!(class(lossy.incr("n", 1).await), ErrorClass::OutcomeUnknown);
+    assert_eq!(class(lossy.incr("n", 1).await), ErrorClass::Denied);
+    assert_eq!(text(partition, "n").await.unwrap(), "1");
 }
 
 async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Cluster) {
-    let (lossy, _proxy) = behind_proxy(partition, cluster, |_| Fate::LoseAnswer).await;
+    let (key, proxy) =
+        (&cluster.credentials, LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::LoseAnswer).await);
+    let policy = RetryPolicy { deadline: Duration::from_secs(3), ..RetryPolicy::default() };
+    let client = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
+    let lossy = client.build().unwrap().bucket(BUCKET).partition(partition.key());
     let mut calls = 0;
     let update = lossy.update_json("count", |count| {
         calls += 1;
         count.unwrap_or(0) + 1
     });
     assert_eq!(class(update.await), ErrorClass::OutcomeUnknown);
+    partition.wait_for("count").await.unwrap();
     assert_eq!((calls, text(partition, "count").await.unwrap()), (1, "1".to_owned()));
 }
 
@@ -431,7 +660,7 @@ async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket,
         partition.take(&KeyRange::all().prefix("")).await.map(drop),
         partition.take(&KeyRange::all().start("")).await.map(drop),
         partition.take(&KeyRange::all().reverse().end("")).await.map(drop),
-        partition.take_item("").await.map(drop),
+        partition.pop("").await.map(drop),
         partition.replace("a", "w", &"".into()).await.map(drop),
         bucket.delegate(&Delegation::read(Scope::Prefix(String::new()), HOUR)).map(drop),
         bucket.watch_prefix("").try_next().await.map(drop),
@@ -446,16 +675,17 @@ async fn widest_action_must_be_spelt_out(partition: &Partition, bucket: &Bucket,
 }
 
 async fn update_keeps_the_expiry(partition: &Partition) {
-    let [early, late] = [1, 2].map(|hours| SystemTime::UNIX_EPOCH + HOUR * (1_000_000 + hours));
+    let [early, late] =
+        [1, 2].map(|hours| SystemTime::UNIX_EPOCH + HOUR * (1_000_000 + hours) + Duration::from_millis(7));
     let expiry = async |sk| partition.get(sk).await.unwrap().expires_at();
-    partition.put("s", "v").expires_at(early).await.unwrap();
+    partition.set("s", "v").expires_at(early).await.unwrap();
     partition.update("s", |_| "kept").await.unwrap();
     assert_eq!(expiry("s").await, Some(early));
     partition.update("s", |_| "given").expires_at(late).await.unwrap();
     assert_eq!(expiry("s").await, Some(late));
-    partition.update("s", |_| "permanent").never_expires().await.unwrap();
+    partition.update("s", |_| "permanent").expiry(Expiry::Never).await.unwrap();
     assert_eq!(expiry("s").await, None);
-    partition.put("s", "v").expires_at(early).await.unwrap();
+    partition.set("s", "v").expires_at(early).await.unwrap();
     partition.update("s", |_| Value::Tombstone).await.unwrap();
     partition.update("s", |_| "new").await.unwrap();
     assert_eq!(expiry("s").await, None);
@@ -464,7 +694,7 @@ async fn update_keeps_the_expiry(partition: &Partition) {
     for (sk, merge, expected) in [
         ("kept", partition.resolve("kept", &lines), Some(late)),
         ("given", partition.resolve("given", &lines).expires_at(early), Some(early)),
-        ("never", partition.resolve("never", &lines).never_expires(), None),
+        ("never", partition.resolve("never", &lines).expiry(Expiry::Never), None),
     ] {
         partition.insert(sk, "a\n").expires_at(late).await.unwrap();
         partition.insert(sk, "b\n").expires_at(early).await.unwrap();
@@ -477,10 +707,10 @@ async fn update_keeps_the_expiry(partition: &Partition) {
 }
 
 async fn poll_waits_for_a_change(partition: &Partition) {
-    let old = partition.put("s", "old").await.unwrap();
+    let old = partition.set("s", "old").await.unwrap();
     assert_eq!(partition.poll("s", &old.token, Duration::from_secs(1)).await.unwrap(), None);
     let (polled, new) =
-        tokio::join!(partition.poll("s", &old.token, HOUR), partition.put("s", "new").into_future());
+        tokio::join!(partition.poll("s", &old.token, HOUR), partition.set("s", "new").into_future());
     assert_eq!(polled.unwrap().unwrap().values, ["new".into()]);
     let new = new.unwrap();
     let (polled, _) =
@@ -488,17 +718,12 @@ async fn poll_waits_for_a_change(partition: &Partition) {
     assert!(polled.unwrap().unwrap().is_tombstone());
 }
 
-async fn conditional_write_is_not_repeated_by_a_proxy(partition: &Partition, cluster: &Cluster) {
+async fn write_repeated_by_a_proxy_is_applied_once(partition: &Partition, cluster: &Cluster) {
     let (repeating, proxy) = behind_proxy(partition, cluster, |_| Fate::LoseAnswerAndRepeat).await;
-    // The proxy does repeat a plain write.
-    let plain = repeating.insert("plain", "v").await.unwrap();
-    assert_eq!(proxy.writes(), 1);
-    assert_eq!(class(increment(&repeating).await), ErrorClass::OutcomeUnknown);
-    assert_eq!(text(partition, "count").await.unwrap(), "1");
-    assert_eq!(class(repeating.create("lock", "mine").await), ErrorClass::OutcomeUnknown);
-    assert_eq!(class(repeating.replace("plain", "w", &plain.etag).await), ErrorClass::OutcomeUnknown);
-    assert_eq!(class(repeating.delete("lock").if_exists().await), ErrorClass::OutcomeUnknown);
-    assert_eq!((proxy.writes(), text(partition, "lock").await), (5, None));
+    repeating.create("lock", "mine").await.unwrap();
+    assert_eq!(repeating.incr("count", 1).await.unwrap(), 1);
+    assert!(repeating.delete("lock").await.unwrap());
+    assert_eq!((proxy.writes(), text(partition, "count").await.unwrap()), (3, "1".to_owned()));
 }
 
 async fn etag_survives_a_compressing_proxy(partition: &Partition, cluster: &Cluster) {
@@ -508,7 +733,7 @@ async fn etag_survives_a_compressing_proxy(partition: &Partition, cluster: &Clus
     };
     let proxy = LossyProxy::start_rewriting(cluster.members[1].k2v_addr, |_| Fate::Pass, mark).await;
     let compressed = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
-    let written = compressed.put("count", "1").await.unwrap();
+    let written = compressed.set("count", "1").await.unwrap();
     assert_eq!(partition.get("count").await.unwrap().etag, Some(written.etag));
     assert_eq!(increment(&compressed).await.unwrap(), 2);
 }
@@ -536,6 +761,7 @@ async fn watch_of_many_partitions_resumes(partition: &Partition, cluster: &Clust
 
 /// The proxy makes the client's clock wrong, and a node corrects it.
 async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
+    static IS_MISDATED: AtomicBool = AtomicBool::new(false);
     let twice = |number| if number < 2 { Fate::RefuseForItsTime } else { Fate::Pass };
     let proxy = LossyProxy::start(cluster.members[1].k2v_addr, twice).await;
     let bucket = bucket_at(cluster, &proxy.endpoint);
@@ -550,8 +776,21 @@ async fn wrong_clock_is_corrected(partition: &Partition, cluster: &Cluster) {
     };
     assert_eq!(derived_are_valid().await, (false, false));
     misled.create("s", "v").await.unwrap();
-    assert_eq!(proxy.writes(), 4);
+    // The node has refused first the signature, and then the request id.
+    assert_eq!(proxy.writes(), 5);
     assert_eq!(derived_are_valid().await, (true, true));
+
+    // A wrong `Date` misleads only the ids, and the next answer corrects them.
+    let misdate = |line: &str| match line.split_once(": ") {
+        Some(("date", _)) if !IS_MISDATED.swap(true, Ordering::Relaxed) => {
+            Some("date: Fri, 01 Jan 2100 00:00:00 GMT".into())
+        }
+        _ => Some(line.to_owned()),
+    };
+    let proxy = LossyProxy::start_rewriting(cluster.members[1].k2v_addr, |_| Fate::Pass, misdate).await;
+    let misled = bucket_at(cluster, &proxy.endpoint).partition(partition.key());
+    misled.incr("n", 1).await.unwrap();
+    assert_eq!((misled.incr("n", 1).await.unwrap(), proxy.writes()), (2, 3));
 }
 
 /// The library's own tests show the same for HTTP/2.
@@ -567,8 +806,8 @@ async fn watches_do_not_block_other_calls(partition: &Partition, bucket: &Bucket
 }
 
 async fn cancelled_calls_leave_the_client_usable(partition: &Partition) {
-    let written = partition.put("s", "mine").await.unwrap();
-    partition.put("other", "not mine").await.unwrap();
+    let written = partition.set("s", "mine").await.unwrap();
+    partition.set("other", "not mine").await.unwrap();
     // Each call is dropped at another stage, and its answer must not reach the next one.
     for turns in (0..20).cycle().take(200) {
         tokio::select! {
@@ -584,36 +823,31 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
     let is_killed = half_way.is_killed.clone();
     // Each writer goes on until it has counted three times after the kill.
     let writer = async |_| {
-        let (mut counted, mut unknown, mut since_the_kill) = (0, 0, 0);
+        let (mut sums, mut since_the_kill) = (Vec::new(), 0);
         while since_the_kill < 3 {
-            match increment(partition).await.map_err(|error| error.class()) {
-                Ok(_) => {
-                    (counted, since_the_kill) =
-                        (counted + 1, since_the_kill + u64::from(*is_killed.borrow()));
-                }
-                Err(ErrorClass::OutcomeUnknown) => unknown += 1,
-                Err(class) => assert_eq!(class, ErrorClass::Unavailable),
-            }
+            sums.push(partition.incr("count", 1).await.unwrap());
+            since_the_kill += u64::from(*is_killed.borrow());
         }
-        (counted, unknown)
+        sums
     };
     let killer = async {
         partition.wait_for("count").await.unwrap();
         half_way.kill().await;
     };
     let (tallies, ()) = tokio::join!(join_all((0..3).map(writer)), killer);
-    let (counted, unknown) = tallies.iter().fold((0, 0), |sum, tally| (sum.0 + tally.0, sum.1 + tally.1));
-    let stored: u64 = partition.get("count").await.unwrap().json().unwrap().unwrap();
-    assert!((counted..=counted + unknown).contains(&stored), "{stored} after {tallies:?}");
+    let mut sums = tallies.concat();
+    sums.sort_unstable();
+    let stored: i64 = partition.get("count").await.unwrap().json().unwrap().unwrap();
+    assert_eq!(sums, Vec::from_iter(1..=stored));
 }
 
 async fn watch_survives_a_killed_node(partition: &Partition, bucket: &Bucket, mut half_way: HalfWay) {
     let (mut watch, mut events) = (partition.watch(), bucket.watch_partitions([partition.key()]));
     watch.try_next().await.unwrap();
     while events.try_next().await.unwrap() != Some(Event::Ready) {}
-    partition.put("before", "v").await.unwrap();
+    partition.set("before", "v").await.unwrap();
     half_way.kill().await;
-    partition.put("after", "v").await.unwrap();
+    partition.set("after", "v").await.unwrap();
     let mut seen = BTreeSet::new();
     while seen.len() < 2 {
         seen.extend(watch.try_next().await.unwrap().unwrap().items.into_iter().map(|entry| entry.sort_key));

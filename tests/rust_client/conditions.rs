@@ -1,4 +1,4 @@
-//! Conditions, expiry, `take` and temporary credentials on the command line.
+//! Transactions, conditions, expiry, `take` and temporary credentials on the command line.
 
 use crate::lossy_proxy::{Fate, LossyProxy};
 use crate::program::Program;
@@ -10,14 +10,14 @@ use troupe_harness::{shared_node, unique};
 #[test]
 fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {
     let program = Program::shared("conditions");
-    let first = program.ok("put p s one --if-absent -o json").json();
+    let first = program.ok("set p s one --if-absent -o json").json();
     let stale = first["etag"].as_str().unwrap();
     assert_eq!(program.ok("get p s -o json").json()["etag"], stale);
     // A shell may have removed the quotes.
-    program.ok(&format!("put p s two --if-match {}", stale.trim_matches('"')));
+    program.ok(&format!("set p s two --if-match {}", stale.trim_matches('"')));
     for refused in [
-        "put p s x --if-absent".into(),
-        format!("put p s x --if-match {stale}"),
+        "set p s x --if-absent".into(),
+        format!("set p s x --if-match {stale}"),
         format!("rm p s --if-match {stale}"),
     ] {
         let ran = program.run(&refused);
@@ -25,31 +25,43 @@ fn a_failed_condition_writes_nothing_and_has_its_own_exit_code() {
     }
     let item = program.ok("get p s -o json").json();
     assert_eq!(item["v"], json!(["dHdv"]));
-    assert_eq!(program.run_args(&["put", "p", "s", "x", "--if-match", ""]).code, 2);
+    assert_eq!(program.run_args(&["set", "p", "s", "x", "--if-match", ""]).code, 2);
     program.ok(&format!("rm p s --if-match {}", item["etag"].as_str().unwrap()));
-    program.ok("put p s three --if-absent");
+    program.ok("set p s three --if-absent");
 }
 
 #[test]
-fn if_unchanged_notices_a_write_that_comes_while_it_waits_for_its_value() {
-    let program = Program::shared("unchanged");
-    program.ok("put p s one --if-unchanged");
-    // More than a pipe holds, so `head` ends only after the command has read the item and begun to read its value.
-    let slow = "{ head -c 200000 /dev/zero; k2v-cli put p s two; } | k2v-cli put p s --if-unchanged";
-    assert_eq!(program.shell(slow).code, 8);
-    assert_eq!(program.ok("get p s").text(), "two");
-}
-
-#[test]
-fn force_replaces_concurrent_values() {
+fn set_and_a_forced_put_replace_concurrent_values() {
     let program = Program::shared("force");
-    for options in ["", "--if-unchanged"] {
+    for command in ["set", "put --force"] {
         program.ok("put p s one --blind");
         program.ok("put p s two --blind");
-        assert_eq!(program.run(&format!("put p s three {options}")).code, 4);
-        program.ok(&format!("put p s three --force {options}"));
+        assert_eq!(program.run("put p s three").code, 4);
+        program.ok(&format!("{command} p s three"));
         assert_eq!(program.ok("get p s").text(), "three");
     }
+}
+
+#[test]
+fn items_are_set_counted_touched_and_read_together() {
+    let program = Program::shared("transact");
+    program.ok("set-many p a -5 b text --expires-at 4102444800.007");
+    assert_eq!(program.ok("incr p a --by -2 --min -7").text(), "-7\n");
+    for (refused, hint) in [
+        ("incr p a --max -7", "bounds"),
+        ("incr p b", "integer"),
+        (r#"transact p [{"sk":"a","add":1},{"sk":"b","if":"absent"}]"#, "Another writer"),
+    ] {
+        let ran = program.run(refused);
+        assert!(ran.code == 8 && ran.err.contains(hint), "{refused}: {ran:?}");
+    }
+    assert_eq!(program.run(r#"transact p [{"sk":"a","delete":true,"iff":"absent"}]"#).code, 1);
+    assert_eq!(program.ok(r#"transact p [{"sk":"a","add":7}]"#).json()[0]["sum"], 0);
+    program.ok("touch p b --never-expires");
+    assert_eq!(program.run("touch p c --ttl 0.5").code, 3);
+    let read = program.run("get-many p c b a -o jsonl");
+    let expiries: Vec<_> = read.json_lines().iter().map(|line| line["expires"].to_string()).collect();
+    assert_eq!((read.code, expiries.join(" ").as_str()), (3, "[4102444800.007] null"));
 }
 
 #[test]
@@ -57,13 +69,17 @@ fn expiry_is_shown_and_kept_by_export_import_copy_and_resolve() {
     let node = shared_node();
     let [source, imported, copied] =
         ["expiry", "imported", "copied"].map(|what| Program::at(&node, &unique(what)));
-    for arguments in
-        ["one v --ttl 1h", "two b --ttl 2h", "two a --blind", "three a --ttl 1h", "three b --blind --ttl 2d"]
-    {
+    for arguments in [
+        "one v --expires-at 4000000000.001",
+        "two b --ttl 2h",
+        "two a --blind",
+        "three a --ttl 1h",
+        "three b --blind --ttl 2d",
+    ] {
         source.ok(&format!("put p {arguments}"));
     }
     let two = source.ok("get p two -o json").json();
-    assert!(two["expires"][0].is_null() && two["expires"][1].is_u64(), "{two}");
+    assert!(two["expires"][0].is_null() && two["expires"][1].is_number(), "{two}");
     assert!(source.ok("get p one -o table").text().contains("\nexpires: 20"));
     assert_eq!(source.ok("ls p").text().matches("(expires 20").count(), 3);
 
@@ -109,8 +125,7 @@ async fn a_lock_that_was_won_behind_a_repeating_proxy_is_not_reported_as_lost() 
     let node = shared_node();
     let program = Program::at(&node, &unique("repeated"));
     let proxy = LossyProxy::start(node.addr, |_| Fate::LoseAnswerAndRepeat).await;
-    let ran = program.with("K2V_ENDPOINT", &proxy.endpoint).run("put locks backup mine --if-absent");
-    assert!(ran.code == 6 && ran.err.contains("may have been applied"), "{ran:?}");
+    program.with("K2V_ENDPOINT", &proxy.endpoint).ok("set locks backup mine --if-absent");
     assert_eq!(program.ok("get locks backup").text(), "mine");
 }
 
@@ -137,14 +152,14 @@ fn take_prints_every_value_that_it_deletes() {
     for arguments in ["a 1", "b 2", "b 3 --blind", "c 4", "d 5 --ttl 1h", "e 6"] {
         program.ok(&format!("put q {arguments}"));
     }
-    assert_eq!(program.run("take q a -o table").code, 2);
+    assert_eq!(program.run("pop q a -o table").code, 2);
     assert_eq!(program.ok("take q --first").text(), "1");
     assert_eq!(program.ok("take q --reverse").text(), "6");
-    assert!(["2\n3", "3\n2"].contains(&program.ok("take q b").text().as_str()));
+    assert!(["2\n3", "3\n2"].contains(&program.ok("pop q b").text().as_str()));
     let rest = program.ok("take q --limit 10").json_lines();
     assert_eq!(rest[0], json!({"pk": "q", "sk": "c", "v": ["NA=="]}));
-    assert!(rest.len() == 2 && rest[1]["expires"][0].is_u64(), "{rest:?}");
-    assert_eq!((program.run("take q --first").code, program.run("take q b").code), (3, 3));
+    assert!(rest.len() == 2 && rest[1]["expires"][0].is_number(), "{rest:?}");
+    assert_eq!((program.run("take q --first").code, program.run("pop q b").code), (3, 3));
 }
 
 #[test]

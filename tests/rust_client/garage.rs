@@ -56,4 +56,9 @@ fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     }
     check(&format!("{} --skip-errors", back.trim_end()), 1, "2 refused by the target");
     assert_eq!(old.ok("get s z").text(), "1");
+
+    let refused = old.run("set s z 2");
+    assert!(refused.code == 1 && refused.err.contains("needs a Troupe"), "{refused:?}");
+    assert_eq!(old.ok("ls s -o raw").text(), "z\n");
+    assert_eq!([old.run("rm s z").code, old.run("rm s z").code], [0, 3]);
 }

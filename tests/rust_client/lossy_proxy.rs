@@ -18,10 +18,12 @@ pub(crate) enum Fate {
     LoseAnswer,
     /// The node does not get the write, and the client is told so with a 503.
     RefuseUnapplied,
-    /// The node's answer is lost. As nginx does, the proxy then repeats the write unless it is a `POST`.
+    /// The node's answer is lost, and the proxy repeats the write.
     LoseAnswerAndRepeat,
     /// The node does not get the write, and the client is told that it is an hour earlier.
     RefuseForItsTime,
+    /// The node does not get the write, and the client gets a 403.
+    Deny,
 }
 
 /// Changes a line of the head of an answer, or drops it.
@@ -32,6 +34,7 @@ impl Fate {
     fn refusal(self) -> Option<String> {
         let (head, body) = match self {
             Self::RefuseUnapplied => ("503 Service Unavailable\r\nx-troupe-applied: no", String::new()),
+            Self::Deny => ("403 Forbidden", String::new()),
             Self::RefuseForItsTime => {
                 let time = UNIX_EPOCH.elapsed().unwrap().as_secs() - 3600;
                 ("403 Forbidden", format!(r#"{{"code":"RequestTimeTooSkewed","serverTime":{time}}}"#))
@@ -121,7 +124,7 @@ async fn relay(
             }
             length = node.read(&mut answer) => {
                 let chunk = &answer[..length?];
-                if chunk.is_empty() || fate == Fate::LoseAnswer || to_repeat.starts_with(b"POST") {
+                if chunk.is_empty() || fate == Fate::LoseAnswer {
                     return Ok(());
                 }
                 if fate == Fate::LoseAnswerAndRepeat {

@@ -1,4 +1,4 @@
-//! The promises of `k2v-cli`, the library and its patterns, checked against real nodes. One topic per file.
+//! The promises of `k2v-cli` and the library, checked against real nodes. One topic per file.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
 
@@ -9,6 +9,7 @@ mod arguments;
 mod behaviours;
 mod conditions;
 mod conflicts;
+mod coordination;
 mod copy;
 mod editor;
 mod endpoints;
@@ -16,7 +17,6 @@ mod exit_codes;
 mod garage;
 mod guide;
 mod manual;
-mod patterns;
 mod people;
 mod profiles;
 mod real_data;

@@ -3,7 +3,18 @@
 use crate::program::Program;
 use troupe_harness::{Home, Node};
 
-const COMMANDS: [&str; 25] = [
+const COMMANDS: [&str; 36] = [
+    "set",
+    "set-many",
+    "get-many",
+    "incr",
+    "touch",
+    "pop",
+    "transact",
+    "lock",
+    "enqueue",
+    "work",
+    "rate-limit",
     "get",
     "put",
     "rm",
@@ -64,7 +75,8 @@ fn examples(program: &Program, command: &str) -> Vec<String> {
 #[test]
 fn the_two_examples_of_each_command_work_one_after_the_other() {
     /// Ordered so that each command finds the data it needs.
-    const IN_TURN: &str = "put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
+    const IN_TURN: &str = "set,set-many,get-many,incr,touch,pop,transact,lock,enqueue,work,rate-limit,\
+        put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
         delete-range,rm,take";
     let (node, home) = (Node::dev(), Home::new());

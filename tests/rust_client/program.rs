@@ -150,26 +150,25 @@ impl Program {
 /// The command line.
 pub(crate) fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
-    BINARY.get_or_init(|| built("k2v-cli", &["cli/src", "copy/src"], &["--bin", "k2v-cli"]))
+    BINARY.get_or_init(built)
 }
 
-/// A program below `client`. `cargo test --workspace` has built it. If it is missing, or older than the library
-/// or the folders `sources`, it is built with the options `target`.
-pub(crate) fn built(name: &str, sources: &[&str], target: &[&str]) -> PathBuf {
+/// `cargo test --workspace` has built the program. If it is missing, or older than its sources, it is built here.
+fn built() -> PathBuf {
     let directory = Path::new(env!("CARGO_BIN_EXE_troupe")).parent().expect("a program is in a folder");
-    let binary = directory.join(name);
+    let binary = directory.join("k2v-cli");
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest = sources.iter().chain(&["src"]).map(|folder| newest_below(&client.join(folder))).max();
+    let newest = ["src", "cli/src", "copy/src"].iter().map(|folder| newest_below(&client.join(folder))).max();
     if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| Some(built) >= newest) {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));
-    build.current_dir(&client).args(["build", "--workspace"]).args(target);
+    build.current_dir(&client).args(["build", "--workspace", "--bin", "k2v-cli"]);
     if !directory.ends_with("debug") {
         build.arg("--profile").arg(directory.file_name().expect("the folder has the profile's name"));
     }
     build.arg("--target-dir").arg(directory.parent().expect("profiles are in the target directory"));
-    assert!(build.status().expect("cargo runs").success(), "{name} builds");
+    assert!(build.status().expect("cargo runs").success(), "k2v-cli builds");
     binary
 }
 

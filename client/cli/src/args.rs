@@ -46,6 +46,20 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Get(interactive::get::Get),
+    Set(interactive::set::Set),
+    SetMany(interactive::set::SetMany),
+    GetMany(interactive::get::GetMany),
+    Pop(interactive::take::Pop),
+    Incr(interactive::incr::Incr),
+    Touch(interactive::touch::Touch),
+    Transact(interactive::transact::Transact),
+    #[cfg(unix)]
+    Lock(interactive::lock::Lock),
+    #[cfg(unix)]
+    Enqueue(interactive::queue::Enqueue),
+    #[cfg(unix)]
+    Work(interactive::queue::Work),
+    RateLimit(interactive::rate_limit::RateLimit),
     Put(interactive::put::Put),
     Rm(interactive::rm::Rm),
     Take(interactive::take::Take),
@@ -264,11 +278,11 @@ mod tests {
         check_refused("k2v-cli resolve pk", ErrorKind::MissingRequiredArgument);
         check_refused("k2v-cli resolve --all", ErrorKind::MissingRequiredArgument);
         check("k2v-cli resolve --all pk --keep 1");
-        check_refused("k2v-cli put pk sk v --if-absent --blind", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli put pk sk v --if-match e --if-unchanged", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli put pk sk v -c token --blind", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli set pk sk v --if-match e --if-absent", ErrorKind::ArgumentConflict);
         check_refused("k2v-cli put pk sk v --force -c token", ErrorKind::ArgumentConflict);
-        check_refused("k2v-cli take pk sk --limit 2", ErrorKind::ArgumentConflict);
+        check_refused("k2v-cli take pk --first --limit 2", ErrorKind::ArgumentConflict);
         check_refused("k2v-cli rm pk --all --if-match e", ErrorKind::ArgumentConflict);
-        check("k2v-cli put pk sk v --if-unchanged --force --ttl 5m");
+        check("k2v-cli put pk sk v --force --ttl 5m");
     }
 }

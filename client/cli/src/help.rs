@@ -6,9 +6,11 @@ use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command};
 
 /// The commands, grouped by purpose.
-const GROUPS: [(&str, &[&str]); 5] = [
-    ("Items", &["get", "put", "rm", "take", "ls", "du", "watch"]),
-    ("Concurrent values", &["conflicts", "resolve"]),
+const GROUPS: [(&str, &[&str]); 7] = [
+    ("Items", &["get", "set", "rm", "pop", "incr", "touch", "ls", "du", "watch"]),
+    ("Several items in one step", &["get-many", "set-many", "take", "transact"]),
+    ("Coordination", if cfg!(unix) { &["lock", "enqueue", "work", "rate-limit"] } else { &["rate-limit"] }),
+    ("Concurrent values", &["put", "conflicts", "resolve"]),
     ("Whole buckets", &["export", "import", "copy"]),
     ("This program and its server", &["doctor", "profile", "completions", "man", "help"]),
     (
@@ -28,10 +30,48 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Two examples for each command. A test runs them one after the other.
-const EXAMPLES: [(&str, [&str; 2]); 29] = [
+const EXAMPLES: [(&str, [&str; 2]); 40] = [
     (
-        "put",
-        ["k2v-cli put carts ann '3 apples'", "k2v-cli put photos ann --file ann.jpg --if-absent --ttl 7d"],
+        "set",
+        ["k2v-cli set carts ann '2 apples'", "k2v-cli set photos ann --file ann.jpg --if-absent --ttl 7d"],
+    ),
+    ("put", ["k2v-cli put carts ann '3 apples'", "k2v-cli put carts bob '1 pear' --blind"]),
+    (
+        "set-many",
+        ["k2v-cli set-many stock apples 10 pears 4", "k2v-cli set-many codes ann 17 bob 42 --ttl 10m"],
+    ),
+    ("get-many", ["k2v-cli get-many stock apples pears", "k2v-cli get-many codes ann bob -o json"]),
+    ("incr", ["k2v-cli incr visits today --ttl 1d", "k2v-cli incr stock apples --by -3 --min 0"]),
+    ("touch", ["k2v-cli touch codes ann --ttl 1h", "k2v-cli touch photos ann --never-expires"]),
+    ("pop", ["k2v-cli pop codes ann", "k2v-cli pop codes bob -o json"]),
+    (
+        "transact",
+        [
+            r#"k2v-cli transact stock '[{"sk":"apples","add":-1,"min":0},{"sk":"sold","add":1}]'"#,
+            r#"echo '[{"sk":"pears","delete":true,"get":true}]' | k2v-cli transact stock"#,
+        ],
+    ),
+    (
+        "lock",
+        [
+            "k2v-cli lock locks backup -- cp ann.jpg old.jpg",
+            "k2v-cli lock locks cron --wait 0 -- printenv K2V_FENCE",
+        ],
+    ),
+    ("enqueue", ["k2v-cli enqueue mail 'welcome ann'", "k2v-cli enqueue mail 'remind ann' --delay 1d"]),
+    (
+        "work",
+        [
+            "k2v-cli work mail --wait 0 -- cat",
+            "k2v-cli work mail --wait 1s --max-attempts 5 --dead-letter failed -- cat",
+        ],
+    ),
+    (
+        "rate-limit",
+        [
+            "k2v-cli rate-limit logins ann 5 1m && echo welcome",
+            "k2v-cli rate-limit pages ann 100 1d --cost 12",
+        ],
     ),
     ("get", ["k2v-cli get carts ann", "k2v-cli get photos ann > copy.jpg"]),
     ("ls", ["k2v-cli ls", "k2v-cli ls carts --prefix a"]),
@@ -83,7 +123,7 @@ const EXAMPLES: [(&str, [&str; 2]); 29] = [
     ("read-range", ["k2v-cli read-range carts -a", "k2v-cli read-range carts -s a -e f -l 10 -j"]),
     ("delete", ["k2v-cli delete carts eve -c \"$token\"", "k2v-cli delete photos eve"]),
     ("delete-range", ["k2v-cli delete-range carts -p a", "k2v-cli delete-range photos --all"]),
-    ("take", ["k2v-cli take carts zoe", "k2v-cli take carts --limit 10 > taken.jsonl"]),
+    ("take", ["k2v-cli take carts --first --wait 5s", "k2v-cli take carts --limit 10 > taken.jsonl"]),
     ("rm", ["k2v-cli rm carts bob", "k2v-cli rm photos --prefix a --dry-run"]),
 ];
 

@@ -47,6 +47,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the output early, which is not an error.
         Err(Failure::OutputClosed) => ExitCode::SUCCESS,
+        Err(Failure::Command(code)) => code.into(),
         Err(failure) => {
             if session.globals.debug {
                 session.terminal.remark(&format!("debug: {failure:?}"));
@@ -71,6 +72,20 @@ fn refuse(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
 async fn run(command: Command, session: &mut Session) -> Result<(), Failure> {
     match command {
         Command::Get(get) => get.run(session).await,
+        Command::Set(set) => set.run(session).await,
+        Command::SetMany(set) => set.run(session).await,
+        Command::GetMany(get) => get.run(session).await,
+        Command::Pop(pop) => pop.run(session).await,
+        Command::Incr(incr) => incr.run(session).await,
+        Command::Touch(touch) => touch.run(session).await,
+        Command::Transact(transact) => transact.run(session).await,
+        #[cfg(unix)]
+        Command::Lock(lock) => lock.run(session).await,
+        #[cfg(unix)]
+        Command::Enqueue(enqueue) => enqueue.run(session).await,
+        #[cfg(unix)]
+        Command::Work(work) => work.run(session).await,
+        Command::RateLimit(limit) => limit.run(session).await,
         Command::Put(put) => put.run(session).await,
         Command::Rm(rm) => rm.run(session).await,
         Command::Take(take) => take.run(session).await,

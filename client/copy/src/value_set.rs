@@ -1,12 +1,12 @@
 //! The content of an item: the set of its values, each with its time of expiry.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use k2v_client::{BatchInsert, CausalityToken, Expiry, Item, Value};
+use k2v_client::{BatchInsert, CausalityToken, Expiry, Item, Seconds, Value};
 
 /// A value, and when it expires in Unix seconds.
-pub type TimedValue = (Value, Option<u64>);
+pub type TimedValue = (Value, Option<Seconds>);
 
 /// Distinct values, in order. It is empty for an absent item.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,10 +26,9 @@ impl ValueSet {
     /// The writes that store this set. All carry the same token, so the first replaces what it covers, and the others
     /// become its siblings.
     pub fn writes(&self, pk: &str, sk: &str, token: Option<&CausalityToken>) -> Vec<BatchInsert> {
-        let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
         let write = |(value, expiry): &TimedValue| BatchInsert {
             token: token.cloned(),
-            expiry: expiry.and_then(time).map(Expiry::At),
+            expiry: expiry.and_then(Seconds::time).map(Expiry::At),
             ..BatchInsert::new(pk, sk, value.clone())
         };
         self.0.iter().map(write).collect()
@@ -52,8 +51,7 @@ impl FromIterator<TimedValue> for ValueSet {
 
 /// Pairs values with their times of expiry, of which there are none or one each. A tombstone has none.
 pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
-    let seconds =
-        |index: usize| Some(expires.get(index).copied()??.duration_since(UNIX_EPOCH).ok()?.as_secs());
+    let seconds = |index: usize| expires.get(index).copied().flatten().map(Seconds::from);
     let timed = |(index, value): (usize, Value)| {
         let expiry = value.data().and(seconds(index));
         (value, expiry)

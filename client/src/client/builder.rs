@@ -1,12 +1,13 @@
 //! Building a client.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http::HeaderValue;
 
 use crate::client::{Inner, K2vClient};
+use crate::clock::Clock;
 use crate::endpoint_pool::EndpointPool;
 use crate::error::{Error, InvalidArgument};
 use crate::http_client::{Connecting, HttpClient, Roots};
@@ -110,8 +111,10 @@ impl ClientBuilder {
     /// minute. A failed call fails over to the next endpoint without a pause, under the same [`RetryPolicy`]: this
     /// applies to reads, to requests that were certainly not sent, and to the writes that the policy retries.
     ///
-    /// A read fails over if its endpoint is silent for a second while another one responds, and a poll does so after
-    /// ten seconds. A write that was sent must wait for its response or its timeout. So a write goes only to an
+    /// A read or a write with a request id fails over if its endpoint is silent for a second while another one
+    /// responds, and a poll does so after ten seconds.
+    ///
+    /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
     /// endpoint that has responded within the last second. If necessary, the client first probes it by reading the item
     /// `k2v-client-trial`, which need not exist.
     #[must_use]
@@ -128,7 +131,7 @@ impl ClientBuilder {
     }
 
     /// The timeout of one attempt, including the response (default 30 s). Polls get their poll timeout plus ten seconds
-    /// for the round trip.
+    /// for the round trip. A write with a request id gets at most a quarter of its [deadline](RetryPolicy::deadline).
     #[must_use]
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
@@ -220,7 +223,8 @@ impl ClientBuilder {
                 response_bytes_max: self.response_bytes_max,
                 retry: self.retry,
                 has_seen_etag: AtomicBool::new(false),
-                clock_offset_s: AtomicI64::new(0),
+                signing_clock: Clock::default(),
+                node_clock: Clock::default(),
             }),
         })
     }

@@ -2,6 +2,7 @@
 
 mod builder;
 mod by_bucket_name;
+mod once;
 mod probe;
 mod send;
 
@@ -9,25 +10,24 @@ pub use builder::ClientBuilder;
 pub(crate) use send::CallResponse;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, DATE, HOST, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::Full;
 
 use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::clock::Clock;
 use crate::endpoint::Endpoint;
 use crate::endpoint_pool::EndpointPool;
 use crate::error::Error;
 use crate::expiry::unix_seconds;
 use crate::http_client::HttpClient;
+use crate::limits;
 use crate::retry::RetryPolicy;
 use crate::sign::{Signer, ToSign};
-
-/// The last day that the date of a signature can name, in Unix seconds: 9999-12-31.
-const TIME_MAX: u64 = 253_402_214_400;
 
 /// A client of one K2V server, with one access key. Clones are cheap and share their connections.
 ///
@@ -49,8 +49,10 @@ struct Inner {
     retry: RetryPolicy,
     /// Whether an answer has shown that the server has conditions and expiry.
     has_seen_etag: AtomicBool,
-    /// How far the server's clock was ahead of this machine's when it last refused a request for its time.
-    clock_offset_s: AtomicI64,
+    /// Follows a server that has refused a signature for its time.
+    signing_clock: Clock,
+    /// Also follows the `Date` of answers. Signatures do not, because that header may be a proxy's.
+    node_clock: Clock,
 }
 
 impl K2vClient {
@@ -64,14 +66,26 @@ impl K2vClient {
     /// refuses a request because the clocks are too far apart. From then on it follows that server's clock.
     #[must_use]
     pub fn now(&self) -> SystemTime {
-        let (now, offset_s) = (SystemTime::now(), self.inner.clock_offset_s.load(Ordering::Relaxed));
-        let offset = Duration::from_secs(offset_s.unsigned_abs());
-        if offset_s < 0 { now.checked_sub(offset) } else { now.checked_add(offset) }.unwrap_or(now)
+        self.inner.signing_clock.now()
+    }
+
+    /// The time for request ids, which servers check more strictly than that of signatures.
+    pub(crate) fn node_time(&self) -> SystemTime {
+        self.inner.node_clock.now()
     }
 
     fn adopt_server_time(&self, server_time: u64) {
-        let offset_s = server_time.min(TIME_MAX).checked_signed_diff(unix_seconds(SystemTime::now()));
-        self.inner.clock_offset_s.store(offset_s.unwrap_or(0), Ordering::Relaxed);
+        self.inner.signing_clock.adopt(server_time);
+        self.inner.node_clock.adopt(server_time);
+    }
+
+    fn observe_date(&self, headers: &HeaderMap) {
+        let date = headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        if let Some(date) = date.map(unix_seconds)
+            && date.abs_diff(unix_seconds(self.node_time())) > limits::CLOCK_DIFFERENCE_MAX.as_secs()
+        {
+            self.inner.node_clock.adopt(date);
+        }
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {

@@ -1,11 +1,11 @@
 //! Probes, which find out which of several endpoints responds.
 //!
 //! A server whose process is stopped, or whose machine hangs, still accepts connections. A call to it waits for its
-//! timeout, and a write that was sent cannot fail over. So an endpoint is judged by its last response. If that is too
+//! timeout, and a plain write that was sent cannot fail over. So an endpoint is judged by its last response. If that is too
 //! old, the client sends a *probe*, a small read whose result does not matter:
 //!
-//! * before a write, if its endpoint has not responded for a second;
-//! * when a read has waited for a second, or a poll for ten, and nothing else arrived from its endpoint either;
+//! * before a plain write, if its endpoint has not responded for a second;
+//! * when another call has waited for a second, or a poll for ten, and nothing else arrived from its endpoint either;
 //! * when the pause of an endpoint that is down is over. No call waits for this probe.
 //!
 //! A client runs one probe at a time, and concurrent calls share its result. Slow links and busy servers do no harm: an
@@ -22,15 +22,14 @@ use crate::client::K2vClient;
 use crate::endpoint_pool::ChosenEndpoint;
 use crate::error::Error;
 use crate::limits;
-use crate::retry::Safety;
 
 impl K2vClient {
     /// The endpoint for an attempt.
     ///
     /// # Errors
-    /// Only for a write, if no endpoint responds. The write was not sent.
+    /// Only for a plain write, if no endpoint responds. The write was not sent.
     pub(crate) async fn endpoint_for(&self, call: &Call) -> Result<ChosenEndpoint<'_>, Error> {
-        if call.safety != Safety::Read {
+        if !call.safety.is_idempotent() {
             return self.answering_endpoint(call).await;
         }
         if self.inner.endpoints.are_several() {

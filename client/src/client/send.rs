@@ -2,6 +2,7 @@
 
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
@@ -49,7 +50,12 @@ impl K2vClient {
 
     /// Sends a call, with retries according to the policy.
     pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
+        if call.safety == Safety::ConditionalWrite {
+            return self.send_once(call).await;
+        }
         let policy = &self.inner.retry;
+        let timeout =
+            call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
         let mut attempts = Attempts { made: 0, elsewhere: false };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
@@ -57,7 +63,7 @@ impl K2vClient {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
             attempts.made += 1;
             let (error, failure) = match self.endpoint_for(call).await {
-                Ok(chosen) => match self.attempt(chosen, call, may_fail_over).await {
+                Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over).await {
                     Ok(answer) => return Ok(answer),
                     Err(error) => {
                         attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
@@ -94,22 +100,21 @@ impl K2vClient {
         }
     }
 
-    /// Sends a call once, and records the outcome in the endpoint's health. A read that may fail over gives up on a
+    /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail over gives up on a
     /// silent endpoint.
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         chosen: ChosenEndpoint<'_>,
         call: &Call,
+        after: Duration,
         may_fail_over: bool,
     ) -> Result<CallResponse, Error> {
         let endpoints = &self.inner.endpoints;
-        let after =
-            call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
         let exchange = async {
             let exchanged = tokio::time::timeout(after, self.exchange(chosen, call)).await;
             exchanged.unwrap_or(Err(Error::Timeout { after }))
         };
-        let answer = if may_fail_over && call.safety == Safety::Read && endpoints.are_several() {
+        let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
             tokio::select! {
                 answer = exchange => answer,
                 () = self.until_silent(chosen, call) => Err(Error::Disconnected("the server has fallen silent".into())),
@@ -173,6 +178,7 @@ impl K2vClient {
         let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
         record_activity();
+        self.observe_date(response.headers());
         if response.headers().contains_key(ETAG) {
             self.inner.has_seen_etag.store(true, Ordering::Relaxed);
         }
@@ -182,8 +188,12 @@ impl K2vClient {
             _ => limits::ERROR_BODY_BYTES_MAX,
         };
         let (head, body) = response.into_parts();
-        // A proxy's error page may be of any length, or break off. The status is enough.
-        let body = read_body(body, bytes_max, record_activity).await.unwrap_or_default();
+        let body = match read_body(body, bytes_max, record_activity).await {
+            // Callers act on the list of failed items, and a repetition gets the same list.
+            Err(error) if head.status == StatusCode::PRECONDITION_FAILED => return Err(error),
+            // A proxy's error page may be of any length, or break off. The status is enough.
+            body => body.unwrap_or_default(),
+        };
         Err(remote_error(head.status, &head.headers, &body).into())
     }
 }

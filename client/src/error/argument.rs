@@ -87,6 +87,21 @@ pub enum InvalidArgument {
     /// A deletion has an expiry.
     #[error("a deletion takes no expiry: to delete later, write the value with one")]
     ExpiringDeletion,
+    /// A lease or a window is zero.
+    #[error("the {name} is zero: give it a duration")]
+    ZeroDuration {
+        /// `lease` or `window`.
+        name: &'static str,
+    },
+    /// A hit costs nothing, or more than any window allows.
+    #[error("the cost of a hit must be from 1 to the limit, which is {limit}")]
+    Cost {
+        /// The limit of a window.
+        limit: u32,
+    },
+    /// A queue would move jobs that were never tried, or would move them to itself.
+    #[error("dead letters need at least one attempt, and another partition than the queue's")]
+    DeadLetter,
     /// A presigned URL would be valid for longer than servers accept.
     #[error("a presigned URL is valid for seven days at most")]
     PresignedValidity,

@@ -1,11 +1,13 @@
 //! Errors that the server reports, and their classification.
 
 use std::fmt;
+use std::time::SystemTime;
 
 use http::StatusCode;
 use serde::Deserialize;
 
 use super::Error;
+use crate::seconds::Seconds;
 use crate::token::{CausalityToken, ETag};
 
 /// An error as the server reported it.
@@ -19,11 +21,11 @@ pub struct RemoteError {
     pub message: String,
     /// The path of the request; empty if the response had none.
     pub path: String,
-    /// The item's present token, after a failed condition or for a missing item.
+    /// The token of a missing item.
     pub token: Option<CausalityToken>,
-    /// The item's present ETag, likewise.
+    /// The ETag of a missing item.
     pub etag: Option<ETag>,
-    /// The items of a batch whose conditions failed.
+    /// The items whose conditions or additions failed.
     pub failed: Vec<FailedCondition>,
     /// Whether the server has stated that it stored nothing (`x-troupe-applied: no`).
     pub is_unapplied: bool,
@@ -31,7 +33,7 @@ pub struct RemoteError {
     pub server_time: Option<u64>,
 }
 
-/// An item of a batch whose condition failed.
+/// An item whose condition or addition failed.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct FailedCondition {
     /// The partition key.
@@ -45,6 +47,39 @@ pub struct FailedCondition {
     pub token: CausalityToken,
     /// The item's present ETag.
     pub etag: ETag,
+    /// Why the operation failed.
+    #[serde(default)]
+    pub reason: FailureReason,
+    expires: Option<Seconds>,
+}
+
+impl FailedCondition {
+    /// When the item expires, if it does.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        self.expires?.time()
+    }
+}
+
+/// Why an operation failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum FailureReason {
+    /// The value to add to is not a decimal integer of 64 bits.
+    NotInteger,
+    /// The item has siblings.
+    SeveralValues,
+    /// The sum does not fit in 64 bits.
+    Overflow,
+    /// The sum is less than the minimum.
+    BelowMin,
+    /// The sum is more than the maximum.
+    AboveMax,
+    /// The condition does not hold, or the job is gone.
+    #[default]
+    #[serde(other)]
+    Condition,
 }
 
 impl fmt::Display for RemoteError {

@@ -15,6 +15,9 @@ pub enum InvalidResponse {
     /// The answer to a write has no ETag, so the server has ignored the write's condition and expiry.
     #[error("the answer carries no ETag: the server has stored a plain write, without condition or expiry")]
     NoETag,
+    /// The result of an operation lacks a field.
+    #[error("the result of an operation has no `{0}`")]
+    MissingField(&'static str),
     /// The times of expiry are malformed, or are not one for each value.
     #[error("the times of expiry do not fit the values")]
     Expiry,

@@ -16,6 +16,8 @@ async fn nothing_is_written_whose_condition_or_expiry_the_server_would_ignore() 
     let (partition, hour) = (bucket.partition("p"), Duration::from_secs(3600));
     for sk in ["held", "missing"] {
         for result in [
+            partition.set(sk, "2").await.map(drop),
+            partition.get_many([sk]).await.map(drop),
             partition.create(sk, "2").await.map(drop),
             partition.replace(sk, "2", &"etag".into()).await.map(drop),
             partition.delete(sk).if_exists().await.map(drop),
@@ -45,7 +47,8 @@ async fn a_key_that_cannot_read_learns_from_the_answer_that_the_expiry_was_ignor
 async fn a_key_that_cannot_read_sends_no_condition_that_may_be_ignored() {
     let server = Server::start().await;
     server.inject(&[Fault::Refuse(403, "AccessDenied")]);
-    let error = server.bucket().partition("p").create("s", "v").await.unwrap_err();
+    let error =
+        server.bucket().write_batch(&[BatchInsert::new("p", "s", "v").if_absent()]).await.unwrap_err();
     assert!(matches!(error, Error::AccessDenied(_)), "{error:?}");
     assert_eq!(server.store().count(), 0);
 }

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use k2v_client::{K2vClient, RepeatWrites, RetryPolicy};
+use k2v_client::{K2vClient, RepeatWrites, RetryPolicy, limits};
 
 use crate::failure::Failure;
 
@@ -191,7 +191,8 @@ impl Connection {
 
     /// A client with the library's defaults.
     pub(crate) fn client(&self) -> Result<K2vClient, Failure> {
-        self.client_with(RetryPolicy::default())
+        let deadline = self.request_timeout.map_or(limits::DEADLINE, |timeout| timeout * limits::COPIES_MIN);
+        self.client_with(RetryPolicy { deadline, ..RetryPolicy::default() })
     }
 
     /// A client that retries every write, for commands that verify the result afterwards.

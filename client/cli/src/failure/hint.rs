@@ -1,6 +1,6 @@
 //! The next step to suggest for each error of the library.
 
-use k2v_client::Error;
+use k2v_client::{Error, FailureReason};
 
 /// Whether a call was a read or a write. The same error needs different advice for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,11 +48,9 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
             "`k2v-cli conflicts ls PK` shows such items, `k2v-cli resolve PK SK` merges the values of one."
         }
         (Error::StillConflicting { .. }, _) => "Other writers are faster: try again, or stop them first.",
-        (Error::PreconditionFailed(_), _) => {
-            "Another writer was first. `k2v-cli get PK SK -o json` shows the item and its ETag."
-        }
+        (Error::PreconditionFailed(remote), _) => refusal_hint(remote.failed.first().map(|item| item.reason)),
         (Error::Unsupported, _) => {
-            "Conditions and expiry need a Troupe server. Plain reads and writes work with any."
+            "This needs a Troupe server. `get`, `rm`, and `put` without an expiry work with any."
         }
         (Error::OutcomeUnknown(cause), _) if matches!(**cause, Error::Timeout { .. }) => {
             "The write may have been applied: read before you try again. --request-timeout allows more time."
@@ -91,6 +89,18 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         }
         _ => return None,
     })
+}
+
+fn refusal_hint(reason: Option<FailureReason>) -> &'static str {
+    match reason {
+        Some(FailureReason::NotInteger | FailureReason::SeveralValues) => {
+            "The item does not hold one integer. `k2v-cli set PK SK 0` replaces it."
+        }
+        Some(FailureReason::BelowMin | FailureReason::AboveMax | FailureReason::Overflow) => {
+            "The sum would leave its bounds. `k2v-cli get PK SK` shows the number."
+        }
+        _ => "Another writer was first. `k2v-cli get PK SK -o json` shows the item and its ETag.",
+    }
 }
 
 #[cfg(test)]

@@ -30,6 +30,12 @@ pub(crate) enum Failure {
     /// The item has concurrent values, but the command needs a single one.
     #[error("{message}")]
     Conflict { message: String, hint: String },
+    /// A lock is taken, or a rate limit is reached.
+    #[error("{0}")]
+    Refused(String),
+    /// The user's command failed with this exit code, which becomes that of the program.
+    #[error("the command ended with exit code {0}")]
+    Command(u8),
     /// An I/O error of a file, a pipe or a child process.
     #[error("cannot {doing}: {source}")]
     Io {
@@ -108,7 +114,8 @@ impl Failure {
             Self::Usage(_) | Self::Settings(_) => Exit::Usage,
             Self::NotFound(_) => Exit::NotFound,
             Self::Conflict { .. } => Exit::Conflict,
-            Self::Io { .. } | Self::OutputClosed | Self::Other(_) => Exit::Other,
+            Self::Io { .. } | Self::OutputClosed | Self::Other(_) | Self::Command(_) => Exit::Other,
+            Self::Refused(_) => Exit::PreconditionFailed,
             Self::Advised(failure, _) => failure.exit(),
             Self::Explained(explained) => explained.0,
         }
@@ -133,7 +140,7 @@ impl Failure {
             Self::NotFound(_)
             | Self::Io { .. }
             | Self::OutputClosed
-            | Self::Other(_)
+            | Self::Other(_) | Self::Refused(_) | Self::Command(_)
             | Self::Explained(_) => None,
         }
     }
@@ -162,6 +169,8 @@ impl Failure {
             | Self::Io { .. }
             | Self::OutputClosed
             | Self::Other(_)
+            | Self::Refused(_)
+            | Self::Command(_)
             | Self::Explained(_) => self.exit().name(),
         }
     }

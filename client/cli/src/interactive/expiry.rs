@@ -1,15 +1,15 @@
-//! The options that give a written value its expiry.
+//! The options that give a written value its expiry, and the syntax of durations.
 
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use jiff::Timestamp;
-use k2v_client::Expiry;
+use k2v_client::{Expiry, Seconds};
 
 #[derive(Debug, Args)]
 pub(super) struct ExpiryOptions {
     /// The value expires after this time: seconds, or a number with s, m, h or d
-    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    #[arg(long, value_name = "TIME", value_parser = parse_positive)]
     ttl: Option<Duration>,
     /// The value expires at this future time: Unix seconds, or a date such as 2100-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "ttl")]
@@ -20,21 +20,29 @@ impl ExpiryOptions {
     pub(super) fn given(&self) -> Option<Expiry> {
         self.ttl.map(Expiry::In).or(self.expires_at.map(Expiry::At))
     }
+
+    pub(super) fn or_never(&self) -> Expiry {
+        self.given().unwrap_or(Expiry::Never)
+    }
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+/// Seconds with up to three decimals, or such a number with s, m, h or d.
+pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
-    let seconds = units.into_iter().find_map(|(unit, seconds)| {
-        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds).filter(|&seconds| seconds > 0)
-    });
-    seconds
-        .map(Duration::from_secs)
-        .ok_or("give a positive whole number of seconds, or one with s, m, h or d")
+    let in_unit = |(unit, seconds)| Seconds::parse(text.strip_suffix(unit)?)?.duration().checked_mul(seconds);
+    units
+        .into_iter()
+        .find_map(in_unit)
+        .ok_or("give a number of seconds, such as 90 or 0.25, or one with s, m, h or d")
+}
+
+pub(super) fn parse_positive(text: &str) -> Result<Duration, &'static str> {
+    Some(parse_duration(text)?).filter(|duration| !duration.is_zero()).ok_or("give a time longer than 0")
 }
 
 /// Refuses the past: a duration that is given here by mistake would delete the item.
 fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
-    let time = text.parse().map_or_else(|_| text.parse(), Timestamp::from_second);
+    let time = Seconds::parse(text).and_then(Seconds::time).map_or_else(|| text.parse(), Timestamp::try_from);
     let time =
         time.map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
     Some(SystemTime::from(time))
@@ -48,8 +56,9 @@ mod tests {
 
     #[test]
     fn a_time_to_live_is_positive_and_may_have_a_unit() {
-        let seconds = |text| parse_ttl(text).ok().map(|ttl| ttl.as_secs());
+        let seconds = |text| parse_positive(text).ok().map(|ttl| ttl.as_secs());
         assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
-        assert_eq!(["", "0", "0h", "-5", "1.5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
+        assert_eq!(["0.25", "1.5m"].map(parse_positive), [250, 90_000].map(Duration::from_millis).map(Ok));
+        assert_eq!(["", "0", "0h", "-5", "1,5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
     }
 }

@@ -1,4 +1,4 @@
-//! `get`: the value of an item.
+//! `get` and `get-many`: the values of items.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +7,7 @@ use k2v_client::{Entry, Item, Value};
 
 use super::siblings::conflict;
 use crate::failure::Failure;
-use crate::output::{Format, Line, describe, readable};
+use crate::output::{Format, Line, Listing, describe, key, readable};
 use crate::session::Session;
 
 /// Print the value of an item, byte for byte
@@ -33,6 +33,38 @@ impl Get {
             Format::Json => session.out.json_document(&line(self, item)),
             Format::Jsonl => session.out.json_line(&line(self, item)),
         }
+    }
+}
+
+/// Read up to 1000 items of a partition at one instant
+///
+/// The items are listed as `ls` lists them. The exit code is 3 if one of them is missing.
+#[derive(Debug, Args)]
+pub(crate) struct GetMany {
+    /// The partition key
+    pk: String,
+    /// The sort keys
+    #[arg(required = true)]
+    sk: Vec<String>,
+}
+
+impl GetMany {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        let items = session.bucket()?.partition(&self.pk).get_many(self.sk).await?;
+        let mut listing = Listing::new::<Line>(session.out.format_or(Format::Table));
+        let mut missing = Vec::new();
+        for (sort_key, item) in items {
+            if item.is_tombstone() {
+                missing.push(key(&sort_key).into_owned());
+            } else {
+                listing.push(&mut session.out, &Line::new(&self.pk, Entry { sort_key, item }))?;
+            }
+        }
+        listing.finish(&mut session.out)?;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::NotFound(format!("not in {}: {}", key(&self.pk), missing.join(", "))))
     }
 }
 

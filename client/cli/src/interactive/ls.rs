@@ -10,6 +10,8 @@ use crate::output::{Cell, Column, Format, Line, Listing, Row, bytes, key, style}
 use crate::session::Session;
 
 /// List partitions, or the items of a partition
+///
+/// `-o raw` prints only the keys, and Troupe then sends no values.
 #[derive(Debug, Args)]
 pub(crate) struct Ls {
     /// The partition key; without it, the partitions themselves are listed
@@ -59,6 +61,13 @@ pub(crate) async fn list_items(
     selection: Selection,
 ) -> Result<(), Failure> {
     let out = &mut session.out;
+    if out.format() == Some(Format::Raw) {
+        let mut keys = items(bucket, pk, selection).keys();
+        while let Some(key) = keys.try_next().await? {
+            out.line(&key)?;
+        }
+        return Ok(());
+    }
     let mut listing = Listing::new::<Line>(out.format_or(Format::Table));
     let mut items = items(bucket, pk, selection);
     while let Some(entry) = items.try_next().await? {

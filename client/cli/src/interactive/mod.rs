@@ -1,4 +1,4 @@
-//! The commands for interactive use. Each combines several calls of the protocol.
+//! The commands for interactive use.
 
 pub(crate) mod conflicts;
 pub(crate) mod copy;
@@ -8,12 +8,21 @@ mod expiry;
 pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod import;
+pub(crate) mod incr;
+#[cfg(unix)]
+pub(crate) mod lock;
 pub(crate) mod ls;
 pub(crate) mod profile;
 pub(crate) mod put;
+#[cfg(unix)]
+pub(crate) mod queue;
+pub(crate) mod rate_limit;
 pub(crate) mod resolve;
 pub(crate) mod rm;
+pub(crate) mod set;
 pub(crate) mod take;
+pub(crate) mod touch;
+pub(crate) mod transact;
 pub(crate) mod watch;
 
 mod change_command;
@@ -27,3 +36,6 @@ mod merge_command;
 mod progress_bar;
 mod reconcile;
 mod siblings;
+#[cfg(unix)]
+mod supervisor;
+mod value_source;

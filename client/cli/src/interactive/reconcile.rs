@@ -135,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_value_with_another_time_of_expiry_differs() {
-        let time = UNIX_EPOCH + Duration::from_secs(7);
-        let wanted = Line { expires: vec![Some(7)], ..line(&["a"]) };
+        let time = UNIX_EPOCH + Duration::from_millis(7_001);
+        let wanted = Line { expires: vec![Some(time.into())], ..line(&["a"]) };
         let write = BatchInsert::new("p", "s", "a").token(&"tok".into()).expires_at(time);
         assert_eq!(plan(&wanted, Some(&item(&["a"])), Existing::Replace), Plan::Write(vec![write]));
         let expiring = Item { expires: vec![Some(time)], ..item(&["a"]) };

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::TryStreamExt;
-use k2v_client::{Bucket, ETag, Error, InvalidArgument, KeyRange};
+use k2v_client::{Bucket, CausalityToken, ETag, Error, InvalidArgument, KeyRange};
 
 use super::deleted::report;
 use super::{empty, ls};
@@ -14,7 +14,7 @@ use crate::session::Session;
 /// Delete items
 ///
 /// `rm PK SK…` deletes items; `rm PK --prefix X`, `--start`, `--end` or `--all` deletes a range; `rm --all-partitions`
-/// empties the bucket. Only the values that the command has read are deleted: a value that is written meanwhile stays.
+/// empties the bucket. A value that is written meanwhile may stay.
 ///
 /// At a terminal, deleting a range asks for confirmation. Without one, --all and --all-partitions need --yes.
 #[derive(Debug, Args)]
@@ -68,12 +68,15 @@ impl Rm {
         let bucket = session.bucket()?;
         let mut missing = Vec::new();
         for sk in &self.sk {
-            match bucket.read_item(pk, sk).await {
-                Err(Error::NoSuchKey(_)) => missing.push(key(sk)),
-                Ok(item) if item.is_tombstone() => missing.push(key(sk)),
-                Ok(_) if self.dry_run => session.out.line(&format!("would delete {}", key(sk)))?,
-                Ok(item) => bucket.delete_item(pk, sk, &item.token).await.map_err(Failure::write)?,
-                Err(error) => return Err(error.into()),
+            let existed = if self.dry_run {
+                live_token(&bucket, pk, sk).await?.is_some()
+            } else {
+                delete(&bucket, pk, sk).await.map_err(Failure::write)?
+            };
+            if !existed {
+                missing.push(key(sk));
+            } else if self.dry_run {
+                session.out.line(&format!("would delete {}", key(sk)))?;
             }
         }
         if missing.is_empty() {
@@ -133,5 +136,26 @@ impl Rm {
 
     fn selection(&self) -> Selection {
         Selection { range: self.span.key_range(), ..Selection::default() }
+    }
+}
+
+/// Whether the item existed. At a server without transactions, it deletes what it reads.
+async fn delete(bucket: &Bucket, pk: &str, sk: &str) -> Result<bool, Error> {
+    match bucket.partition(pk).delete(sk).if_exists().await {
+        Err(Error::PreconditionFailed(_)) => Ok(false),
+        Err(Error::Unsupported) => match live_token(bucket, pk, sk).await? {
+            Some(token) => bucket.delete_item(pk, sk, &token).await.map(|()| true),
+            None => Ok(false),
+        },
+        outcome => outcome,
+    }
+}
+
+/// The token of the item, if it has a live value.
+async fn live_token(bucket: &Bucket, pk: &str, sk: &str) -> Result<Option<CausalityToken>, Error> {
+    match bucket.read_item(pk, sk).await {
+        Ok(item) if !item.is_tombstone() => Ok(Some(item.token)),
+        Ok(_) | Err(Error::NoSuchKey(_)) => Ok(None),
+        Err(error) => Err(error),
     }
 }

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use k2v_client::{Entry, Item, Value};
+use k2v_client::{Entry, Item, Seconds, Value};
 use k2v_copy::{TimedValue, with_expiry};
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub(crate) struct Line {
     pub(crate) v: Vec<Value>,
     /// When each value expires, in Unix seconds; empty if none does.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) expires: Vec<Option<u64>>,
+    pub(crate) expires: Vec<Option<Seconds>>,
 }
 
 impl Line {
@@ -54,8 +54,8 @@ impl Line {
 }
 
 /// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.
-fn date(seconds: u64) -> String {
-    let time = i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+fn date(seconds: Seconds) -> String {
+    let time = seconds.time().and_then(|time| jiff::Timestamp::try_from(time).ok());
     time.map_or_else(|| seconds.to_string(), |time| time.to_string())
 }
 

@@ -43,6 +43,7 @@ pub(super) async fn answer(head: &Parts, body: &Bytes, store: &Store) -> Answer 
         (&Method::POST, None) if query.get("search").is_some() => read_batch(body, store),
         (&Method::POST, None) if query.get("delete").is_some() => delete_batch(body, store),
         (&Method::POST, None) => insert_batch(body, store),
+        (&Method::POST, Some(_)) if query.get("poll_range").is_none() => Err(BAD_REQUEST),
         (&Method::POST, Some(pk)) => poll_range(&pk, body, store).await,
         (&Method::GET, Some(pk)) if query.get("causality_token").is_some() => {
             poll_item(head, &pk, &query, store).await

@@ -1,0 +1,55 @@
+//! `lock`: runs a command while it holds a lock.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::expiry::{parse_duration, parse_positive};
+use super::supervisor::Supervisor;
+use crate::failure::Failure;
+use crate::output::key;
+use crate::session::Session;
+
+/// Run a command while holding a lock
+///
+/// The lease is renewed while the command runs, and signals are passed on to it. The exit code is the command's. If the
+/// lock is lost, the command is killed, and the exit code is 1. Its children are killed too, unless the standard input
+/// is a terminal.
+///
+/// If k2v-cli is paused or gets SIGKILL, the command outlasts the lease. K2V_FENCE holds a number that grows with each
+/// holder, by which others can refuse it then.
+#[derive(Debug, Args)]
+pub(crate) struct Lock {
+    /// The partition key
+    pk: String,
+    /// The name of the lock, which is its sort key
+    name: String,
+    /// How long the lock outlasts a holder that has crashed
+    #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
+    lease: Duration,
+    /// Exit with 8 if the lock is still taken after this time [default: wait until it is free]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// The command and its arguments
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl Lock {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        let lock =
+            k2v_client::Lock::new(&session.bucket()?.partition(&self.pk), &self.name).lease(self.lease);
+        let held = lock.try_acquire(self.wait.unwrap_or(Duration::MAX)).await.map_err(Failure::write)?;
+        let held =
+            held.ok_or_else(|| Failure::Refused(format!("another client holds {}", key(&self.name))))?;
+        // Signals are caught only from here on, so they end a waiting program at once.
+        let work = async |fence: i64| {
+            Supervisor::new()?.run(&self.command, &[("K2V_FENCE", fence.to_string())], None).await
+        };
+        match held.run(work).await?? {
+            0 => Ok(()),
+            code => Err(Failure::Command(code)),
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! `rate-limit`: counts a hit.
+
+use std::time::Duration;
+
+use clap::Args;
+use k2v_client::Seconds;
+use serde_json::json;
+
+use super::expiry::parse_positive;
+use crate::failure::Failure;
+use crate::output::Format;
+use crate::session::Session;
+
+/// Count a hit, and fail if there were too many
+///
+/// A window begins with its first hit. A hit beyond the limit is not counted, and the exit code is 8. `-o json` prints
+/// `allowed`, `remaining`, and `retry_after` in seconds.
+#[derive(Debug, Args)]
+pub(crate) struct RateLimit {
+    /// The partition key
+    pk: String,
+    /// The sort key of the counter
+    sk: String,
+    /// How many hits a window allows
+    limit: u32,
+    /// The length of a window: seconds, or a number with s, m, h or d
+    #[arg(value_parser = parse_positive)]
+    window: Duration,
+    /// Count this many hits, all or none
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    cost: u32,
+}
+
+impl RateLimit {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        let limit =
+            k2v_client::RateLimit::new(&session.bucket()?.partition(self.pk), self.limit, self.window);
+        let hit = limit.hit(self.sk, self.cost).await.map_err(Failure::write)?;
+        let retry_after = Seconds::from(hit.retry_after);
+        if session.out.format().is_some_and(Format::is_json) {
+            let verdict =
+                json!({"allowed": hit.allowed, "remaining": hit.remaining, "retry_after": retry_after});
+            session.out.json_line(&verdict)?;
+        }
+        if hit.allowed {
+            return Ok(());
+        }
+        Err(Failure::Refused(format!("the limit is reached: try again in {retry_after} s")))
+    }
+}

@@ -1,0 +1,164 @@
+//! The operations of a transaction, and their results.
+
+use std::time::{Duration, SystemTime};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value as Json, json};
+
+use crate::condition::Condition;
+use crate::expiry::Expiry;
+use crate::seconds::Seconds;
+use crate::token::{CausalityToken, ETag};
+use crate::value::{IntoData, Value};
+
+/// One operation of a [transaction](crate::Partition::transact).
+///
+/// It is the protocol's JSON object, and converts from and to that. The server refuses an option that does not fit the
+/// action, such as a deletion with an expiry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+#[must_use]
+pub struct Op(Map<String, Json>);
+
+impl Op {
+    /// Reads the item.
+    pub fn get(sk: impl Into<String>) -> Self {
+        Self::on(sk).and_get()
+    }
+
+    /// Changes nothing, but fails the transaction unless the condition holds.
+    pub fn check(sk: impl Into<String>, condition: &Condition) -> Self {
+        Self::on(sk).only_if(condition)
+    }
+
+    /// Writes a value in place of all that the item has.
+    pub fn set(sk: impl Into<String>, value: impl IntoData) -> Self {
+        Self::on(sk).with("set", Value::from(value))
+    }
+
+    /// Deletes all values of the item.
+    pub fn delete(sk: impl Into<String>) -> Self {
+        Self::on(sk).with("delete", true)
+    }
+
+    /// Adds to a decimal integer: see [`Partition::incr`](crate::Partition::incr).
+    pub fn incr(sk: impl Into<String>, by: i64) -> Self {
+        Self::on(sk).with("add", by)
+    }
+
+    /// Changes only the expiry. It does nothing to a missing item.
+    pub fn touch(sk: impl Into<String>, expiry: Expiry) -> Self {
+        Self::on(sk).with("touch", true).expiry(expiry)
+    }
+
+    /// Adds a job to the partition's [queue](crate::Queue). The result has the job's key.
+    pub fn enqueue(name: impl Into<String>, value: impl IntoData) -> Self {
+        Self::on(name).with("enqueue", Value::from(value))
+    }
+
+    /// Makes the job with this [key](crate::Job::key) due again, and fails if it is gone. The result has its new key.
+    pub fn requeue(key: impl Into<String>) -> Self {
+        Self::on(key).with("requeue", true)
+    }
+
+    /// Also returns the values that the item had before the operation.
+    pub fn and_get(self) -> Self {
+        self.with("get", true)
+    }
+
+    /// Fails the transaction if the item has a live value.
+    pub fn if_absent(self) -> Self {
+        self.only_if(&Condition::Absent)
+    }
+
+    /// Fails the transaction if the item has no live value.
+    pub fn if_exists(self) -> Self {
+        self.only_if(&Condition::Exists)
+    }
+
+    /// Fails the transaction if the item has changed since the read or write that returned `etag`.
+    pub fn if_match(self, etag: &ETag) -> Self {
+        self.only_if(&Condition::Matches(etag.clone()))
+    }
+
+    /// Fails the transaction if the sum of an addition would be less.
+    pub fn min(self, min: i64) -> Self {
+        self.with("min", min)
+    }
+
+    /// Fails the transaction if the sum of an addition would be more.
+    pub fn max(self, max: i64) -> Self {
+        self.with("max", max)
+    }
+
+    /// The job is due this long after the transaction, instead of at once.
+    pub fn delay(self, delay: Duration) -> Self {
+        self.with("delay", Seconds::from(delay))
+    }
+
+    /// When the value expires. An addition applies it only if it creates the item.
+    pub fn expiry(mut self, expiry: Expiry) -> Self {
+        self.0.retain(|field, _| field != "ttl" && field != "expires");
+        match expiry.parameter() {
+            Some((field, seconds)) => self.with(field, seconds),
+            None if self.0.contains_key("touch") => self.with("expires", "never"),
+            None => self,
+        }
+    }
+
+    pub(crate) fn only_if(self, condition: &Condition) -> Self {
+        self.with("if", condition)
+    }
+
+    pub(crate) fn sort_key(&self) -> &str {
+        self.0.get("sk").and_then(Json::as_str).unwrap_or_default()
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        self.0.keys().all(|field| matches!(field.as_str(), "sk" | "if" | "get"))
+    }
+
+    fn on(sk: impl Into<String>) -> Self {
+        Self(Map::new()).with("sk", sk.into())
+    }
+
+    fn with(mut self, field: &str, value: impl Serialize) -> Self {
+        self.0.insert(field.to_owned(), json!(value));
+        self
+    }
+}
+
+/// The result of an [`Op`]. An access key that may not read learns only the sort key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpResult {
+    /// The item's sort key, or the new key of a job.
+    #[serde(rename = "sk")]
+    pub sort_key: String,
+    /// Whether the item had a live value before the operation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub existed: Option<bool>,
+    /// The item's ETag afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etag: Option<ETag>,
+    /// The item's token afterwards.
+    #[serde(rename = "ct", skip_serializing_if = "Option::is_none")]
+    pub token: Option<CausalityToken>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires: Option<Seconds>,
+    /// The sum of an addition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sum: Option<i64>,
+    /// The live values before the operation, if it asked for them.
+    #[serde(rename = "v", skip_serializing_if = "Option::is_none")]
+    pub values: Option<Vec<Value>>,
+    #[serde(rename = "vExpires", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) values_expire: Vec<Option<Seconds>>,
+}
+
+impl OpResult {
+    /// When the item expires after the operation, if it does.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        self.expires?.time()
+    }
+}
