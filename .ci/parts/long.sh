@@ -9,6 +9,19 @@ dist() {
         cargo test --workspace --no-fail-fast --test blackbox --test cluster
 }
 
+# The store for tower-sessions against three nodes, with the tests that come in that crate.
+tower_sessions() {
+    local crate
+    build
+    cp Cargo.lock tests/tower_sessions/suite.rs "$scratch"
+    sed "s|\.\./\.\.|$root|" tests/tower_sessions/Cargo.toml >"$scratch/Cargo.toml"
+    cd "$scratch"
+    crate=$(cargo metadata --format-version 1 | grep -o '[^"]*/tower-sessions-[0-9.]*/Cargo.toml')
+    cp "$(dirname "$crate")/tests/common/mod.rs" upstream.rs
+    cargo test --no-run
+    python3 -B "$root/tests/python_js/cluster.py" "$built/debug/troupe" "cargo test"
+}
+
 # All of what `cargo test` tries a sample of: every fixed seed, every mutation, every interleaving, and crashes.
 simulator() {
     TROUPE_TEST_WHOLE=1 cargo test --workspace --test sim --test exhaustive --test crash -- --nocapture
