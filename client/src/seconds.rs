@@ -26,6 +26,12 @@ impl Seconds {
         Some(Self { millis: millis.checked_add(is_finer.into())? })
     }
 
+    /// In milliseconds.
+    #[must_use]
+    pub fn millis(self) -> u64 {
+        self.millis
+    }
+
     /// As a duration.
     #[must_use]
     pub fn duration(self) -> Duration {

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod model;
 
-use k2v_client::Item;
+use k2v_client::{Item, Seconds};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -179,7 +179,7 @@ impl Observation {
     pub(crate) fn new(bucket: Digest, item: Option<&Item>) -> Self {
         let Some(item) = item else { return Self { bucket, content: None, version: None } };
         let content = Digest::of(ValueSet::of(Some(item)).values().iter().map(|(value, expiry)| {
-            let expiry = expiry.map_or(u128::MAX, |time| time.duration().as_millis()).to_be_bytes();
+            let expiry = expiry.map_or(u64::MAX, Seconds::millis).to_be_bytes();
             value.data().map_or(0, |data| Digest::of([&data[..], &expiry]).0).to_be_bytes()
         }));
         let version = Digest::of([item.token.as_str().as_bytes(), &content.0.to_be_bytes()]);

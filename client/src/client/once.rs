@@ -40,7 +40,7 @@ impl K2vClient {
     }
 
     fn request_id(&self) -> String {
-        format!("{}-{}", Seconds::from(self.node_time()).duration().as_millis(), nonce())
+        format!("{}-{}", Seconds::from(self.node_time()).millis(), nonce())
     }
 }
 
