@@ -115,3 +115,11 @@ fn an_id_that_would_protect_nothing_is_refused() {
     }
     client.get(&pk, "n").expect(404);
 }
+
+#[test]
+fn a_take_stops_waiting_before_its_id_expires() {
+    let node = shared_node();
+    let (client, body) = (node.client(), json!({ "id": id_at(now_s() - 14 * 60), "wait": 600 }));
+    let take = client.request("POST", Some(&unique("late")), &[("take", "")]).with_body(body.to_string());
+    assert_eq!(client.call(take).expect(200).json(), json!({ "items": [] }));
+}

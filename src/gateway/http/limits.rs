@@ -58,6 +58,9 @@ pub(crate) const RESULT_BYTES_ESTIMATE: usize = 1 << 10;
 /// Random hex digits of a request id. With 96 bits, ids of the same millisecond do not collide. Outside it: 400.
 pub(crate) const REQUEST_ID_DIGITS: RangeInclusive<usize> = 24..=64;
 
+/// A take stops waiting this many milliseconds before its id expires, which leaves time for its last attempt.
+pub(crate) const REQUEST_ID_MARGIN_MS: u64 = 60_000;
+
 /// The timeout of a poll that names none, in seconds.
 pub(crate) const POLL_TIMEOUT_S_DEFAULT: u64 = 300;
 

@@ -7,11 +7,11 @@
 //! Replicas store both hashes of this file, and every node must compute the same ones.
 
 use crate::http::error::ApiError;
-use crate::http::limits::REQUEST_ID_DIGITS;
+use crate::http::limits::{REQUEST_ID_DIGITS, REQUEST_ID_MARGIN_MS};
 use sha2::{Digest, Sha256};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::PartitionHash;
-use troupe_base::limits::REQUEST_ID_AHEAD_MS_MAX;
+use troupe_base::limits::{OUTCOME_KEPT_MS, REQUEST_ID_AHEAD_MS_MAX};
 use troupe_control::KeyId;
 use troupe_replication::transact::Idempotency;
 use troupe_store::outcomes::TransactionId;
@@ -32,6 +32,11 @@ pub(super) fn idempotency(
     }
     let hash = hash_of(&[key.to_string().as_bytes(), &partition.0, random.as_bytes()]);
     Ok(Some(Idempotency { id: TransactionId { time_ms, hash }, fingerprint: hash_of(content) }))
+}
+
+/// How long a request may still wait, so that its last attempt comes before its id expires.
+pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
+    once.id.time_ms.saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS).saturating_sub(wall_now().0)
 }
 
 fn split(id: &str) -> Option<(u64, &str)> {
