@@ -1,10 +1,11 @@
 //! `transact`: any operations on one partition, in one step.
 
 use clap::Args;
-use k2v_client::Op;
+use k2v_client::{Error, Op};
 
 use crate::failure::Failure;
 use crate::input::read_input;
+use crate::output::key;
 use crate::session::Session;
 
 /// Read, check and write items of a partition, all or none
@@ -29,6 +30,15 @@ impl Transact {
         let ops: Vec<Op> = serde_json::from_slice(&json).map_err(|error| {
             Failure::usage(format!("the operations are not a JSON list of objects: {error}"))
         })?;
-        session.out.json_document(&partition.transact(&ops).await.map_err(Failure::write)?)
+        session.out.json_document(&partition.transact(&ops).await.map_err(naming_items)?)
     }
+}
+
+/// The server's message does not say which operations failed.
+fn naming_items(error: Error) -> Failure {
+    let Error::PreconditionFailed(refusal) = &error else { return Failure::write(error) };
+    let items = refusal.failed.iter().map(|item| key(&item.sort_key)).collect::<Vec<_>>().join(", ");
+    let failure = Failure::write(error);
+    let hint = format!("Failed: {items}. {}", failure.hint().unwrap_or_default());
+    failure.with_hint(hint)
 }
