@@ -164,8 +164,9 @@ pub const TAKE_PAUSE_MS: [u64; 2] = [10, 10_000];
 /// The longest delay or lease of a job, in milliseconds: ten years. A longer one is a date by mistake. Beyond it: 400.
 pub const JOB_DELAY_MS_MAX: u64 = 3650 * 86_400_000;
 
-/// Leases of one job that its bucket's quota does not refuse. Each leaves a tombstone. Later ones: `QuotaExceeded`.
-pub const JOB_FREE_ATTEMPTS: u32 = 16;
+/// Moving a job leaves a tombstone. Moves may take a bucket to this multiple of its quota, so that a full queue can still be
+/// worked off. Beyond it: `QuotaExceeded`.
+pub const JOB_QUOTA_FACTOR: u64 = 4;
 
 /// If the cluster's time goes back by less than this many milliseconds, the time of jobs waits for it. Estimates of other
 /// clocks vary with the delay of their reports, which would otherwise hide and reorder new jobs.
@@ -178,12 +179,12 @@ pub const OUTCOME_KEPT_MS: u64 = 15 * 60_000;
 /// How far the time in a request id may be ahead, in milliseconds. Its outcome is kept that much longer. Beyond it: 400.
 pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
 
-/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. One bucket gets at most half, which is 60,000
-/// small requests a second. Beyond it: 503 for new requests with an id, nothing applied.
+/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. A bucket's outcomes with values get at most
+/// half, and so do its others: 9 MB or 70,000 small requests a second. Beyond it: 503 for new requests with an id.
 pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
 
-/// A bucket with a quota of bytes gets as many for outcomes, and at least this many. Beyond it: the same 503.
-pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 256 << 20;
+/// A bucket with a quota of bytes gets as many for each kind of outcomes, and at least this many. Beyond it: the same 503.
+pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 1 << 30;
 
 /// What an outcome and each of its results count towards [`OUTCOME_BYTES_MAX`], beside keys and values.
 pub const OUTCOME_PART_BYTES: usize = 64;

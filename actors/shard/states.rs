@@ -79,7 +79,7 @@ impl States {
 
     /// Whether there are outcomes and no items. A full store refuses those, and accepts the outcomes of deletions.
     pub fn are_only_outcomes(&self) -> bool {
-        self.items.is_empty() && !self.outcomes.is_empty()
+        self.items.is_empty() && !self.outcomes.recorded.is_empty()
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{Partition, SortKey, WriterId};
-use troupe_base::limits::{JOB_FREE_ATTEMPTS, REGISTER_TIMES_PER_MS};
+use troupe_base::limits::{JOB_QUOTA_FACTOR, REGISTER_TIMES_PER_MS};
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_shard::{
     BucketQuota, FailedCondition, FailureReason, ItemWrite, Receipt, ShardLimits, WriteError, quota_charge,
@@ -56,7 +56,7 @@ impl Applier {
             let item = operation.item().map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
         }
-        if let Some(quota) = quota.filter(|_| !operations.iter().all(is_free_attempt)) {
+        if let Some(quota) = quota.map(|quota| quota_for(operations, quota)) {
             let only_deletes = operations.iter().all(ItemOperation::adds_no_value);
             let charge = |(key, new): (&SortKey, &Item<'_>)| {
                 quota_charge(partition, key, only_deletes || new.is_tombstone(), old(key), new)
@@ -218,8 +218,9 @@ fn last_expiry(shown: &Item<'_>) -> Option<Expiry> {
     values.try_fold(None, |last, (_, value)| Some(last.max(Some(value.expiry()?))))?
 }
 
-/// A queue that has filled its bucket's quota can still be worked off.
-fn is_free_attempt(operation: &ItemOperation) -> bool {
-    matches!(operation.action, Some(ItemAction::Requeue { is_attempt: true, .. }))
-        && JobKey::parse(operation.sort_key.as_str()).is_some_and(|job| job.attempts < JOB_FREE_ATTEMPTS)
+/// The quota that these operations are held to.
+fn quota_for(operations: &[ItemOperation], quota: BucketQuota) -> BucketQuota {
+    let only_moves = operations.iter().all(|one| matches!(one.action, Some(ItemAction::Requeue { .. })));
+    let raised = |max: u64| if only_moves { max.saturating_mul(JOB_QUOTA_FACTOR) } else { max };
+    BucketQuota { items_max: quota.items_max.map(raised), bytes_max: quota.bytes_max.map(raised), ..quota }
 }

@@ -3,7 +3,7 @@
 use super::apply::LeaderTime;
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use super::group::{QueuedTransaction, TakeCandidates, group_size};
-use super::outcome_budget::OutcomeBudget;
+use super::outcome_budget::{OutcomeAccount, OutcomeBudget};
 use super::request::{RequestOutcome, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
 use crate::router::Router;
@@ -73,13 +73,13 @@ impl Default for LeaderQueues {
 }
 
 impl LeaderQueues {
-    /// The time by which jobs are due. It ignores distrusted jumps of clocks, and small steps back.
+    /// The time by which jobs are due. It is the time that hides expired values, without small steps back.
     pub(super) fn job_time(&self, router: &Router) -> WallMs {
         self.job_time_at(router.shards().time().now())
     }
 
     fn job_time_at(&self, cluster: ExpiryTime) -> WallMs {
-        let now = if cluster.agreed == WallMs(0) { cluster.hides_upto } else { cluster.agreed };
+        let now = cluster.hides_upto;
         let mut last = lock(&self.0.job_time);
         if !(now.0..now.0 + JOB_TIME_SETBACK_MS_MAX).contains(&last.0) {
             *last = now;
@@ -108,7 +108,7 @@ impl LeaderQueues {
                 Err(_) => 0,
             };
             let (mut budget, now_ms) = self.budget();
-            budget.charge(now_ms, transaction.partition.bucket, (OUTCOME_PART_BYTES + bytes) as u64);
+            budget.charge(now_ms, OutcomeAccount::of(transaction), (OUTCOME_PART_BYTES + bytes) as u64);
         }
         // The client may have hung up.
         let _ = waiting.answer.send(outcome);
@@ -140,11 +140,10 @@ pub(super) fn enqueue(
     candidates: Option<Arc<TakeCandidates>>,
     waits_for_disk: bool,
 ) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
-    let bucket = transaction.partition.bucket;
-    let quota = router.shards().quota(bucket);
+    let quota = router.shards().quota(transaction.partition.bucket);
     let may_record = transaction.once.is_some() && {
         let (mut budget, now_ms) = queues.budget();
-        budget.has_room(now_ms, bucket, quota.and_then(|quota| quota.bytes_max))
+        budget.has_room(now_ms, OutcomeAccount::of(transaction), quota.and_then(|quota| quota.bytes_max))
     };
     let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
     let (answer, answered) = oneshot::channel();
