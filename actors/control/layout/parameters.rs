@@ -117,7 +117,9 @@ impl LayoutParameters {
     /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two remaining replicas may
     /// lack the write, and a read asks only one.
     pub fn needs_more_of_each_replica(self, before: LayoutParameters) -> bool {
+        // Transactions go by majorities in every consistency mode.
         self.readers_of_a_write() < before.readers_of_a_write()
+            || self.replication_factor.div_ceil(2) < before.replication_factor.div_ceil(2)
     }
 }
 
@@ -203,6 +205,8 @@ mod tests {
         }
         // A read of two may miss what one of three acknowledged alone.
         assert!(needs((3, Dangerous), (3, Consistent)));
+        // Two of the three that stay may lack a transaction.
+        assert!(needs((5, Consistent), (3, Dangerous)));
         assert!(!needs((3, Degraded), (3, Consistent)) && !needs((3, Consistent), (3, Dangerous)));
     }
 
