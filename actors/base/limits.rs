@@ -179,7 +179,7 @@ pub const OUTCOME_KEPT_MS: u64 = 15 * 60_000;
 /// How far the time in a request id may be ahead, in milliseconds. Its outcome is kept that much longer. Beyond it: 400.
 pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
 
-/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. A bucket's outcomes with values get at most
+/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. A key's outcomes with values get at most
 /// half, and so do its others: 9 MB or 70,000 small requests a second. Beyond it: 503 for new requests with an id.
 pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
 

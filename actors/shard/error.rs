@@ -107,9 +107,9 @@ pub enum WriteError {
          the client's clock, and repeat requests within ten minutes"
     )]
     IdExpired,
-    /// The outcomes of the bucket's recent requests have filled their budget.
+    /// The outcomes of the access key's recent requests have filled their budget.
     #[error(
-        "the bucket's recent requests with an id fill the space for their answers, nothing was stored: try again later"
+        "the key's recent requests with an id fill the space for their answers, nothing was stored: try again later"
     )]
     TooManyOutcomes,
 }

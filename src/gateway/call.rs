@@ -57,7 +57,7 @@ impl Call {
         }
     }
 
-    /// Whether it always waits for changes. A take waits only if its body says so.
+    /// Whether it always waits for changes. A take waits only if its body has `wait`.
     pub(crate) fn is_poll(self) -> bool {
         matches!(self, Call::PollItem | Call::PollRange | Call::Watch)
     }

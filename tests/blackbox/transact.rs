@@ -204,6 +204,8 @@ fn a_presigned_url_must_cover_its_operations() {
     let request = transaction(&client, &pk, &json!([{ "sk": "k", "set": "" }]));
     let open = client.exchange(&client.credentials.presign(request.clone()));
     assert!(check_error(&open, 400, "InvalidRequest").contains("hash of its body"));
+    let take = client.request("POST", Some(&pk), &[("take", "")]).with_body("{}".to_owned());
+    check_error(&client.exchange(&client.credentials.presign(take)), 400, "InvalidRequest");
     client
         .exchange(&client.credentials.sign_as(
             request,

@@ -1,7 +1,7 @@
 //! A transaction on its way to the shard's leader.
 //!
 //! ```text
-//! transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8]) ‖ body ‖ answer_bytes_max
+//! transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max
 //! body         0 ‖ [operation] | 1 ‖ (0 ‖ range | 1 ‖ lease_ms) ‖ items_max ‖ will_wait
 //! ```
 
@@ -97,7 +97,11 @@ mod tests {
 
     fn transaction(body: TransactionBody) -> Transaction {
         let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap());
-        let once = Idempotency { id: TransactionId { time_ms: 5, hash: [8; 16] }, fingerprint: [8; 8] };
+        let once = Idempotency {
+            id: TransactionId { time_ms: 5, hash: [8; 16] },
+            fingerprint: [8; 8],
+            owner: [8; 4],
+        };
         Transaction { partition, once: Some(once), body, answer_bytes_max: 300 }
     }
 
@@ -125,7 +129,7 @@ mod tests {
         ] {
             let sent = transaction(body);
             let encoded = encode(&WireTransaction::of(&sent));
-            let expected = format!("{}02706b0105{}{bytes}ac02", "07".repeat(32), "08".repeat(24));
+            let expected = format!("{}02706b0105{}{bytes}ac02", "07".repeat(32), "08".repeat(28));
             assert_eq!(hex::encode(&encoded), expected);
             assert_eq!(decode::<WireTransaction<'_>>(&encoded).unwrap().open(), Ok(sent));
         }

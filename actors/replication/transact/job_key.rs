@@ -40,7 +40,7 @@ impl<'k> JobKey<'k> {
             due_ms: parts.next().filter(|due| due.len() == 13)?.parse().ok()?,
             serial: u64::from_str_radix(parts.next()?, 16).ok()?,
             attempts: parts.next()?.parse().ok()?,
-            name: parts.next().filter(|name| name.len() <= JobKey::NAME_BYTES_MAX)?,
+            name: parts.next().filter(|name| (1..=JobKey::NAME_BYTES_MAX).contains(&name.len()))?,
         })
     }
 
@@ -72,11 +72,12 @@ mod tests {
         let longest = JobKey { due_ms: u64::MAX, serial: u64::MAX, attempts: u32::MAX, name }.to_string();
         assert!(longest.len() <= SORT_KEY_BYTES_MAX);
         assert_eq!((JobKey::parse(&(longest + "n")), JobKey::parse("~job/1/1/1/n")), (None, None));
+        assert_eq!(JobKey::parse("~job/0000000000300/1/1/"), None, "no dead letter could have this name");
     }
 
     proptest! {
         #[test]
-        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, name: String) {
+        fn a_job_is_due_from_its_millisecond_on(due_ms in 1..DUE_MS_MAX, serial: u64, attempts: u32, name in ".{1,9}") {
             let key = JobKey { due_ms, serial, attempts, name: &name };
             let text = key.to_string();
             prop_assert_eq!(JobKey::parse(&text), Some(key));

@@ -18,10 +18,11 @@ pub(super) struct OutcomeBudget {
     total: u64,
 }
 
-/// Each bucket has two accounts, so that large jobs do not use up the room for acknowledgements and locks.
+/// An access key has two accounts in each bucket, so that large jobs leave room for acknowledgements and locks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct OutcomeAccount {
     bucket: BucketId,
+    owner: Option<[u8; 4]>,
     has_values: bool,
 }
 
@@ -29,7 +30,11 @@ impl OutcomeAccount {
     pub(super) fn of(transaction: &Transaction) -> OutcomeAccount {
         let has_values = matches!(transaction.body, TransactionBody::Take(_))
             || transaction.operations().iter().any(|operation| operation.wants_values);
-        OutcomeAccount { bucket: transaction.partition.bucket, has_values }
+        OutcomeAccount {
+            bucket: transaction.partition.bucket,
+            owner: transaction.once.map(|once| once.owner),
+            has_values,
+        }
     }
 }
 
@@ -60,8 +65,11 @@ mod tests {
 
     #[test]
     fn an_account_leaves_room_for_others_and_gets_its_own_back_after_the_purge() {
-        let [greedy, other] =
-            [true, false].map(|has_values| OutcomeAccount { bucket: BucketId([1; 32]), has_values });
+        let [greedy, other] = [true, false].map(|has_values| OutcomeAccount {
+            bucket: BucketId([1; 32]),
+            owner: None,
+            has_values,
+        });
         let mut budget = OutcomeBudget::default();
         budget.charge(0, greedy, OUTCOME_QUOTA_BYTES_MIN);
         assert_eq!((budget.has_room(0, greedy, None), budget.has_room(0, greedy, Some(1))), (true, false));

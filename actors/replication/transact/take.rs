@@ -78,10 +78,11 @@ impl TakeSource {
         now: WallMs,
         wanted: usize,
     ) -> Result<TakeCandidates, ReadError> {
-        let reader_of =
-            |range| ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(wanted as u64));
+        let reader_of = |range, limit: usize| {
+            ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(limit as u64))
+        };
         let (mut range, limits, mut keys) = (self.range_at(now), PageLimits::default(), Vec::new());
-        let mut reader = reader_of(range.clone());
+        let mut reader = reader_of(range.clone(), wanted);
         loop {
             let emit = &mut |key: &str, _: &Item<'_>| {
                 if !self.is_of_jobs() || JobKey::parse(key).is_some() {
@@ -99,14 +100,19 @@ impl TakeSource {
                 emit,
             );
             match read.await? {
-                ReadProgress::End => return Ok(TakeCandidates { keys, has_more: false }),
-                _ if !keys.is_empty() => return Ok(TakeCandidates { keys, has_more: true }),
-                // Other items lie among the jobs.
+                ReadProgress::End if keys.len() <= wanted => {
+                    return Ok(TakeCandidates { keys, has_more: false });
+                }
+                _ if !keys.is_empty() => {
+                    keys.truncate(wanted);
+                    return Ok(TakeCandidates { keys, has_more: true });
+                }
+                // Other items lie among the jobs. They are passed in whole pages.
                 ReadProgress::Limit(next) => {
                     range.begin_at(&next);
-                    reader = reader_of(range.clone());
+                    reader = reader_of(range.clone(), TAKE_ITEMS_MAX);
                 }
-                ReadProgress::More => {}
+                ReadProgress::More | ReadProgress::End => {}
             }
             tokio::task::yield_now().await;
         }

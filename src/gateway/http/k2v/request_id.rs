@@ -4,7 +4,7 @@
 //! id  =  Unix milliseconds in decimal ‖ "-" ‖ random hex digits
 //! ```
 //!
-//! Replicas store both hashes of this file, and every node must compute the same ones.
+//! Replicas store the id's hash and the fingerprint, and every node must compute the same ones.
 
 use crate::http::error::ApiError;
 use crate::http::limits::{REQUEST_ID_DIGITS, REQUEST_ID_MARGIN_MS};
@@ -30,8 +30,13 @@ pub(super) fn idempotency(
     if time_ms > wall_now().0.saturating_add(REQUEST_ID_AHEAD_MS_MAX) {
         return Err(ApiError::RequestIdTooNew);
     }
-    let hash = hash_of(&[key.to_string().as_bytes(), &partition.0, random.as_bytes()]);
-    Ok(Some(Idempotency { id: TransactionId { time_ms, hash }, fingerprint: hash_of(content) }))
+    let key = key.to_string();
+    let hash = hash_of(&[key.as_bytes(), &partition.0, random.as_bytes()]);
+    Ok(Some(Idempotency {
+        id: TransactionId { time_ms, hash },
+        fingerprint: hash_of(content),
+        owner: hash_of(&[key.as_bytes()]),
+    }))
 }
 
 /// How long a request may still wait, so that its last attempt comes before its id expires.

@@ -29,6 +29,10 @@ use troupe_shard::PollError;
 
 pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     request.grant.require_read()?;
+    // The holder of the URL could otherwise empty the whole partition.
+    if request.is_body_open {
+        return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
+    }
     let take = parse_take(request.body, &request.grant, request.partition()?)?;
     let is_poll = !take.wait.is_zero();
     let answer = Box::pin(take.run(service.transactor(&request.grant), service.stopping.clone()));
