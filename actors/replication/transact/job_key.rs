@@ -44,6 +44,11 @@ impl<'k> JobKey<'k> {
         })
     }
 
+    /// Whether the low end of a range lies among the keys of jobs.
+    pub(super) fn begins(range: &KeyRange) -> bool {
+        matches!(&range.low, Bound::Included(low) | Bound::Excluded(low) if low.starts_with(PREFIX.as_bytes()))
+    }
+
     /// The keys of the jobs that are due at `now`.
     pub fn due_range(now: WallMs) -> KeyRange {
         // The digit follows the slash in the order of bytes.

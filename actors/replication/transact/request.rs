@@ -110,7 +110,7 @@ pub struct TakeQuery {
 /// The two kinds of takes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeKind {
-    /// Deletes the first items of the range.
+    /// Deletes the first items of the range. Jobs count only if the range begins among them.
     Delete(KeyRange),
     /// Requeues the jobs that are due, so that they come back unless they are deleted in time.
     Lease {

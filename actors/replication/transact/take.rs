@@ -85,7 +85,7 @@ impl TakeSource {
         let mut reader = reader_of(range.clone(), wanted);
         loop {
             let emit = &mut |key: &str, _: &Item<'_>| {
-                if !self.is_of_jobs() || JobKey::parse(key).is_some() {
+                if self.offers(key) {
                     keys.extend(SortKey::new(key));
                 }
             };
@@ -107,7 +107,7 @@ impl TakeSource {
                     keys.truncate(wanted);
                     return Ok(TakeCandidates { keys, has_more: true });
                 }
-                // Other items lie among the jobs. They are passed in whole pages.
+                // Items that are not offered are passed in whole pages.
                 ReadProgress::Limit(next) => {
                     range.begin_at(&next);
                     reader = reader_of(range.clone(), TAKE_ITEMS_MAX);
@@ -116,6 +116,12 @@ impl TakeSource {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// A lease takes only jobs. A deleting take leaves them alone, unless its range asks for them.
+    fn offers(&self, sort_key: &str) -> bool {
+        let is_job = JobKey::parse(sort_key).is_some();
+        self.range.as_ref().map_or(is_job, |range| !is_job || JobKey::begins(range))
     }
 
     fn range_at(&self, now: WallMs) -> KeyRange {

@@ -19,6 +19,7 @@ use troupe_replication::transact::{
 };
 use troupe_shard::{Condition, FailureReason, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
+use troupe_store::range::KeyRange;
 
 const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
 
@@ -203,6 +204,24 @@ fn a_job_comes_back_after_its_lease_and_the_late_worker_cannot_touch_it() {
         sleep(Duration::from_millis(1100)).await;
         assert_eq!(name_and_attempts(&cluster.lease(0).await.expect("it is due")), ("later", 1));
         assert_eq!(cluster.lease(0).await, None);
+    });
+}
+
+#[test]
+fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
+    with_one_replica_and_three(async |cluster| {
+        let items = vec![enqueue("a", 0), enqueue("b", 0), write_if("ü", Condition::Absent, "item")];
+        cluster.decide(0, items).await.expect("a majority is up");
+        for (prefix, expected) in [("", Some("item")), ("", None), ("~job/", Some("a"))] {
+            let query = TakeQuery {
+                kind: TakeKind::Delete(KeyRange::prefix(prefix)),
+                items_max: 1,
+                will_wait: false,
+            };
+            let mut taken =
+                cluster.send(1, &transaction(TransactionBody::Take(query))).await.expect("a majority is up");
+            assert_eq!(taken.pop().and_then(|mut item| item.values.pop()), expected.map(value));
+        }
     });
 }
 
