@@ -37,6 +37,17 @@ fn a_lease_takes_the_due_jobs_in_their_order_and_no_other_item() {
 }
 
 #[test]
+fn a_take_that_deletes_leaves_jobs_alone_unless_it_asks_for_them() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("spared"));
+    client.fill(&pk, &["a", "~z"]);
+    let job = result_of(&client, &pk, &json!({ "sk": "job", "enqueue": "" }));
+    let take = |body| column(&items(begin_take(&client, &pk, body)), "sk");
+    assert_eq!([(); 3].map(|()| take(json!({}))), [json!(["a"]), json!(["~z"]), json!([])]);
+    assert_eq!(take(json!({ "prefix": "~job/" })), json!([job["sk"]]));
+}
+
+#[test]
 fn a_job_comes_back_when_its_lease_ends_and_its_first_worker_has_lost_it() {
     let node = shared_node();
     let (client, pk) = (node.client(), unique("lease"));

@@ -91,6 +91,24 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
     assert_eq!(column(&failed, "reason"), json!(reasons));
     assert_eq!(column(&failed, "expires"), json!([null, null, null, FAR, null, null]));
     client.get(&pk, "fine").expect(404);
+    let refusal = transact(&client, &pk, &json!([ops[2], ops[1]])).expect(412).json();
+    assert!(refusal["message"].as_str().unwrap().contains("is not an integer"), "{refusal}");
+}
+
+#[test]
+fn revisions_ascend_across_deletions_and_a_repetition_has_the_same() {
+    let node = shared_node();
+    let (client, pk) = (node.client(), unique("revisions"));
+    let mut last = (now_s() - 3600) * 1_000_000;
+    for sk in ["a", "a", "b"] {
+        let set = transaction(&client, &pk, &json!([{ "sk": sk, "set": "" }]));
+        let [revision, repeated] = [set.clone(), set]
+            .map(|copy| client.call(copy).expect(200).json()["results"][0]["revision"].as_u64().unwrap());
+        assert!(last < revision && revision < 1 << 53, "{last}, then {revision}");
+        assert_eq!(repeated, revision);
+        assert_eq!(result_of(&client, &pk, &json!({ "sk": sk, "delete": true })).get("revision"), None);
+        last = revision;
+    }
 }
 
 #[test]

@@ -59,8 +59,8 @@ pub enum ApiError {
     #[error("the item is not what 'if-match' or 'if-none-match' expects: nothing was done")]
     PreconditionFailed(ItemVersion),
     /// Items of a batch or a transaction are not what it expects. `failed` is the JSON list that names them.
-    #[error("the items in 'failed' are not what the request expects: nothing of it was stored")]
-    BatchPreconditionFailed { failed: Vec<u8> },
+    #[error("the first item in 'failed' {problem}: nothing of the request was stored")]
+    BatchPreconditionFailed { failed: Vec<u8>, problem: &'static str },
     /// The field `if` of a batch item is no condition.
     #[error("'if' must be \"absent\", \"exists\" or an ETag as it was received")]
     IfField,
@@ -379,7 +379,7 @@ impl ApiError {
         push_string(&mut body, region);
         body.extend_from_slice(br#","path":"#);
         push_string(&mut body, raw_path);
-        if let ApiError::BatchPreconditionFailed { failed } = self {
+        if let ApiError::BatchPreconditionFailed { failed, .. } = self {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);
         }

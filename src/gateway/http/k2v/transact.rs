@@ -13,7 +13,7 @@ use super::transactor::{transaction_of, with_failed_items};
 use crate::call::Access;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::json::{push_bool, push_list, push_string};
+use crate::http::json::{push_bool, push_list, push_number, push_string};
 use crate::http::preconditions::parse_condition;
 use crate::http::response_budget::settle_any;
 use actix_web::HttpResponse;
@@ -22,7 +22,7 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::cluster_time::TtlStart;
-use troupe_base::ids::{Partition, SortKey};
+use troupe_base::ids::{Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, JOB_DELAY_MS_MAX};
 use troupe_causality::{TokenKey, Value};
 use troupe_replication::transact::{ItemAction, ItemOperation, JobKey, OperationResult, Transaction};
@@ -216,6 +216,10 @@ fn answer(
             out.extend_from_slice(br#","existed":"#);
             push_bool(out, result.existed);
             push_expiry(out, result.expiry);
+            if matches!(&operation.action, Some(ItemAction::Set(value)) if value.bytes().is_some()) {
+                out.extend_from_slice(br#","revision":"#);
+                push_number(out, context.time_of(WriterId::REGISTER));
+            }
             if let Some(sum) = result.sum {
                 out.extend_from_slice(format!(r#","sum":{sum}"#).as_bytes());
             }

@@ -107,23 +107,25 @@ pub(super) fn with_failed_items(error: ApiError, partition: &Partition, tokens: 
         out.extend_from_slice(br#","sk":"#);
         push_string(out, item.sort_key.as_str());
         out.extend_from_slice(br#","reason":"#);
-        push_string(out, reason_name(item.reason));
+        push_string(out, name_and_problem(item.reason).0);
         out.push(b',');
         ItemVersion::seal(partition.hash, &item.sort_key, &item.context, item.etag, tokens).push_fields(out);
         push_expiry(out, item.expiry);
         out.push(b'}');
     });
-    ApiError::BatchPreconditionFailed { failed }
+    let (_, problem) = name_and_problem(items.first().map_or(FailureReason::Condition, |item| item.reason));
+    ApiError::BatchPreconditionFailed { failed, problem }
 }
 
-fn reason_name(reason: FailureReason) -> &'static str {
+/// A reason as the list names it, and as the message says it of an item.
+fn name_and_problem(reason: FailureReason) -> (&'static str, &'static str) {
     match reason {
-        FailureReason::Condition => "condition",
-        FailureReason::NotInteger => "notInteger",
-        FailureReason::SeveralValues => "severalValues",
-        FailureReason::Overflow => "overflow",
-        FailureReason::BelowMin => "belowMin",
-        FailureReason::AboveMax => "aboveMax",
+        FailureReason::Condition => ("condition", "is not what the request expects"),
+        FailureReason::NotInteger => ("notInteger", "is not an integer"),
+        FailureReason::SeveralValues => ("severalValues", "has several values, not one integer"),
+        FailureReason::Overflow => ("overflow", "would not fit into 64 bits"),
+        FailureReason::BelowMin => ("belowMin", "would fall below 'min'"),
+        FailureReason::AboveMax => ("aboveMax", "would exceed 'max'"),
     }
 }
 
