@@ -161,6 +161,8 @@ export interface OperationResult extends Version {
   readonly existed: boolean
   /** In Unix seconds. */
   readonly expires?: number
+  /** For `set`: higher than that of every earlier `set` in the partition. */
+  readonly revision?: number
   /** For `add`, and of the same type. */
   readonly sum?: number | bigint
   /** For `get`. */
@@ -310,13 +312,13 @@ export interface Partition {
 }
 
 export interface AcquireOptions extends CallOptions {
-  /** Seconds to wait for another holder, rounded up. Then `PreconditionFailed` is thrown. Without it, the wait has no end. */
+  /** Seconds to wait for another holder, rounded up. Then `LockTimeout` is thrown. Without it, the wait has no end. */
   wait?: number
 }
 
 /**
- * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is the item `name`, and counts
- * in the item `~fence`, which must never be deleted. It is not reentrant, and waiters are served in no order.
+ * A lock that ends `lease` seconds (30 unless given, at most a day) after its last renewal. It is the item `name`.
+ * It is not reentrant, and waiters are served in no order.
  */
 export class Lock {
   constructor(partition: Partition, name: string, options?: { lease?: number })
@@ -354,7 +356,10 @@ export class Queue {
   )
   /** Adds a job that is due after `delay` seconds, or at once. Returns its random name. */
   put(value: Value, options?: CallOptions & { delay?: number }): Promise<string>
-  /** Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait` seconds (0 unless given). */
+  /**
+   * Leases up to `limit` jobs (1 unless given, at most 1,000). Empty if none is due within `wait` seconds (0 unless given).
+   * Each job that is taken spends an attempt, also if the worker never gets to it.
+   */
   take(options?: CallOptions & { wait?: number; limit?: number }): Promise<Job[]>
   /** Leases one job after the other, and acknowledges none. `signal` ends the loop, without an error. */
   jobs(options?: CallOptions): AsyncGenerator<Job, void>
@@ -371,7 +376,7 @@ export interface Job extends Content {
   readonly attempts: number
   /** Deletes the job. */
   ack(options?: CallOptions): Promise<boolean>
-  /** Gives the job back. It is due after `delay` seconds, or at once. */
+  /** Gives the job back. It is due after `delay` seconds, or at once. After its last attempt it moves to `deadLetter` now. */
   retry(options?: CallOptions & { delay?: number }): Promise<boolean>
   /** Keeps the job for `lease` seconds from now: the queue's unless given. */
   extend(options?: CallOptions & { lease?: number }): Promise<boolean>
@@ -379,15 +384,17 @@ export interface Job extends Content {
 
 /**
  * Allows each key a cost of `limit` within `window` seconds from its first hit. Around the end of a window, up to twice
- * the limit may pass in a short time.
+ * the limit may pass in a short time. The counters are the items `KEY/LIMIT/WINDOW_MS`.
  */
 export class RateLimit {
   constructor(partition: Partition, options: { limit: number; window: number })
   /**
    * Counts `cost` (1 unless given, at most the limit) if it fits. Otherwise nothing is counted, `remaining` is 0, and
-   * `retryAfter` has the seconds until the window ends.
+   * `retryAfter` has the seconds until the window ends. Test `allowed`: the result itself is always true.
    */
   hit(key: string, options?: CallOptions & { cost?: number }): Promise<{ allowed: boolean; remaining: number; retryAfter: number }>
+  /** Forgets the hits of a key. Its next hit begins a new window. */
+  reset(key: string, options?: CallOptions): Promise<void>
 }
 
 /** The base of all errors. `code` and `status` are the server's, if it answered. */
@@ -435,6 +442,11 @@ export class OutcomeUnknown extends K2VError {
 /** An item has several live values where one was asked for. Look at `values`, or call `resolve`. */
 export class Conflict extends K2VError {
   readonly name: 'Conflict'
+}
+
+/** Another holder kept the lock for the whole `wait`. */
+export class LockTimeout extends K2VError {
+  readonly name: 'LockTimeout'
 }
 
 /** A lock has ended, and may have another holder. */

@@ -20,7 +20,7 @@ const REQUEST_WAIT_MAX = 20_000
 const CLOCK_SKEW_MAX = 30_000
 /** The lease of a lock or a job unless it is told. */
 const LEASE_SECONDS = 30
-/** Attempts of a call without a request id, or of one that reaches no node. The caller sees the error of the last one. */
+/** Attempts of a call without a request id, or of a client that has never reached a node. The last error is thrown. */
 const ATTEMPTS_MAX = 5
 /** The bound of the random pause between attempts doubles from `base` up to `longest`. */
 const BACKOFF = { base: 100, longest: 5_000 }
@@ -42,6 +42,8 @@ const PRESIGNED_SECONDS_MAX = 604_800
 const POLL_TIMEOUT = { usual: 300_000, longest: 600_000 }
 /** The longest `timeout` and `lease`: a day. A timer of more than 24 days would fire at once. */
 const TIMEOUT_MAX = 86_400_000
+/** The longest delay of a job that a server accepts. */
+const DELAY_DAYS_MAX = 3650
 /** An earlier `expiresAt`, in Unix seconds, is a duration given by mistake. Its value would be gone at once. */
 const EXPIRES_AT_MIN = 1_000_000_000
 /** The longest `expiresIn` of a value and of a delegation. A longer one is a Unix time given by mistake. */
@@ -92,6 +94,10 @@ export class OutcomeUnknown extends K2VError {
 
 export class Conflict extends K2VError {
   name = 'Conflict'
+}
+
+export class LockTimeout extends K2VError {
+  name = 'LockTimeout'
 }
 
 export class LockLost extends K2VError {
@@ -437,9 +443,9 @@ function transact(caller, partitionKey, operations, { deadline, signal }) {
   return caller.call({ method: 'POST', partitionKey, query: { transact: '' }, ...content, deadline, signal }, ({ text }) => {
     const { results } = JSON.parse(text.replace(/"sum":\s*(-?\d+)/g, '"sum":"$1"'))
     if (results.length !== ops.length) throw new TypeError('it does not have one result for each operation')
-    return results.map(({ sk, existed, ct, etag, expires, sum, v, vExpires }, index) => {
+    return results.map(({ sk, existed, ct, etag, expires, revision, sum, v, vExpires }, index) => {
       const before = ops[index].get ? new Content(partitionKey, { sk, v, expires: vExpires }) : undefined
-      return { sortKey: sk, existed, token: ct, etag, expires, sum: sum && sumTypes[index](sum), before }
+      return { sortKey: sk, existed, token: ct, etag, expires, revision, sum: sum && sumTypes[index](sum), before }
     })
   })
 }
@@ -599,9 +605,6 @@ function batchEntry(write) {
 
 // --- Locks, queues and rate limits. The clients of all languages send the same operations.
 
-/** The counter from which all locks of a partition draw their fencing numbers. */
-const FENCE = '~fence'
-
 export class Lock {
   #partition
   #name
@@ -610,9 +613,8 @@ export class Lock {
   constructor(partition, name, options) {
     checkCount('Lock', arguments, 3)
     Partition.callerOf(partition, 'Lock')
-    if (checkKey(name) === FENCE) throw new InvalidRequest(`${FENCE} holds the fencing numbers: give the lock another name`)
     this.#partition = partition
-    this.#name = name
+    this.#name = checkKey(name)
     this.#lease = roundSeconds(checked('Lock', options, ['lease']).lease ?? LEASE_SECONDS)
   }
 
@@ -624,12 +626,14 @@ export class Lock {
       const claim = { sortKey: this.#name, set: randomName(), condition: 'absent', expiresIn: this.#lease }
       const end = after(this.#lease)
       try {
-        const [{ etag }, { sum }] = await this.#partition.transact([claim, { sortKey: FENCE, add: 1 }], { signal })
-        if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: sum, end })
+        const [{ etag, revision }] = await this.#partition.transact([claim], { signal })
+        if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
         lateAnswers++
       } catch (error) {
         const holder = refusedFor('condition', error)
-        if (!(await this.#awaitRelease(holder.token, until, signal))) throw error
+        if (!(await this.#awaitRelease(holder.token, until, signal))) {
+          throw new LockTimeout(`the lock ${JSON.stringify(this.#name)} still has another holder after ${wait} s`)
+        }
       }
     }
     throw new LockLost(`acquiring ${JSON.stringify(this.#name)} takes longer than its lease: choose a longer one`)
@@ -641,12 +645,19 @@ export class Lock {
     return HeldLock.during(await this.acquire(options), work)
   }
 
-  /** False if the lock is still held at the time `until`. */
+  /** True when another claim is due, and false if the lock is still held at the time `until`. */
   async #awaitRelease(token, until, signal) {
     for (let left; (left = until - performance.now()) > 0; ) {
-      const item = await this.#partition.poll(this.#name, token, { timeout: Math.min(left, REQUEST_WAIT_MAX), signal })
-      if (item && !item.exists) return true
-      token = item?.token ?? token
+      try {
+        const item = await this.#partition.poll(this.#name, token, { timeout: Math.min(left, REQUEST_WAIT_MAX), signal })
+        if (item && !item.exists) return true
+        token = item?.token ?? token
+      } catch (error) {
+        if (!isTransient(error) || error.code === 'TooManyWaits') throw error
+        // The next claim waits for the cluster until its deadline.
+        await backoff(1, BACKOFF, signal)
+        return true
+      }
     }
     return false
   }
@@ -780,14 +791,12 @@ export class Queue {
     checkCount('take', arguments, 1)
     const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
     const [partition, lease, until] = [this.#partition, this.#lease, after(wait)]
-    const parse = (entry) => new Job(partition, entry, lease)
+    const parse = (entry) => new Job(partition, entry, lease, entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined)
     for (;;) {
       const taken = await take(this.#caller, partition.key, { lease, limit }, { until, signal }, parse)
       const dead = taken.filter((job) => job.attempts > this.#maxAttempts)
       if (!dead.length) return taken
-      // In this order, a crash doubles a dead letter instead of losing it.
-      await this.#deadLetter.transact(dead.map((job) => ({ sortKey: job.name, enqueue: job.value() })), { signal })
-      await partition.transact(dead.map(({ sortKey }) => ({ sortKey, delete: true })), { signal })
+      await moveJobs(dead, partition, this.#deadLetter, signal)
       if (dead.length < taken.length) return taken.filter((job) => job.attempts <= this.#maxAttempts)
     }
   }
@@ -806,13 +815,16 @@ export class Queue {
 class Job extends Content {
   #partition
   #lease
+  /** Only in the last attempt. */
+  #deadLetter
   /** An extension changes the key that the next request needs. */
   #inTurn = serialiser()
 
-  constructor(partition, entry, lease) {
+  constructor(partition, entry, lease, deadLetter) {
     super(partition.key, entry)
     this.#partition = partition
     this.#lease = lease
+    this.#deadLetter = deadLetter
     this.name = entry.name
     this.attempts = entry.attempts
   }
@@ -826,6 +838,7 @@ class Job extends Content {
   async retry(options) {
     checkCount('retry', arguments, 1)
     const { delay, signal } = checked('retry', options, ['delay', 'signal'])
+    if (this.#deadLetter) return this.#inTurn(() => this.#giveUp(signal))
     // The new key is dropped, so that an `ack` in a `finally` does not delete the job.
     return this.#inTurn(async () => (await this.#requeue(delay, signal)) !== undefined)
   }
@@ -840,6 +853,13 @@ class Job extends Content {
     })
   }
 
+  /** The new lease shows that no other worker has moved the job, and keeps them from it. */
+  async #giveUp(signal) {
+    const sortKey = await this.#requeue(this.#lease, signal)
+    if (sortKey) await moveJobs([{ ...this, sortKey }], this.#partition, this.#deadLetter, signal)
+    return sortKey !== undefined
+  }
+
   /** The job's new key, unless the job is gone. */
   async #requeue(delay, signal) {
     try {
@@ -850,6 +870,12 @@ class Job extends Content {
       return undefined
     }
   }
+}
+
+/** In this order, a crash doubles a job instead of losing it. */
+async function moveJobs(jobs, source, target, signal) {
+  await target.transact(jobs.map(({ name, values }) => ({ sortKey: name, enqueue: values[0] })), { signal })
+  await source.transact(jobs.map(({ sortKey }) => ({ sortKey, delete: true })), { signal })
 }
 
 export class RateLimit {
@@ -873,12 +899,22 @@ export class RateLimit {
     const { cost = 1, signal } = checked('hit', options, ['cost', 'signal'])
     if (cost > this.#limit) throw new InvalidRequest(`a cost of ${cost} never fits into a limit of ${this.#limit}`)
     try {
-      const used = await this.#partition.incr(key, { by: cost, max: this.#limit, expiresIn: this.#window, signal })
+      const used = await this.#partition.incr(this.#counter(key), { by: cost, max: this.#limit, expiresIn: this.#window, signal })
       return { allowed: true, remaining: this.#limit - used, retryAfter: 0 }
     } catch (error) {
       const { expires = Infinity } = refusedFor('aboveMax', error)
       return { allowed: false, remaining: 0, retryAfter: roundSeconds(Math.min(expires - this.#caller.now() / 1000, this.#window)) }
     }
+  }
+
+  async reset(key, options) {
+    checkCount('reset', arguments, 2)
+    await this.#partition.delete(this.#counter(key), checked('reset', options, ['signal']))
+  }
+
+  /** Different limits on one key must not share a counter. The window is rounded up, as in the other languages. */
+  #counter(key) {
+    return `${checkKey(key)}/${this.#limit}/${Math.ceil(Math.round(this.#window * 100_000) / 100)}`
   }
 }
 
@@ -942,8 +978,8 @@ const OPTIONS = {
     test: (value) => isPositive(value) && value <= DEADLINE.longest,
   },
   delay: {
-    what: 'a number of seconds, at most 30 years',
-    test: (value) => value === 0 || (isPositive(value) && value <= EXPIRES_IN_MAX.value.seconds),
+    what: `a number of seconds, at most ${DELAY_DAYS_MAX} days`,
+    test: (value) => value === 0 || (isPositive(value) && value <= DELAY_DAYS_MAX * 86_400),
   },
   delete: ACTION,
   end: { ...STRING, narrows: true },
@@ -1220,6 +1256,8 @@ class Caller {
   #deadline
   /** How far the nodes' clocks are ahead of this machine's. */
   #clockOffset = 0
+  /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
+  #knowsCluster = false
 
   constructor(bucket, endpoints, credentials, { region = 'garage', timeout = TIMEOUT, deadline = DEADLINE.usual }) {
     this.#bucket = bucket
@@ -1305,7 +1343,7 @@ class Caller {
         // Under a new id, a request that may have been applied would be applied again.
         const needsNewId = !attempts.unknown && (isSkewed || ['RequestIdTooNew', 'RequestIdExpired'].includes(error.code))
         if (needsNewId) request = newRequest()
-        attempts.fail(error, isRenewable || isSkewed || needsNewId)
+        attempts.fail(error, isRenewable || isSkewed || needsNewId, this.#knowsCluster)
         const pauses = { ...BACKOFF, longest: attempts.allow(BACKOFF.longest) }
         if (attempts.count % this.#endpoints.length === 0) await backoff(attempts.count, pauses, call.signal)
         attempts.checkDeadline(error)
@@ -1335,6 +1373,7 @@ class Caller {
     const exchange = new Exchange(endpoint, call, timeout)
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
     endpoint.answeredAt = performance.now()
+    this.#knowsCluster = true
     const skew = Date.parse(exchange.response.headers.get('date')) - this.now()
     if (Math.abs(skew) > CLOCK_SKEW_MAX) this.#clockOffset += skew
     return exchange
@@ -1382,7 +1421,7 @@ class Attempts {
   }
 
   /** Counts a failure, whose cause the client may have corrected. Throws the error of the call unless it goes on. */
-  fail(error, isCorrected) {
+  fail(error, isCorrected, knowsCluster) {
     const { safety } = this.#call
     this.count++
     if (error instanceof OutcomeUnknown) this.unknown = error
@@ -1391,7 +1430,8 @@ class Attempts {
       if (isTransient(error) && (this.unknown || error.status)) this.#isPending = true
     }
     const isCurable = isTransient(error) || (isCorrected && ++this.#corrections < ATTEMPTS_MAX)
-    const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending
+    const awaitsCluster = safety === IDENTIFIED_WRITE && knowsCluster && error.code !== 'TooManyWaits'
+    const isSpent = this.count >= ATTEMPTS_MAX && !this.#isPending && !awaitsCluster
     // A later refusal does not undo an attempt that may have been applied.
     if (!isCurable || isSpent || (this.unknown && safety === SINGLE_WRITE)) throw this.unknown ?? error
   }

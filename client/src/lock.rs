@@ -14,17 +14,14 @@ use crate::partition::Partition;
 use crate::token::ETag;
 use crate::transact::written;
 
-/// The sort key of the counter that all locks of a partition share.
-const FENCE: &str = "~fence";
-
 /// A lock that one client holds at a time. It passes on when its holder releases it or stops renewing its lease. It is
 /// neither fair nor reentrant.
 ///
-/// A paused holder may act after its lease has ended. So pass the [fencing number](HeldLock::fence) to what the lock
-/// protects, and have that refuse a number lower than one it has seen.
+/// A paused holder may act after its lease has ended, and a lease ends early if the cluster's clocks jump ahead. So pass
+/// the [fencing number](HeldLock::fence) to what the lock protects, and have that refuse lower ones.
 ///
 /// ```no_run
-/// # async fn back_up(_: i64) {}
+/// # async fn back_up(_: u64) {}
 /// # async fn example(locks: k2v_client::Partition) -> Result<(), k2v_client::Error> {
 /// let held = k2v_client::Lock::new(&locks, "backup").acquire().await?;
 /// held.run(|fence| back_up(fence)).await?;
@@ -68,17 +65,17 @@ impl Lock {
         loop {
             let claim = Op::set(&self.name, nonce()).if_absent().expiry(Expiry::In(self.lease));
             let since = Instant::now();
-            match self.partition.transact(&[claim, Op::incr(FENCE, 1)]).await {
+            match self.partition.transact(&[claim]).await {
                 Ok(results) => {
-                    let mut held = self.held(&results, since).map_err(Error::InvalidResponse)?;
+                    let mut held = self.held(&results[0], since).map_err(Error::InvalidResponse)?;
                     // A late answer may have used up the lease.
                     if !held.until_renewal().is_zero() || held.renew().await? {
                         return Ok(Some(held));
                     }
                 }
-                Err(Error::PreconditionFailed(refusal)) if matches!(&refusal.failed[..], [only] if only.sort_key == self.name) =>
-                {
-                    // A release wakes the poll, and so does the end of the lease.
+                Err(Error::PreconditionFailed(refusal)) if !refusal.failed.is_empty() => {
+                    // A release wakes the poll, and so does the end of the lease. If the poll fails, the next claim
+                    // waits for the cluster.
                     let token = &refusal.failed[0].token;
                     let poll = self.partition.poll(&self.name, token, limits::WATCH_POLL_TIMEOUT);
                     if let Ok(Err(error)) = timeout(wait.saturating_sub(started.elapsed()), poll).await
@@ -95,9 +92,9 @@ impl Lock {
         }
     }
 
-    fn held(&self, results: &[OpResult], since: Instant) -> Result<HeldLock, InvalidResponse> {
-        let etag = results[0].etag.clone().ok_or(InvalidResponse::MissingField("etag"))?;
-        let fence = results[1].sum.ok_or(InvalidResponse::MissingField("sum"))?;
+    fn held(&self, claim: &OpResult, since: Instant) -> Result<HeldLock, InvalidResponse> {
+        let etag = claim.etag.clone().ok_or(InvalidResponse::MissingField("etag"))?;
+        let fence = claim.revision.ok_or(InvalidResponse::MissingField("revision"))?;
         Ok(HeldLock { lock: self.clone(), etag, fence, since: Some(since) })
     }
 }
@@ -108,15 +105,15 @@ impl Lock {
 pub struct HeldLock {
     lock: Lock,
     etag: ETag,
-    fence: i64,
+    fence: u64,
     /// From before the request that began the lease, so it ends here first. `None` after a refused renewal.
     since: Option<Instant>,
 }
 
 impl HeldLock {
-    /// A number that is higher than that of every earlier holder, as long as the partition keeps its item `~fence`.
+    /// A number that is higher than that of every earlier holder: the [revision](OpResult::revision) of the claim.
     #[must_use]
-    pub fn fence(&self) -> i64 {
+    pub fn fence(&self) -> u64 {
         self.fence
     }
 
@@ -148,7 +145,7 @@ impl HeldLock {
     ///
     /// # Errors
     /// [`Error::LockLost`] if the lease ended or the lock was deleted. Unfinished work is dropped at that moment.
-    pub async fn run<F: Future>(self, work: impl FnOnce(i64) -> F) -> Result<F::Output, Error> {
+    pub async fn run<F: Future>(self, work: impl FnOnce(u64) -> F) -> Result<F::Output, Error> {
         if !self.is_held() {
             return Err(Error::LockLost);
         }

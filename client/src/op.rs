@@ -145,6 +145,9 @@ pub struct OpResult {
     pub token: Option<CausalityToken>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<Seconds>,
+    /// For a `set`: higher than that of every earlier `set` in the partition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
     /// The sum of an addition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sum: Option<i64>,

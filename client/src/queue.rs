@@ -52,7 +52,7 @@ impl Queue {
         Self { lease, ..self }
     }
 
-    /// A job that comes back after `max_attempts` moves to the queue of another partition. A worker that crashes
+    /// A job that has failed `max_attempts` times moves to the queue of another partition. A worker that crashes
     /// during the move may leave it there twice.
     pub fn dead_letter(self, max_attempts: u32, partition: &Partition) -> Self {
         Self { dead_letter: Some((max_attempts, partition.clone())), ..self }
@@ -71,7 +71,18 @@ impl Queue {
     }
 
     /// Leases up to `limit` jobs (at most 1,000). Returns none if no job becomes due within `wait`.
+    /// Each job that is taken spends an attempt, also if the worker never gets to it.
     pub async fn take(&self, wait: Duration, limit: u64) -> Result<Vec<Job>, Error> {
+        self.take_reporting(wait, limit, drop).await
+    }
+
+    /// Like [`take`](Self::take). `on_moved` gets the name of each job that it moves to the dead letters.
+    pub async fn take_reporting(
+        &self,
+        wait: Duration,
+        limit: u64,
+        mut on_moved: impl FnMut(String),
+    ) -> Result<Vec<Job>, Error> {
         self.check()?;
         let (started, range) = (Instant::now(), KeyRange::all().limit(limit));
         loop {
@@ -81,7 +92,7 @@ impl Queue {
             if taken.is_empty() {
                 return Ok(taken);
             }
-            let live = self.move_dead_letters(taken).await?;
+            let live = self.move_dead_letters(taken, &mut on_moved).await?;
             if !live.is_empty() {
                 return Ok(live);
             }
@@ -108,12 +119,16 @@ impl Queue {
     }
 
     /// Returns the other jobs.
-    async fn move_dead_letters(&self, jobs: Vec<Job>) -> Result<Vec<Job>, Error> {
+    async fn move_dead_letters(
+        &self,
+        jobs: Vec<Job>,
+        on_moved: &mut impl FnMut(String),
+    ) -> Result<Vec<Job>, Error> {
         let Some((max_attempts, target)) = &self.dead_letter else { return Ok(jobs) };
         let (live, dead): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.attempts <= *max_attempts);
         for job in dead {
-            target.transact(&[Op::enqueue(&job.name, &job.value)]).await?;
-            job.ack().await?;
+            job.move_to(target).await?;
+            on_moved(job.name);
         }
         Ok(live)
     }
@@ -121,7 +136,7 @@ impl Queue {
     fn parse(&self, body: &[u8]) -> Result<Vec<Job>, InvalidResponse> {
         let job = |WireJob { sk, name, attempts, v }| {
             let value = v.iter().find_map(Value::data).ok_or(InvalidResponse::NoValues)?.clone();
-            Ok(Job { value, name, attempts, key: sk, partition: self.partition.clone() })
+            Ok(Job { value, name, attempts, key: sk, queue: self.clone() })
         };
         serde_json::from_slice::<WirePage<WireJob>>(body)?.items.into_iter().map(job).collect()
     }
@@ -137,7 +152,7 @@ pub struct Job {
     /// How often the job was taken: 1 at first.
     pub attempts: u32,
     key: String,
-    partition: Partition,
+    queue: Queue,
 }
 
 impl Job {
@@ -148,22 +163,43 @@ impl Job {
         &self.key
     }
 
-    /// Deletes the job, because it is done.
-    pub async fn ack(self) -> Result<bool, Error> {
-        self.partition.delete(self.key).await
+    /// Whether the job goes to the [dead letters](Queue::dead_letter) unless this attempt succeeds.
+    #[must_use]
+    pub fn is_last_attempt(&self) -> bool {
+        self.queue.dead_letter.as_ref().is_some_and(|(max_attempts, _)| self.attempts >= *max_attempts)
     }
 
-    /// Gives the job back. It is due again after `delay`.
+    /// Deletes the job, because it is done.
+    pub async fn ack(self) -> Result<bool, Error> {
+        self.queue.partition.delete(self.key).await
+    }
+
+    /// Gives the job back. It is due again after `delay`. After its last attempt it moves to the dead letters at once.
     pub async fn retry(mut self, delay: Duration) -> Result<bool, Error> {
-        self.extend(delay).await
+        let Some((_, target)) = self.queue.dead_letter.clone().filter(|_| self.is_last_attempt()) else {
+            return self.extend(delay).await;
+        };
+        // The extension shows that no other worker has moved the job, and keeps them from it.
+        let is_held = self.extend(self.queue.lease).await?;
+        if is_held {
+            self.move_to(&target).await?;
+        }
+        Ok(is_held)
     }
 
     /// Keeps the job for `lease` from now on.
     pub async fn extend(&mut self, lease: Duration) -> Result<bool, Error> {
-        let requeue = self.partition.write(Op::requeue(&self.key).delay(lease), |result| Ok(result.sort_key));
+        let requeue =
+            self.queue.partition.write(Op::requeue(&self.key).delay(lease), |result| Ok(result.sort_key));
         let Some(key) = requeue.unless_refused().await? else { return Ok(false) };
         self.key = key;
         Ok(true)
+    }
+
+    /// In this order, a crash doubles the job instead of losing it.
+    async fn move_to(&self, target: &Partition) -> Result<(), Error> {
+        target.transact(&[Op::enqueue(&self.name, &self.value)]).await?;
+        self.queue.partition.delete(&self.key).await.map(drop)
     }
 }
 

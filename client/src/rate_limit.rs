@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::error::{Error, FailureReason, InvalidArgument};
 use crate::partition::Partition;
+use crate::seconds::Seconds;
 
 /// Allows each key `limit` hits in a window, which begins with the key's first hit. Around the end of a window, up to
 /// twice the limit can pass in a short time.
@@ -39,7 +40,7 @@ pub struct Hit {
 }
 
 impl RateLimit {
-    /// A limit whose counters are the items of a partition. Nothing is sent yet.
+    /// A limit whose counters are the items `KEY/LIMIT/WINDOW_MS` of a partition. Nothing is sent yet.
     pub fn new(partition: &Partition, limit: u32, window: Duration) -> Self {
         Self { partition: partition.clone(), limit, window }
     }
@@ -47,15 +48,13 @@ impl RateLimit {
     /// Counts `cost` hits for a key, unless that would exceed the limit.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the window is zero, or the cost is not from 1 to the limit.
+    /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from 1 to the limit.
     pub async fn hit(&self, key: impl Into<String>, cost: u32) -> Result<Hit, Error> {
-        if self.window.is_zero() {
-            return Err(InvalidArgument::ZeroDuration { name: "window" }.into());
-        }
+        let counter = self.counter(&key.into())?;
         if !(1..=self.limit).contains(&cost) {
             return Err(InvalidArgument::Cost { limit: self.limit }.into());
         }
-        match self.partition.incr(key, cost.into()).max(self.limit.into()).expires_in(self.window).await {
+        match self.partition.incr(counter, cost.into()).max(self.limit.into()).expires_in(self.window).await {
             Ok(sum) => {
                 let remaining = self.limit.saturating_sub(sum.try_into().unwrap_or(0));
                 Ok(Hit { allowed: true, remaining, retry_after: Duration::ZERO })
@@ -69,6 +68,20 @@ impl RateLimit {
                 Ok(Hit { allowed: false, remaining: 0, retry_after })
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Forgets the hits of a key. Its next hit begins a new window.
+    pub async fn reset(&self, key: impl Into<String>) -> Result<(), Error> {
+        self.partition.delete(self.counter(&key.into())?).await.map(drop)
+    }
+
+    /// Different limits on one key must not share a counter.
+    fn counter(&self, key: &str) -> Result<String, InvalidArgument> {
+        match Seconds::from(self.window).millis() {
+            0 => Err(InvalidArgument::ZeroDuration { name: "window" }),
+            _ if key.is_empty() => Err(InvalidArgument::EmptySortKey),
+            window_ms => Ok(format!("{key}/{}/{window_ms}", self.limit)),
         }
     }
 }

@@ -39,8 +39,8 @@ pub struct RetryPolicy {
     /// The total number of attempts; 1 means no retries of any call.
     pub attempts_max: u32,
     /// How long a transaction, take or conditional write may last, besides the time that it was asked to wait: by
-    /// default a minute, and at most ten. These carry a request id. Once a copy is sent, they are repeated until this
-    /// deadline, beyond `attempts_max`.
+    /// default a minute, and at most ten. These carry a request id. They are repeated until this deadline, beyond
+    /// `attempts_max`, unless no copy can be sent and the client has never had an answer.
     pub deadline: Duration,
     /// The longest pause before the first retry.
     pub backoff_base: Duration,

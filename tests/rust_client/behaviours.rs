@@ -292,22 +292,23 @@ async fn key_that_cannot_read_sets_deletes_and_enqueues(
 
 async fn lock_has_one_holder(partition: &Partition) {
     let lock = Lock::new(partition, "lock").lease(HOUR);
-    join_all((0..5).map(async |_| {
-        let work = async |fence| {
-            assert_eq!(partition.incr("steps", 1).await.unwrap(), 2 * fence - 1);
-            assert_eq!(partition.incr("steps", 1).await.unwrap(), 2 * fence);
+    let mut turns = join_all((0..5).map(async |_| {
+        let work = async |fence: u64| {
+            let step = partition.incr("steps", 1).await.unwrap();
+            assert_eq!(partition.incr("steps", 1).await.unwrap(), step + 1);
+            (step, fence)
         };
-        lock.acquire().await.unwrap().run(work).await.unwrap();
+        lock.acquire().await.unwrap().run(work).await.unwrap()
     }))
     .await;
+    turns.sort_unstable();
+    assert!(turns.is_sorted_by(|earlier, later| earlier.1 < later.1), "{turns:?}");
     let holder = lock.acquire().await.unwrap().run(|_| std::future::pending::<()>());
     tokio::select! {
         ended = holder => panic!("{ended:?}"),
         other = lock.try_acquire(MOMENT) => assert!(other.unwrap().is_none()),
     }
-    assert_eq!(lock.acquire().await.unwrap().fence(), 7, "dropped work releases its lock");
-    partition.set("~fence", "broken").await.unwrap();
-    assert_eq!(reason(Lock::new(partition, "other").acquire().await), FailureReason::NotInteger);
+    assert!(lock.acquire().await.unwrap().fence() > turns[4].1, "dropped work releases its lock");
 }
 
 async fn lock_is_renewed_or_known_lost(partition: &Partition) {
@@ -352,12 +353,18 @@ async fn queue_delays_and_waits(partition: &Partition) {
 }
 
 async fn queue_moves_failing_jobs_to_dead_letters(partition: &Partition, bucket: &Bucket) {
-    let dead = bucket.partition("dead letters");
+    let dead = bucket.partition(format!("dead letters of {}", partition.key()));
     let queue = Queue::new(partition).dead_letter(1, &dead);
     let name = queue.put("bad").await.unwrap();
-    queue.take(HOUR, 1).await.unwrap().remove(0).retry(Duration::ZERO).await.unwrap();
+    assert!(queue.take(HOUR, 1).await.unwrap().remove(0).retry(HOUR).await.unwrap());
+    assert!(sort_keys(partition.items()).await.is_empty());
+    queue.put("abandoned").await.unwrap();
+    let late = queue.take(HOUR, 1).await.unwrap().remove(0);
+    partition.transact(&[Op::requeue(late.key())]).await.unwrap();
     queue.put("good").await.unwrap();
     assert_eq!(queue.take(Duration::ZERO, 1).await.unwrap()[0].value, "good");
+    assert!(!late.retry(HOUR).await.unwrap());
+    assert_eq!(sort_keys(dead.items()).await.len(), 2);
     assert_eq!(Queue::new(&dead).take(HOUR, 1).await.unwrap()[0].name, name);
     assert_eq!(sort_keys(partition.items()).await.len(), 1);
     assert_eq!(class(queue.dead_letter(1, partition).take(HOUR, 1).await), ErrorClass::InvalidRequest);
@@ -370,6 +377,9 @@ async fn rate_limit_admits_exactly_its_limit(partition: &Partition) {
     assert_eq!(BTreeSet::from_iter(allowed.iter().map(|hit| hit.remaining)), BTreeSet::from_iter(0..5));
     assert_eq!(refused.iter().filter(|hit| (HOUR / 2..=HOUR).contains(&hit.retry_after)).count(), 7);
     assert!(limit.hit("bob", 5).await.unwrap().allowed);
+    assert!(RateLimit::new(partition, 1, HOUR).hit("ann", 1).await.unwrap().allowed);
+    limit.reset("ann").await.unwrap();
+    assert_eq!(sort_keys(partition.items()).await, ["ann/1/3600000", "bob/5/3600000"]);
 }
 
 async fn value_skips_tombstones(partition: &Partition, bucket: &Bucket) {
@@ -621,7 +631,7 @@ async fn lost_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
     let job = queue.take(HOUR, 9).await.unwrap().remove(0);
     assert!(job.attempts == 1 && job.ack().await.unwrap());
     assert!(Lock::new(&lossy, "lock").acquire().await.unwrap().release().await.unwrap());
-    assert_eq!(sort_keys(partition.items()).await, ["c", "~fence"]);
+    assert_eq!(sort_keys(partition.items()).await, ["c"]);
 }
 
 async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: &Cluster) {

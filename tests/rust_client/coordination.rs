@@ -25,13 +25,15 @@ fn end_of((mut process, mut output): (Process, BufReader<ChildStdout>)) -> Optio
 fn a_lock_is_released_however_its_command_ends() {
     let program = Program::shared("lock");
     let lock = "lock locks a --lease 1h --wait 0";
+    let fence = || program.ok(&format!("{lock} -- printenv K2V_FENCE")).text().trim().parse::<u64>().unwrap();
+    let first = fence();
     assert_eq!(program.shell(&format!("k2v-cli {lock} -- sh -c 'exit 42'")).code, 42);
     assert_eq!(program.run(&format!("{lock} -- /no/such/program")).code, 1);
     let holder = start_sleeper(&program, lock);
     assert_eq!(program.run(&format!("{lock} -- true")).code, 8);
     holder.0.terminate();
     assert_eq!(end_of(holder), Some(143));
-    assert_eq!(program.ok(&format!("{lock} -- printenv K2V_FENCE")).text(), "4\n");
+    assert!(fence() > first);
 }
 
 #[test]
@@ -51,7 +53,9 @@ fn a_worker_retries_a_failing_job_and_then_moves_it() {
     }
     let worker = r#"k2v-cli work jobs --wait 0.5 --retry-after 0 --max-attempts 2 --dead-letter dead -- \
         sh -c 'job=$(cat); echo $job $K2V_ATTEMPTS; [ $job = good ]'"#;
-    assert_eq!(program.shell(worker).text(), "bad 1\ngood 1\nbad 2\n");
+    let ran = program.shell(worker);
+    assert_eq!(ran.err.matches("moved to the dead letters").count(), 1, "{ran:?}");
+    assert_eq!(ran.text(), "bad 1\ngood 1\nbad 2\n");
     assert_eq!(program.ok("work dead --wait 0 -- cat").text(), "bad");
     assert_eq!(program.ok("ls jobs -o raw").text().lines().count(), 1);
 }
@@ -72,4 +76,6 @@ fn a_hit_beyond_the_limit_has_the_exit_code_of_a_refusal() {
     let program = Program::shared("rate-limit");
     let codes = [2, 2, 1, 1, 4].map(|cost| program.run(&format!("rate-limit p ann 3 1h --cost {cost}")).code);
     assert_eq!(codes, [0, 8, 0, 8, 2]);
+    program.ok("rate-limit p ann 3 1h --reset");
+    assert_eq!(program.run("rate-limit p ann 3 1h --cost 3").code, 0);
 }

@@ -2,7 +2,7 @@
 // and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
 
 import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
-import { Conflict, Denied, InvalidRequest, LockLost, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
+import { Conflict, Denied, InvalidRequest, LockLost, LockTimeout, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
 
 /** @typedef {import('troupe-k2v').Item} Item */
 /** @typedef {AsyncGenerator<import('troupe-k2v').Change, void>} Watch */
@@ -234,10 +234,10 @@ const behaviours = {
     /** @type {number[]} */
     const steps = []
     await race(() => lock.hold(async ({ fence }) => [steps.push(fence), await items.get('leader'), steps.push(fence)]))
-    equal(steps, range(RACERS).flatMap((index) => [index + 1, index + 1]))
+    equal(steps, ascending([...new Set(steps)]).flatMap((fence) => [fence, fence]))
     await fails(RangeError, () => lock.hold(() => Promise.reject(new RangeError())))
     const held = await lock.acquire({ wait: 0 })
-    for (const wait of [0, 1]) equal(await refusals(() => lock.acquire({ wait })), ['leader condition'])
+    for (const wait of [0, 1]) await fails(LockTimeout, () => lock.acquire({ wait }))
     equal(await Promise.all([held.renew(), held.renew()]), [true, true])
     equal([await held.release(), await held.release(), held.isHeld], [true, false, false])
   },
@@ -287,10 +287,15 @@ const behaviours = {
     const deadLetter = kv.partition(`${key}/dead`)
     const queue = new Queue(items, { maxAttempts: 2, deadLetter })
     const name = await queue.put('poison')
-    for (const _ of range(2)) await (await queue.take({ wait: 60 }))[0].retry()
+    const next = async () => (await queue.take({ wait: 60 }))[0]
+    await (await next()).retry()
+    const last = await next()
+    equal([await last.retry({ delay: 3600 }), await last.retry(), await collect(items.keys())], [true, false, []])
+    const other = await queue.put('left')
+    for (const _ of range(2)) await items.transact([{ sortKey: (await next()).sortKey, requeue: true }])
     await queue.put('sound')
     equal((await queue.take({ wait: 60 })).map((job) => job.text()), ['sound'])
-    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[name, 'poison']])
+    equal((await new Queue(deadLetter).take({ limit: 9 })).map((job) => [job.name, job.text()]), [[name, 'poison'], [other, 'left']])
     equal((await collect(items.keys())).length, 1)
     await fails(InvalidRequest, () => new Queue(items, { maxAttempts: 2, deadLetter: items }))
     // @ts-expect-error
@@ -301,11 +306,14 @@ const behaviours = {
     const limit = new RateLimit(items, { limit: 5, window: 3600 })
     const hits = await Promise.all(range(8).map(() => limit.hit('ann')))
     equal(ascending(hits.filter((hit) => hit.allowed).map((hit) => hit.remaining)), range(5))
-    await items.touch('ann', { expiresIn: 1000 })
+    await items.touch('ann/5/3600000', { expiresIn: 1000 })
     const { retryAfter } = await limit.hit('ann')
     equal(1 < retryAfter && retryAfter <= 1001, true)
     equal(await limit.hit('bob', { cost: 3 }), { allowed: true, remaining: 2, retryAfter: 0 })
     await fails(InvalidRequest, () => limit.hit('bob', { cost: 6 }))
+    equal((await new RateLimit(items, { limit: 1, window: 3600 }).hit('ann')).allowed, true)
+    await limit.reset('ann')
+    equal(await collect(items.keys()), ['ann/1/3600000', 'bob/5/3600000'])
   },
 
   async values_expire({ items }) {

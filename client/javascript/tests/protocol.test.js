@@ -101,14 +101,24 @@ test('only a recorded refusal settles a request that may have been applied', asy
 
 test('a holder that is cut off or stalls learns by its own clock that the lock is lost', async () => {
   const answer = (_, { body }) => {
-    const isClaim = body.includes('~fence')
-    return Response.json({ results: [{ etag: '"e"' }, { sum: 1 }] }, { status: isClaim ? 200 : 507 })
+    const isClaim = body.includes('absent')
+    return Response.json({ results: [{ etag: '"e"', revision: 1 }] }, { status: isClaim ? 200 : 507 })
   }
   const cutOff = ({ signal }) => signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
   const stall = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 600)
   await answeredBy(answer, async (kv) => {
     for (const work of [cutOff, stall]) await assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 0.5 }).hold(work), LockLost)
   })
+})
+
+test('a waiting lock outlasts a restart of all nodes', async () => {
+  let attempts = 0
+  const answer = () => {
+    if (++attempts === 1) return Response.json({ failed: [{ sk: 'a', ct: 't', reason: 'condition' }] }, { status: 412 })
+    if (attempts <= 11) throw new TypeError('fetch failed', { cause: { syscall: 'connect' } })
+    return Response.json({ results: [{ etag: '"e"', existed: true, revision: 7 }] })
+  }
+  await answeredBy(answer, async (kv) => assert.equal(await new Lock(kv.partition('p'), 'a').hold(({ fence }) => fence), 7))
 })
 
 test('a listing asks for less after an answer that is too large', () => {
@@ -178,6 +188,7 @@ test('a Unix time is not a duration', () =>
     await kv.delegate({ expiresIn: year, prefix: 'p' })
     await items.insert('a', '1', { expiresIn: 30 * year })
     for (const expiresIn of [2 * year, slip]) await refuses(() => kv.delegate({ expiresIn, prefix: 'p' }), /a year.*present time/)
+    await refuses(() => items.transact([{ sortKey: 'a', enqueue: '1', delay: 11 * year }]), /3650 days/)
     for (const expiresIn of [31 * year, slip]) {
       await refuses(() => items.set('a', '1', { expiresIn }), /30 years.*present time/)
       await refuses(() => items.update('a', () => '1', { expiresIn }), /30 years/)

@@ -165,6 +165,8 @@ class Behaviours(ClusterTest):
         self.items.delete("a")
         deleted = self.items.get("a")
         self.assertEqual((deleted.exists, deleted.text(), deleted.has_tombstone), (False, None, True))
+        self.items.set("a", "")
+        self.assertEqual([bool(item) for item in (missing, deleted, self.items.get("a"))], [False, False, True])
 
     def test_naughty_keys_round_trip(self) -> None:
         for key in NAUGHTY_KEYS:
@@ -255,15 +257,15 @@ class Behaviours(ClusterTest):
                 self.items.set("n", increment(self.items.get("n")))
 
         race(work)
-        self.assertEqual((fences, self.items.get("n").json()), (list(range(1, RACERS + 1)), RACERS))
-        with self.assertRaises(k2v.LockTimeout), lock.hold(), lock.hold(timeout=0.1):
+        self.assertEqual((fences, self.items.get("n").json()), (sorted(set(fences)), RACERS))
+        with self.assertRaises(k2v.LockTimeout), lock.hold(), lock.hold(wait=0.1):
             self.fail("the lock has two holders")
-        self.assertTrue(lock.acquire(timeout=0))
+        self.assertTrue(lock.acquire(wait=0))
 
     def test_lock_is_renewed_or_known_lost(self) -> None:
         other = self.make(k2v.Lock, "lock")
         with self.make(k2v.Lock, "lock", lease=3).hold() as lease:
-            self.assertIsNone(other.acquire(timeout=3.1))
+            self.assertIsNone(other.acquire(wait=3.1))
             self.assertTrue(lease.is_held)
         self.assertFalse(lease.is_held)
         old = self.make(k2v.Lock, "lock", lease=0.3).acquire()
@@ -300,11 +302,16 @@ class Behaviours(ClusterTest):
         for _ in range(2):
             [poison] = queue.take(wait=60)
             poison.retry()
+        self.assertEqual((poison.retry(), list(self.items.keys())), (False, []))
+        queue.put("abandoned")
+        for _ in range(2):
+            self.items.transact([Op.requeue(queue.take(wait=60)[0].sort_key)])
         queue.put("sound")
         self.assertEqual([(job.text(), job.ack()) for job in queue.take()], [("sound", True)])
         self.assertEqual(list(self.items.keys()), [])
         self.items = dead
-        self.assertEqual([(j.name, j.text()) for j in self.make(k2v.Queue).take(limit=9)], [(poison.name, "poison")])
+        first, second = self.make(k2v.Queue).take(limit=9)
+        self.assertEqual((first.name, first.text(), second.text()), (poison.name, "poison", "abandoned"))
 
     def test_rate_limit_admits_exactly_its_limit(self) -> None:
         limit = self.make(k2v.RateLimit, 5, 3600)
@@ -312,6 +319,9 @@ class Behaviours(ClusterTest):
         self.assertCountEqual([verdict.remaining for verdict in verdicts if verdict], range(5))
         self.assertTrue(all(0 < verdict.retry_after <= 3600 for verdict in verdicts if not verdict))
         self.assertEqual([limit.hit("bob", cost).allowed for cost in (3, 3, 2)], [True, False, True])
+        self.assertTrue(self.make(k2v.RateLimit, 1, 3600).hit("ann").allowed)
+        limit.reset("ann")
+        self.assertEqual(list(self.items.keys()), ["ann/1/3600000", "bob/5/3600000"])
 
     def test_value_skips_tombstones(self) -> None:
         first = self.items.insert("a", "1")
@@ -546,8 +556,8 @@ class Behaviours(ClusterTest):
             lambda: items.transact([Op.delete("a", condition=cast(Any, None))]),
             lambda: self.make(k2v.Queue, max_attempts=3),
             lambda: self.make(k2v.Queue, max_attempts=3, dead_letter=items),
-            lambda: self.make(k2v.Queue).put("x", delay=time.time()),
-            lambda: self.make(k2v.Lock, "~fence"),
+            lambda: self.make(k2v.Queue).put("x", delay=timedelta(days=3651)),
+            lambda: self.make(k2v.RateLimit, 1, 60).hit(""),
             lambda: self.open(deadline=601),
             lambda: items.resolve("b", lambda _: None),
         ]
@@ -589,7 +599,7 @@ class Behaviours(ClusterTest):
         self.assertEqual(item.text(), "1")
         self.items.delete("a")
         deleted = self.items.poll("a", item.token)
-        self.assertTrue(deleted and not deleted.exists)
+        self.assertTrue(deleted is not None and not deleted.exists)
 
     def test_write_repeated_by_a_proxy_is_applied_once(self) -> None:
         items = self.behind("repeat")

@@ -118,6 +118,22 @@ class Protocol(unittest.TestCase):
                 self.assertRaises(error, kv["p"].incr, "n")
             self.assertEqual((node.call_count, len({call.args for call in node.call_args_list})), (2, ids))
 
+    def test_a_waiting_lock_outlasts_a_restart_of_the_only_node(self) -> None:
+        failed = b'{"code": "", "message": "", "failed": [{"pk": "p", "sk": "a", "ct": "t", "etag": "e"}]}'
+        claimed = b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'
+        address = self.serve(mock.Mock(side_effect=[[b"HTTP/1.1 412 Failed\r\n\r\n", failed], [OK, claimed]]))
+        connect, attempts = socket.socket.connect, itertools.count()
+
+        def restarting(tcp: socket.socket, target: tuple[str, int]) -> None:
+            if 0 < next(attempts) < 20:
+                raise ConnectionRefusedError
+            connect(tcp, target)
+
+        kv = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY))
+        with mock.patch.object(socket.socket, "connect", restarting), mock.patch("random.random", lambda: 0):
+            lease = k2v.Lock(kv["p"], "a").acquire()
+        self.assertEqual(lease and lease.fence, 7)
+
     def test_a_listing_asks_for_less_after_an_answer_that_is_too_large(self) -> None:
         def answer(body: bytes) -> Iterable[bytes]:
             if json.loads(body)[0]["limit"] > 100:

@@ -47,6 +47,8 @@ struct Inner {
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
+    /// Whether any request has had an answer.
+    was_answered: AtomicBool,
     /// Whether an answer has shown that the server has conditions and expiry.
     has_seen_etag: AtomicBool,
     /// Follows a server that has refused a signature for its time.

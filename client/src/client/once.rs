@@ -1,5 +1,6 @@
 //! Sends a write with a request id. The cluster applies it once, so copies are sent until one brings its outcome.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::call::Call;
@@ -30,6 +31,7 @@ impl K2vClient {
                 self.inner.endpoints.failed(&chosen, &error);
             }
             let elsewhere = self.inner.endpoints.has_other(&chosen);
+            copies.knows_cluster = self.inner.was_answered.load(Ordering::Relaxed);
             match copies.failed(&error, policy, elsewhere, time_left(), rand::random()) {
                 Next::RepeatAfter(pause) => tokio::time::sleep(pause).await,
                 Next::NewId => copy = call.with_id(&self.request_id()),
@@ -48,6 +50,8 @@ impl K2vClient {
 #[derive(Default)]
 struct Copies {
     count: u32,
+    /// Whether the client has ever had an answer. Then a refused connection is an outage, and not a wrong address.
+    knows_cluster: bool,
     was_any_sent: bool,
     may_be_applied: bool,
     has_new_id: bool,
@@ -96,7 +100,8 @@ impl Copies {
         self.was_any_sent |= !matches!(error, Error::Connect { .. } | Error::Tls { .. });
         let has_attempts = self.count < policy.attempts_max;
         let pause = if elsewhere && has_attempts { Duration::ZERO } else { policy.pause(self.count, jitter) };
-        if pause < time_left && (has_attempts || (self.was_any_sent && policy.attempts_max > 1)) {
+        let persists = (self.was_any_sent || self.knows_cluster) && policy.attempts_max > 1;
+        if pause < time_left && (has_attempts || persists) {
             Next::RepeatAfter(pause)
         } else if self.was_any_sent {
             Next::Unknown
@@ -135,6 +140,15 @@ mod tests {
         assert_eq!(after(&failures, 60), Next::RepeatAfter(limits::BACKOFF_MAX));
         assert_eq!(after(&failures, 0), Next::Unknown);
         assert_eq!(after(&[NOT_SENT; 5], 60), Next::Fail);
+    }
+
+    #[test]
+    fn a_cluster_that_has_answered_before_is_awaited_until_the_deadline() {
+        let mut copies = Copies { count: 20, knows_cluster: true, ..Copies::default() };
+        let refused = Error::Connect { endpoint: String::new(), source: "refused".into() };
+        let next = [limits::DEADLINE, Duration::ZERO]
+            .map(|left| copies.failed(&refused, &RetryPolicy::default(), false, left, 1.0));
+        assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
     }
 
     #[test]

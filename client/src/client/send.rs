@@ -178,6 +178,7 @@ impl K2vClient {
         let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
         record_activity();
+        self.inner.was_answered.store(true, Ordering::Relaxed);
         self.observe_date(response.headers());
         if response.headers().contains_key(ETAG) {
             self.inner.has_seen_etag.store(true, Ordering::Relaxed);

@@ -94,10 +94,10 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
 fn refusal_hint(reason: Option<FailureReason>) -> &'static str {
     match reason {
         Some(FailureReason::NotInteger | FailureReason::SeveralValues) => {
-            "The item does not hold one integer. `k2v-cli set PK SK 0` replaces it."
+            "`k2v-cli get PK SK` shows what the item holds."
         }
         Some(FailureReason::BelowMin | FailureReason::AboveMax | FailureReason::Overflow) => {
-            "The sum would leave its bounds. `k2v-cli get PK SK` shows the number."
+            "`k2v-cli get PK SK` shows the number."
         }
         _ => "Another writer was first. `k2v-cli get PK SK -o json` shows the item and its ETag.",
     }

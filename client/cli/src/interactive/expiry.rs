@@ -6,6 +6,12 @@ use clap::Args;
 use jiff::Timestamp;
 use k2v_client::{Expiry, Seconds};
 
+/// A longer life is a Unix time given by mistake.
+const LIFE_MAX: Duration = Duration::from_secs(30 * 366 * 86_400);
+
+/// The longest delay of a job that a server accepts.
+const DELAY_MAX: Duration = Duration::from_secs(3_650 * 86_400);
+
 #[derive(Debug, Args)]
 pub(super) struct ExpiryOptions {
     /// The value expires after this time: seconds, or a number with s, m, h or d
@@ -37,7 +43,19 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
 }
 
 pub(super) fn parse_positive(text: &str) -> Result<Duration, &'static str> {
-    Some(parse_duration(text)?).filter(|duration| !duration.is_zero()).ok_or("give a time longer than 0")
+    match parse_duration(text)? {
+        Duration::ZERO => Err("give a time longer than 0"),
+        life if life > LIFE_MAX => {
+            Err("give at most 30 years: it counts from now, so do not add the present time")
+        }
+        life => Ok(life),
+    }
+}
+
+pub(super) fn parse_delay(text: &str) -> Result<Duration, &'static str> {
+    Some(parse_duration(text)?)
+        .filter(|delay| *delay <= DELAY_MAX)
+        .ok_or("give at most 3650 days: it counts from now, so do not add the present time")
 }
 
 /// Refuses the past: a duration that is given here by mistake would delete the item.
@@ -53,6 +71,12 @@ fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_unix_time_is_not_a_duration() {
+        assert_eq!(["10950d", "1798761600"].map(|text| parse_positive(text).is_ok()), [true, false]);
+        assert_eq!(["0", "3650d", "3651d"].map(|text| parse_delay(text).is_ok()), [true, true, false]);
+    }
 
     #[test]
     fn a_time_to_live_is_positive_and_may_have_a_unit() {

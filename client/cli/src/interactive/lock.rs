@@ -44,7 +44,7 @@ impl Lock {
         let held =
             held.ok_or_else(|| Failure::Refused(format!("another client holds {}", key(&self.name))))?;
         // Signals are caught only from here on, so they end a waiting program at once.
-        let work = async |fence: i64| {
+        let work = async |fence: u64| {
             Supervisor::new()?.run(&self.command, &[("K2V_FENCE", fence.to_string())], None).await
         };
         match held.run(work).await?? {

@@ -10,12 +10,13 @@ use k2v_client::{Job, Queue};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::expiry::{parse_duration, parse_positive};
+use super::expiry::{parse_delay, parse_duration, parse_positive};
 use super::supervisor::Supervisor;
 use super::value_source::ValueSource;
 use crate::failure::Failure;
 use crate::output::key;
 use crate::session::Session;
+use crate::terminal::Terminal;
 
 /// Add a job to a queue
 ///
@@ -27,7 +28,7 @@ pub(crate) struct Enqueue {
     #[command(flatten)]
     source: ValueSource,
     /// The job is due after this time: seconds, or a number with s, m, h or d
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
+    #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "0")]
     delay: Duration,
 }
 
@@ -53,7 +54,7 @@ pub(crate) struct Work {
     #[arg(long, value_name = "TIME", value_parser = parse_positive, default_value = "30s")]
     lease: Duration,
     /// After this time, a job that has failed is due again
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_delay, default_value = "30s")]
     retry_after: Duration,
     /// End when no job was due for this time [default: keep waiting]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -76,30 +77,41 @@ impl Work {
         if let (Some(max_attempts), Some(pk)) = (self.max_attempts, &self.dead_letter) {
             queue = queue.dead_letter(max_attempts, &bucket.partition(pk));
         }
-        let mut supervisor = Supervisor::new()?;
+        let (mut supervisor, terminal) = (Supervisor::new()?, session.terminal);
+        let wait = self.wait.unwrap_or(Duration::MAX);
+        let report_move = |name: String| {
+            terminal.remark(&format!("job {} has no attempt left: moved to the dead letters", key(&name)));
+        };
         loop {
             let mut jobs = tokio::select! {
                 biased;
                 code = supervisor.interrupted() => return Err(Failure::Command(code)),
-                jobs = queue.take(self.wait.unwrap_or(Duration::MAX), 1) => jobs.map_err(Failure::write)?,
+                jobs = queue.take_reporting(wait, 1, report_move) => jobs.map_err(Failure::write)?,
             };
             let Some(mut job) = jobs.pop() else { return Ok(()) };
-            let name = key(&job.name).into_owned();
-            let settled = match self.run_job(&mut supervisor, &mut job).await? {
-                0 => job.ack().await,
-                code => {
-                    session.terminal.remark(&format!("job {name} failed with exit code {code}"));
-                    job.retry(self.retry_after).await
-                }
+            let (name, is_last_attempt) = (job.name.clone(), job.is_last_attempt());
+            let code = self.run_job(&mut supervisor, &mut job, terminal).await?;
+            let settled = if code == 0 {
+                job.ack().await
+            } else {
+                terminal.remark(&format!("job {} failed with exit code {code}", key(&name)));
+                job.retry(self.retry_after).await
             };
             if !settled.map_err(Failure::write)? {
-                session.terminal.remark(&format!("the lease of job {name} has ended: it may run again"));
+                terminal.remark(&format!("the lease of job {} has ended: it may run again", key(&name)));
+            } else if code != 0 && is_last_attempt {
+                report_move(name);
             }
         }
     }
 
     /// Returns the exit code of the command.
-    async fn run_job(&self, supervisor: &mut Supervisor, job: &mut Job) -> Result<u8, Failure> {
+    async fn run_job(
+        &self,
+        supervisor: &mut Supervisor,
+        job: &mut Job,
+        terminal: Terminal,
+    ) -> Result<u8, Failure> {
         let input = input_file(&job.value).map_err(Failure::io("write the job to a temporary file"))?;
         // An environment variable cannot hold a zero byte.
         let variables =
@@ -112,8 +124,13 @@ impl Work {
         // The end of the command does not interrupt an extension, because that changes the job's key.
         let extensions = async {
             while timeout(self.lease / 3, &mut ended).await.is_err() {
-                if let Ok(false) = job.extend(self.lease).await {
-                    break;
+                match job.extend(self.lease).await {
+                    Ok(true) => {}
+                    Ok(false) => break,
+                    Err(error) => {
+                        let (name, reason) = (key(&job.name), Failure::write(error));
+                        terminal.remark(&format!("cannot extend the lease of job {name}: {reason}"));
+                    }
                 }
             }
         };

@@ -19,8 +19,8 @@ use crate::session::Session;
 pub(crate) struct RateLimit {
     /// The partition key
     pk: String,
-    /// The sort key of the counter
-    sk: String,
+    /// Whose hits are counted; each limit and window has its own counter
+    key: String,
     /// How many hits a window allows
     limit: u32,
     /// The length of a window: seconds, or a number with s, m, h or d
@@ -29,13 +29,19 @@ pub(crate) struct RateLimit {
     /// Count this many hits, all or none
     #[arg(long, value_name = "N", default_value_t = 1)]
     cost: u32,
+    /// Forget the hits of the key instead
+    #[arg(long, conflicts_with = "cost")]
+    reset: bool,
 }
 
 impl RateLimit {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let limit =
             k2v_client::RateLimit::new(&session.bucket()?.partition(self.pk), self.limit, self.window);
-        let hit = limit.hit(self.sk, self.cost).await.map_err(Failure::write)?;
+        if self.reset {
+            return limit.reset(self.key).await.map_err(Failure::write);
+        }
+        let hit = limit.hit(self.key, self.cost).await.map_err(Failure::write)?;
         let retry_after = Seconds::from(hit.retry_after);
         if session.out.format().is_some_and(Format::is_json) {
             let verdict =

@@ -34,7 +34,7 @@ impl Transact {
     }
 }
 
-/// The server's message does not say which operations failed.
+/// The server's message names no keys.
 fn naming_items(error: Error) -> Failure {
     let Error::PreconditionFailed(refusal) = &error else { return Failure::write(error) };
     let items = refusal.failed.iter().map(|item| key(&item.sort_key)).collect::<Vec<_>>().join(", ");

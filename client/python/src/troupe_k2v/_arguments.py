@@ -132,9 +132,14 @@ def rounded(time: float) -> float:
 def span(name: str, value: object, years_max: int = limits.VALUE_YEARS_MAX) -> float:
     """A time from now on, as the API takes it."""
     if (number := seconds(name, value)) > years_max * 366 * 86_400:
-        longest = "a year" if years_max == 1 else f"{years_max} years"
-        rule = f"{name} must be at most {longest}, not {number} seconds"
-        raise InvalidRequest(f"{rule}: it counts from now, so do not add the present time")
+        raise _too_long(name, number, "a year" if years_max == 1 else f"{years_max} years")
+    return rounded(number)
+
+
+def delay(name: str, value: object) -> float:
+    """The time until a job is due."""
+    if (number := seconds(name, value)) > limits.DELAY_DAYS_MAX * 86_400:
+        raise _too_long(name, number, f"{limits.DELAY_DAYS_MAX} days")
     return rounded(number)
 
 
@@ -164,6 +169,11 @@ def _number(name: str, value: object, expected: str) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
         raise _wrong_type(name, value, expected)
     return value
+
+
+def _too_long(name: str, number: float, longest: str) -> InvalidRequest:
+    rule = f"{name} must be at most {longest}, not {number} seconds"
+    return InvalidRequest(f"{rule}: it counts from now, so do not add the present time")
 
 
 def _wrong_type(name: str, value: object, expected: str) -> InvalidRequest:

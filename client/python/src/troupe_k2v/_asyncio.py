@@ -189,10 +189,10 @@ class AsyncLock(_lock.BaseLock[AsyncLease]):
     acquire = as_method(_lock.BaseLock[AsyncLease]._acquire)
 
     @asynccontextmanager
-    async def hold(self, *, timeout: Duration | Omitted = OMITTED) -> AsyncIterator[AsyncLease]:
+    async def hold(self, *, wait: Duration | Omitted = OMITTED) -> AsyncIterator[AsyncLease]:
         """Holds the lock for a block, and renews it in a task. The block must not call `renew` or `release`.
 
-        Raises `LockTimeout` if it cannot begin within `timeout`, and `LockLost` at its end if the lease ended before.
+        Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.
         """
 
         async def keep() -> None:
@@ -200,7 +200,7 @@ class AsyncLock(_lock.BaseLock[AsyncLease]):
                 with suppress(K2VError):
                     await lease.renew()
 
-        lease, done = self._or_timeout(await self.acquire(timeout=timeout)), asyncio.Future[None]()
+        lease, done = self._or_timeout(await self.acquire(wait=wait)), asyncio.Future[None]()
         keeper = asyncio.create_task(keep())
         try:
             yield lease
@@ -241,3 +241,4 @@ class AsyncRateLimit(_rate_limit.BaseRateLimit):
     _partition_class = AsyncPartition
 
     hit = as_method(_rate_limit.hit)
+    reset = as_method(_rate_limit.reset)

@@ -163,10 +163,10 @@ class Lock(_lock.BaseLock[Lease]):
     acquire = as_method(_lock.BaseLock[Lease]._acquire)
 
     @contextmanager
-    def hold(self, *, timeout: Duration | Omitted = OMITTED) -> Iterator[Lease]:
+    def hold(self, *, wait: Duration | Omitted = OMITTED) -> Iterator[Lease]:
         """Holds the lock for a block, and renews it in a thread. The block must not call `renew` or `release`.
 
-        Raises `LockTimeout` if it cannot begin within `timeout`, and `LockLost` at its end if the lease ended before.
+        Raises `LockTimeout` if it cannot begin within `wait`, and `LockLost` at its end if the lease ended before.
         """
 
         def keep() -> None:
@@ -174,7 +174,7 @@ class Lock(_lock.BaseLock[Lease]):
                 with suppress(K2VError):
                     lease.renew()
 
-        lease, done = self._or_timeout(self.acquire(timeout=timeout)), threading.Event()
+        lease, done = self._or_timeout(self.acquire(wait=wait)), threading.Event()
         keeper = threading.Thread(target=keep, name=f"lease of {self.name}", daemon=True)
         try:
             keeper.start()
@@ -215,3 +215,4 @@ class RateLimit(_rate_limit.BaseRateLimit):
     _partition_class = Partition
 
     hit = as_method(_rate_limit.hit)
+    reset = as_method(_rate_limit.reset)

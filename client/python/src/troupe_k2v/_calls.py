@@ -117,23 +117,23 @@ class Attempts:
         longest = min(limits.BACKOFF_MAX, self._remaining()) if self._has_id else limits.BACKOFF_MAX
         return backoff(self.failures, limits.BACKOFF_BASE, longest)
 
-    def raise_if_final(self, error: K2VError) -> None:
+    def raise_if_final(self, error: K2VError, knows_cluster: bool) -> None:
         """Counts a failure, and raises the call's error unless another attempt is to follow."""
         self.failures += 1
         if isinstance(error, OutcomeUnknown):
             self._unknown = error
         self.was_received |= bool(self._unknown or error.status)
-        if is_transient(error) and self._may_repeat():
+        if is_transient(error) and self._may_repeat(knows_cluster):
             return
         # A later refusal does not undo a copy that may have been applied, unless it is that copy's own outcome.
         if self._unknown and self._unknown is not error and not (self._has_id and _is_recorded(error)):
             raise self._unknown from error
         raise error
 
-    def _may_repeat(self) -> bool:
+    def _may_repeat(self, knows_cluster: bool) -> bool:
         has_attempts = self.failures < limits.ATTEMPTS_MAX
         if self._has_id:
-            return self._remaining() > 0 and (self.was_received or has_attempts)
+            return self._remaining() > 0 and (self.was_received or knows_cluster or has_attempts)
         return has_attempts and not (self._unknown and self._call.safety is Safety.SINGLE_WRITE)
 
     def _remaining(self) -> float:
@@ -169,6 +169,8 @@ class Caller:
         self._deadline = arguments.seconds("deadline", deadline)
         if self._deadline > limits.DEADLINE_MAX:
             raise InvalidRequest("deadline must be at most ten minutes: a cluster forgets a request id after that")
+        # Once a node has answered, a refused connection is an outage, and not a wrong address.
+        self._knows_cluster = False
         self._clock_offset = 0.0
         # Kept apart, so that the `Date` of a proxy with a wrong clock spoils no signature.
         self._date_offset = 0.0
@@ -255,7 +257,7 @@ class Caller:
             except K2VError as error:
                 if is_transient(error):
                     self.avoid(endpoint)
-                attempts.raise_if_final(error)
+                attempts.raise_if_final(error, self._knows_cluster)
             if attempts.failures % len(self._endpoints) == 0:
                 yield attempts.pause()
                 if not call.waits:
@@ -303,6 +305,7 @@ class Caller:
                 raise _lost(call, f"{endpoint.origin} did not answer: {error!r}") from error
             raise
         endpoint.answered_at = time.monotonic()
+        self._knows_cluster = True
         self._note_date(connection.response.headers.get("date", ""))
         return connection
 

@@ -52,7 +52,7 @@ class OutcomeUnknown(K2VError):
 
 
 class LockTimeout(K2VError):
-    """Another holder kept the lock for the whole timeout of `hold`."""
+    """Another holder kept the lock for the whole `wait` of `hold`."""
 
 
 class LockLost(K2VError):

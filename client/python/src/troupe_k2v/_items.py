@@ -15,7 +15,7 @@ Value: TypeAlias = bytes | bytearray | memoryview | str | int | float | Mapping[
 
 @dataclass(frozen=True)
 class Content:
-    """The values of an item."""
+    """The values of an item. It is true if the item exists."""
 
     partition_key: str
     sort_key: str
@@ -33,6 +33,9 @@ class Content:
     def exists(self) -> bool:
         """Whether the item has a live value."""
         return bool(self.values)
+
+    def __bool__(self) -> bool:
+        return self.exists
 
     def value(self) -> bytes | None:
         """The only live value, or `None`. Raises `Conflict` if there are several."""
@@ -53,7 +56,7 @@ class Content:
 
 @dataclass(frozen=True)
 class Item(Content):
-    """An item as it was read."""
+    """An item as it was read. It is true if it exists."""
 
     token: str
     """A write with this causality token replaces exactly these values."""

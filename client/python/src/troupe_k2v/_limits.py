@@ -43,7 +43,7 @@ HEAD_BYTES_MAX = 128 << 10
 """The largest head of a response. Beyond it, the attempt has failed."""
 
 ATTEMPTS_MAX = 5
-"""Attempts of a call that has no request id, or reaches no node. The caller sees the error of the last one."""
+"""Attempts of a call without a request id, or of a client that has never reached a node. The last error is raised."""
 
 BACKOFF_BASE = 0.1
 """The longest first pause between attempts. It doubles each time."""
@@ -86,6 +86,9 @@ VALUE_YEARS_MAX = 30
 
 DELEGATION_YEARS_MAX = 1
 """A longer `expires_in` of a delegation is refused, for the same reason."""
+
+DELAY_DAYS_MAX = 3650
+"""The longest delay or lease of a job that a server accepts."""
 
 SERVER_TIME_MAX = 253_402_300_800
 """A node's time from the year 10000 on is not adopted, because no signature can have it. The caller sees `Denied`."""

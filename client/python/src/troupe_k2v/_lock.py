@@ -9,20 +9,18 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
+from ._calls import backoff
 from ._effects import Steps
-from ._errors import InvalidRequest, K2VError, LockLost, LockTimeout, PreconditionFailed
+from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
 from ._partition import BasePartition, poll, transact
 from ._transaction import Op, Result, send
-
-FENCE = "~fence"
-"""The counter of all locks of a partition. It never expires, because its numbers must not start again."""
 
 
 class BaseLease:
     """What the blocking and the asynchronous lease share."""
 
-    def __init__(self, partition: BasePartition, claim: Result, fence: int, seconds: float, asked_at: float) -> None:
-        self.fence = fence
+    def __init__(self, partition: BasePartition, claim: Result, seconds: float, asked_at: float) -> None:
+        self.fence = claim.revision
         """Higher than that of every earlier holder. A resource that refuses lower numbers is safe from a paused one."""
         self._caller = partition._caller
         self._partition_key = partition.key
@@ -48,37 +46,39 @@ class BaseLock(Generic[L]):
     _lease_class: type[L]
 
     def __init__(self, partition: BasePartition, name: str, *, lease: Duration = limits.LEASE) -> None:
-        """The lock is the item `name`. The item `~fence` of the partition must never be deleted. No request is made."""
+        """The lock is the item `name`. No request is made."""
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
         self._seconds = arguments.span("lease", lease)
         self.name = arguments.key("the lock's name", name)
-        if name == FENCE:
-            raise InvalidRequest(f"{FENCE} holds the fencing numbers: give the lock another name")
 
-    def _acquire(self, *, timeout: Duration | Omitted = OMITTED) -> Steps[L | None]:
+    def _acquire(self, *, wait: Duration | Omitted = OMITTED) -> Steps[L | None]:
         """Waits for the lock, and returns a lease that the caller must renew and release. `hold` does both.
 
-        The result is `None` after `timeout`, which may be exceeded by a second. A timeout of 0 tries once.
+        The result is `None` after `wait`, which may be exceeded by a second, or by an outage. A wait of 0 tries once.
         """
-        until = math.inf if timeout is OMITTED else time.monotonic() + arguments.seconds_or_zero("timeout", timeout)
-        ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds), Op.incr(FENCE)]
+        until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
+        ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
         while True:
             asked_at, token = time.monotonic(), None
             try:
-                claim, fence = yield from transact(self._partition, ops)
-                lease = self._lease_class(self._partition, claim, fence.sum, self._seconds, asked_at)
+                [claim] = yield from transact(self._partition, ops)
+                lease = self._lease_class(self._partition, claim, self._seconds, asked_at)
                 # A failover may have taken longer than the lease.
                 if lease.is_held or (yield from renew(lease)):
                     return lease
             except PreconditionFailed as refusal:
-                if [failed.sort_key for failed in refusal.failed] != [self.name]:
+                if not refusal.failed:
                     raise
                 token = refusal.failed[0].token
             if (remaining := until - time.monotonic()) <= 0:
                 return None
             if token:
-                yield from poll(self._partition, self.name, token, timeout=min(remaining, limits.POLL_REQUEST_MAX))
+                try:
+                    yield from poll(self._partition, self.name, token, timeout=min(remaining, limits.POLL_REQUEST_MAX))
+                except Unavailable:
+                    # The next claim waits for the cluster until its deadline.
+                    yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
     def _or_timeout(self, lease: L | None) -> L:
         if lease is None:

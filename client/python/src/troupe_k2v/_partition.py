@@ -62,6 +62,7 @@ def poll(
     """Waits until the item differs from the read or write that gave `token`, and returns it.
 
     A deletion and an expiry are changes too. The result is `None` if nothing changed for `timeout` seconds.
+    Test for that with `is None`, because a deleted item is false too.
     """
 
     def parse(answer: Answer) -> Item | None:
@@ -73,7 +74,7 @@ def poll(
         seconds = max(1, min(math.ceil(deadline - time.monotonic()), limits.POLL_REQUEST_MAX))
         call = Call("GET", Safety.READ, self.key, {**query, "timeout": str(seconds)}, AS_JSON, waits=seconds)
         item = yield from self._caller.call(call, parse)
-        if item or time.monotonic() >= deadline:
+        if item is not None or time.monotonic() >= deadline:
             return item
         # A node that stops answers early.
         yield backoff(1, limits.BACKOFF_BASE, limits.BACKOFF_MAX)

@@ -3,7 +3,7 @@
 import base64
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -20,7 +20,7 @@ from ._transaction import Op
 class BaseJob:
     """What the blocking and the asynchronous job share."""
 
-    def __init__(self, partition: BasePartition, lease: float, entry: Mapping[str, Any]) -> None:
+    def __init__(self, queue: "BaseQueue[Any]", entry: Mapping[str, Any]) -> None:
         self.value = base64.b64decode(entry["v"][0], validate=True)
         self.name: str = entry["name"]
         """The same in every delivery, so a worker can recognise work that it has done."""
@@ -28,9 +28,9 @@ class BaseJob:
         """How often the job was taken, including this time."""
         self.sort_key: str = entry["sk"]
         """Its key during this lease. `Op.delete(job.sort_key, condition="exists")` acknowledges it in a transaction."""
-        self._partition = partition
-        self._caller = partition._caller
-        self._lease = lease
+        self._queue = queue
+        self._partition: BasePartition = queue._partition
+        self._caller = self._partition._caller
 
     def text(self) -> str:
         """`value` decoded as UTF-8."""
@@ -64,7 +64,7 @@ class BaseQueue(Generic[J]):
         """A job that was delivered `max_attempts` times moves to the queue in `dead_letter`. No request is made."""
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
-        self._lease = arguments.span("lease", lease)
+        self._lease = arguments.delay("lease", lease)
         self._dead_letter = None
         if (max_attempts is OMITTED) != (dead_letter is OMITTED):
             raise InvalidRequest("a queue takes both max_attempts and dead_letter, or neither")
@@ -77,19 +77,18 @@ class BaseQueue(Generic[J]):
     def _take(self, *, wait: Duration = 0, limit: int = 1) -> Steps[list[J]]:
         """Leases up to `limit` jobs (at most 1,000), in the order in which they became due.
 
-        The list is empty only if none became due within `wait`. The leases of all its jobs run at once.
+        The list is empty only if none became due within `wait`. The leases of all its jobs run at once, and each
+        job spends an attempt, also if the worker never gets to it.
         """
         query = {"lease": self._lease, "limit": arguments.count("limit", limit, least=1)}
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
-        parse = partial(self._job_class, self._partition, self._lease)
+        parse = partial(self._job_class, self)
         while True:
             jobs = yield from take_until(self._partition, query, until, parse)
             if not jobs or not self._dead_letter:
                 return jobs
             dead = [job for job in jobs if job.attempts > self._max_attempts]
-            # In this order, a crash in between doubles a dead letter instead of losing it.
-            yield from transact(self._dead_letter, [Op.enqueue(job.value, name=job.name) for job in dead])
-            yield from transact(self._partition, [Op.delete(job.sort_key) for job in dead])
+            yield from _move(dead, self._partition, self._dead_letter)
             if live := [job for job in jobs if job.attempts <= self._max_attempts]:
                 return live
 
@@ -105,15 +104,30 @@ def ack(self: BaseJob) -> Steps[bool]:
 
 
 def retry(self: BaseJob, delay: Duration = 0) -> Steps[bool]:
-    """Gives the job back, to be due after `delay`. A later `ack` does nothing. Returns false as `ack` does."""
-    return bool((yield from _requeue(self, delay)))
+    """Gives the job back, to be due after `delay`. A later `ack` does nothing. Returns false as `ack` does.
+
+    After its last attempt, the job moves to the dead letters at once.
+    """
+    arguments.seconds_or_zero("delay", delay)
+    if not (dead_letter := self._queue._dead_letter) or self.attempts < self._queue._max_attempts:
+        return bool((yield from _requeue(self, delay)))
+    # The extension shows that no other worker has moved the job, and keeps them from it.
+    if is_held := (yield from extend(self)):
+        yield from _move([self], self._partition, dead_letter)
+    return is_held
 
 
 def extend(self: BaseJob, lease: Duration | Omitted = OMITTED) -> Steps[bool]:
     """Keeps the job for `lease` from now on, by default for the queue's. Returns false as `ack` does."""
-    sort_key = yield from _requeue(self, self._lease if lease is OMITTED else arguments.span("lease", lease))
+    sort_key = yield from _requeue(self, self._queue._lease if lease is OMITTED else arguments.delay("lease", lease))
     self.sort_key = sort_key or self.sort_key
     return bool(sort_key)
+
+
+def _move(jobs: Sequence[BaseJob], source: BasePartition, target: BasePartition) -> Steps[None]:
+    """In this order, a crash doubles a job instead of losing it."""
+    yield from transact(target, [Op.enqueue(job.value, name=job.name) for job in jobs])
+    yield from transact(source, [Op.delete(job.sort_key) for job in jobs])
 
 
 def _requeue(self: BaseJob, delay: Duration) -> Steps[str | None]:

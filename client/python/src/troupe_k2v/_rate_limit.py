@@ -6,7 +6,7 @@ from . import _arguments as arguments
 from ._arguments import Duration
 from ._effects import Steps
 from ._errors import InvalidRequest, PreconditionFailed
-from ._partition import BasePartition, incr
+from ._partition import BasePartition, delete, incr
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class BaseRateLimit:
     _partition_class: type[BasePartition]
 
     def __init__(self, partition: BasePartition, limit: int, window: Duration) -> None:
-        """The keys are items of `partition`, so each limit needs a partition of its own. No request is made."""
+        """The counters are the items `KEY/LIMIT/WINDOW_MS` of `partition`. No request is made."""
         self._partition = arguments.check("partition", partition, self._partition_class)
         self._caller = partition._caller
         self._limit = arguments.count("limit", limit, least=1)
@@ -41,10 +41,20 @@ def hit(self: BaseRateLimit, key: str, cost: int = 1) -> Steps[Verdict]:
     if arguments.count("cost", cost, least=1) > self._limit:
         raise InvalidRequest(f"a cost of {cost} never fits into the limit of {self._limit}")
     try:
-        used = yield from incr(self._partition, key, cost, max=self._limit, expires_in=self._window)
+        used = yield from incr(self._partition, _counter(self, key), cost, max=self._limit, expires_in=self._window)
     except PreconditionFailed as refusal:
         # Any other item is not a counter of this class.
         if [f.reason for f in refusal.failed] != ["aboveMax"] or (ends_at := refusal.failed[0].expires) is None:
             raise
         return Verdict(False, 0, max(0, min(ends_at - self._caller.node_time(), self._window)))
     return Verdict(True, self._limit - used, 0)
+
+
+def reset(self: BaseRateLimit, key: str) -> Steps[None]:
+    """Forgets the hits of `key`. Its next hit begins a new window."""
+    yield from delete(self._partition, _counter(self, key))
+
+
+def _counter(self: BaseRateLimit, key: str) -> str:
+    """Different limits on one key must not share a counter."""
+    return f"{arguments.key('the key', key)}/{self._limit}/{round(self._window * 1000)}"

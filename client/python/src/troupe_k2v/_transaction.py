@@ -115,8 +115,16 @@ class Result(Version):
     """Whether the item had a value before the operation."""
     expires: float | None
     """When the item now expires, in Unix seconds."""
+    _revision: int | None = field(repr=False)
     _sum: int | None = field(repr=False)
     _before: Content | None = field(repr=False)
+
+    @property
+    def revision(self) -> int:
+        """After `Op.set`: higher than that of every earlier `set` in the partition."""
+        if self._revision is None:
+            raise AttributeError("only the result of Op.set has a revision, and only for credentials that may read")
+        return self._revision
 
     @property
     def sum(self) -> int:
@@ -162,7 +170,7 @@ def _base64(value: Value) -> str:
 
 
 def _delay(delay: Duration) -> dict[str, float]:
-    return {"delay": arguments.span("delay", delay)} if arguments.seconds_or_zero("delay", delay) else {}
+    return {"delay": arguments.delay("delay", delay)} if arguments.seconds_or_zero("delay", delay) else {}
 
 
 def _result(partition_key: str, op: Mapping[str, object], entry: Mapping[str, Any]) -> Result:
@@ -172,6 +180,7 @@ def _result(partition_key: str, op: Mapping[str, object], entry: Mapping[str, An
         entry["sk"],
         entry.get("existed"),
         entry.get("expires"),
+        entry.get("revision"),
         entry["sum"] if "add" in op else None,
         wire.content(partition_key, {**entry, "expires": entry.get("vExpires")}) if "get" in op else None,
     )
