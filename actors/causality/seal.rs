@@ -16,6 +16,9 @@ use troupe_base::mutation::{Mutation, is_on};
 /// padding. The MAC is SipHash-2-4 (Aumasson, Bernstein: "SipHash: a fast short-input PRF", INDOCRYPT 2012). A forger's
 /// only oracle is this server, and a forgery takes about 2^63 requests. A listing seals every item, and an HMAC was a
 /// third of its cost.
+///
+/// The pairs of a marker are then encrypted, because its positions are the times of writes to other partitions. The MAC
+/// serves as the nonce (SIV: Rogaway, Shrimpton, "Deterministic Authenticated-Encryption", EUROCRYPT 2006).
 #[derive(Clone)]
 pub struct TokenKey {
     keyed: SipHasher24,
@@ -28,6 +31,8 @@ pub struct TokenKey {
 pub(super) enum SealPurpose {
     Token,
     Marker,
+    /// The key stream that encrypts a marker.
+    KeyStream,
 }
 
 /// The item or partition that sealed text is valid for.
@@ -80,6 +85,7 @@ impl TokenKey {
         }
         let mac = mac(&self.keyed, purpose, binding, &bytes[MAC_BYTES..]);
         bytes[..MAC_BYTES].copy_from_slice(&mac);
+        apply_key_stream(&self.keyed, purpose, binding, mac, &mut bytes[MAC_BYTES..]);
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
@@ -93,17 +99,20 @@ impl TokenKey {
         if text.len() > bytes_max.div_ceil(3) * 4 {
             return Err(SealError::TooLong);
         }
-        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| SealError::Alphabet)?;
-        let (mac, body) = bytes.split_first_chunk::<MAC_BYTES>().ok_or(SealError::Length)?;
-        let (pairs, rest) = body.as_chunks::<PAIR_BYTES>();
-        if !rest.is_empty() {
+        let mut bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| SealError::Alphabet)?;
+        let (&mut mac, body) = bytes.split_first_chunk_mut::<MAC_BYTES>().ok_or(SealError::Length)?;
+        if !body.len().is_multiple_of(PAIR_BYTES) {
             return Err(SealError::Length);
         }
-        let mut keys = std::iter::once(&self.keyed).chain(&*self.others);
-        if !keys.any(|key| bool::from(self::mac(key, purpose, binding, body).ct_eq(mac))) {
-            return Err(SealError::Mac);
+        for key in std::iter::once(&self.keyed).chain(&*self.others) {
+            apply_key_stream(key, purpose, binding, mac, body);
+            if bool::from(self::mac(key, purpose, binding, body).ct_eq(&mac)) {
+                return Ok(body.as_chunks::<PAIR_BYTES>().0.iter().map(read_pair).collect());
+            }
+            // Restores the bytes for the next key.
+            apply_key_stream(key, purpose, binding, mac, body);
         }
-        Ok(pairs.iter().map(read_pair).collect())
+        Err(SealError::Mac)
     }
 }
 
@@ -120,6 +129,7 @@ fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8
     mac.write(match purpose {
         SealPurpose::Token => b"t",
         SealPurpose::Marker => b"m",
+        SealPurpose::KeyStream => b"s",
     });
     let is_unbound = is_on(Mutation::TokenOfAnotherItemAccepted) && matches!(purpose, SealPurpose::Token);
     let binding =
@@ -131,6 +141,21 @@ fn mac(key: &SipHasher24, purpose: SealPurpose, binding: Binding<'_>, body: &[u8
     }
     mac.write(body);
     mac.finish().to_be_bytes()
+}
+
+/// Encrypts or decrypts a marker, and leaves a token as it is. Word `i` of the stream is the MAC of `nonce ‖ i u64`.
+fn apply_key_stream(
+    key: &SipHasher24,
+    purpose: SealPurpose,
+    binding: Binding<'_>,
+    nonce: [u8; MAC_BYTES],
+    body: &mut [u8],
+) {
+    let SealPurpose::Marker = purpose else { return };
+    for (word, number) in body.chunks_mut(MAC_BYTES).zip(0_u64..) {
+        let stream = mac(key, SealPurpose::KeyStream, binding, [nonce, number.to_be_bytes()].as_flattened());
+        word.iter_mut().zip(stream).for_each(|(byte, mask)| *byte ^= mask);
+    }
 }
 
 impl fmt::Debug for TokenKey {

@@ -143,3 +143,14 @@ fn the_token_of_a_listing_or_a_poll_serves_its_item() {
     client.put(&pk, "sk", page["items"][0]["ct"].as_str(), "three").expect(204);
     assert!(client.read(&pk, "sk").holds(&[Some("three")]));
 }
+
+#[test]
+fn a_marker_shows_neither_a_writer_nor_the_time_of_a_write() {
+    let (node, pk) = (shared_node(), unique("hidden"));
+    let written = context_of(&node.client().write(&pk, "sk", None, "x").token);
+    let page = node.client().poll_range(&pk, &json!({})).expect(200).json();
+    let marker = URL_SAFE_NO_PAD.decode(page["seenMarker"].as_str().unwrap()).unwrap();
+    for word in marker.as_chunks().0.iter().map(|word| u64::from_be_bytes(*word)) {
+        assert!(written.iter().all(|(writer, time)| word != *writer && word.abs_diff(*time) > 1 << 32));
+    }
+}

@@ -106,6 +106,8 @@ fn a_token_that_covers_nothing_is_a_token() {
 fn a_marker_serves_its_partition_alone() {
     let text = key().seal_marker(HERE, &marker());
     assert_eq!(key().open_marker(HERE, &text), Ok(marker()));
+    let with_other_key = TokenKey::new(&[8; 32]).opening([[7; 32]].iter());
+    assert_eq!(with_other_key.open_marker(HERE, &text), Ok(marker()));
     assert_eq!(key().open_marker(ELSEWHERE, &text), Err(MarkerError::Forged));
 }
 
