@@ -132,3 +132,18 @@ fn a_missing_bucket_looks_like_a_forbidden_one_unless_the_key_may_create_buckets
     node.admin().allow_creating_buckets(&key);
     check_error(&missing.get("pk", "sk"), 404, "NoSuchBucket");
 }
+
+#[test]
+fn a_key_that_may_not_read_deletes_without_learning_what_existed() {
+    let node = shared_node();
+    let (admin, owner, pk) = (node.admin(), node.client(), unique("blind"));
+    let key = admin.create_key(&unique("key"), &node.credentials.region);
+    admin.allow(&admin.bucket_id(&node.bucket), &key, &[WRITE]);
+    owner.fill(&pk, &["a", "b"]);
+    let delete = |client: &Client, query| client.delete_batch(&json!([query])).expect(200).json();
+    assert_eq!(
+        delete(&owner.with_key(&key), json!({ "partitionKey": pk, "prefix": "a" }))[0]["deletedItems"],
+        0
+    );
+    assert_eq!(delete(&owner, json!({ "partitionKey": pk }))[0]["deletedItems"], 1);
+}

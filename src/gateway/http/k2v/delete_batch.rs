@@ -82,6 +82,11 @@ async fn delete_batch(
     memory: &ResponseBudget,
     queries: &[DeleteQuery],
 ) -> Result<Vec<u8>, ApiError> {
+    // The counts of narrowing ranges would reveal sort keys.
+    let shows_counts = grant.may_read();
+    if shows_counts {
+        grant.require_read()?;
+    }
     let mut out = vec![b'['];
     let (mut deleted_so_far, mut running) = (0, None);
     for (at, query) in queries.iter().enumerate() {
@@ -90,7 +95,7 @@ async fn delete_batch(
         }
         let deleted = delete_range(service, grant, memory, query, deleted_so_far > 0, &mut running).await?;
         deleted_so_far += deleted;
-        push_answer(&mut out, query, deleted);
+        push_answer(&mut out, query, if shows_counts { deleted } else { 0 });
     }
     if running.is_some_and(|batch| batch.was_cut_off()) {
         return Err(ApiError::BatchCutOff);
