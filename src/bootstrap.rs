@@ -5,7 +5,8 @@
 //! known, the node with the smallest id applies them as the first layout. Only one version can become the first. A node
 //! that joins later, or with an empty disk, receives the layout from the others, which discards its staged role.
 
-use crate::provision::{Defaults, ProvisionError, provision_defaults, role_of_disk};
+use crate::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
+use serde_json::json;
 use std::time::Duration;
 use troupe_base::ids::NodeId;
 use troupe_config::Config;
@@ -56,10 +57,10 @@ async fn offer_role_or_apply_layout(
     if !offered.contains(&node) {
         let roles = vec![(node, role.clone())];
         control.change(Command::StageLayout { roles, parameters: None }).await?;
-        log::info!("this node offers a role to a new cluster of {expect} nodes");
+        audit("UpdateClusterLayout", json!({ "node": node.to_string(), "expectedNodes": expect }));
     } else if offered.len() >= expect && offered.iter().min() == Some(&node) {
         control.change(Command::ApplyLayout { version: 1 }).await?;
-        log::info!("layout version 1 applied: {} nodes found each other", offered.len());
+        audit("ApplyClusterLayout", json!({ "version": 1, "nodes": offered.len() }));
     }
     Ok(())
 }

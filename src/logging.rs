@@ -16,14 +16,14 @@ mod writer;
 use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use limiter::{Limiter, Site, Suppressed};
 use log::kv::{Error, Key, Value, VisitSource};
-use log::{Level, Log, Metadata, Record};
+use log::{Level, LevelFilter, Log, Metadata, Record};
 use serde_json::{Map, json};
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write, stderr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use troupe_admin::AUDIT_MODULES;
+use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD};
 use troupe_base::clock::wall_now;
 use troupe_config::variable;
 use writer::LogWriter;
@@ -41,6 +41,7 @@ pub(crate) fn start() {
     let dropped = Arc::new(AtomicU64::new(0));
     // Without another thread, each thread writes its own lines.
     let writer = LogWriter::start(stderr(), Arc::clone(&dropped));
+    builder.filter_module(AUDIT_TARGET, LevelFilter::Info);
     builder.parse_filters(&filter).target(writer.map_or(Target::Stderr, |to| Target::Pipe(Box::new(to))));
     if stderr().is_terminal() && variable("NO_COLOR").is_none() {
         builder.write_style(WriteStyle::Always);
@@ -50,7 +51,9 @@ pub(crate) fn start() {
     } else if journal_reads_stderr() {
         builder.format(|out, record| {
             let (priority, target) = (priority(record.level()), record.target());
-            writeln!(out, "<{priority}>{target}: {}{}", record.args(), Fields::of(record).text)
+            // journald would take the text after a line break for a line of its own.
+            let text = format!("{}{}", record.args(), Fields::of(record).text).replace(['\n', '\0'], " ");
+            writeln!(out, "<{priority}>{target}: {text}")
         });
     }
     let output = builder.build();
@@ -78,7 +81,7 @@ impl LimitedLogger {
 
     fn admit(&self, record: &Record<'_>) -> bool {
         let (module, level) = (record.module_path_static().unwrap_or_default(), record.level());
-        if level > Level::Info || module.starts_with(AUDIT_MODULES) || module == troupe_garage::AUDIT_MODULE {
+        if level > Level::Info || module == AUDIT_TARGET {
             return true;
         }
         let text = format!("{}{}", record.args(), Fields::of(record).text);
@@ -167,7 +170,11 @@ impl<'kvs> VisitSource<'kvs> for Fields {
     fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), Error> {
         // Writing into a string cannot fail.
         let _ = write!(self.text, " {key}={value}");
-        let value = value.to_u64().map_or_else(|| json!(value.to_string()), |number| json!(number));
+        let value = match value.to_u64() {
+            Some(number) => json!(number),
+            None if key.as_str() == DETAILS_FIELD => value.to_string().parse().unwrap_or_default(),
+            None => json!(value.to_string()),
+        };
         self.json.insert(key.to_string(), value);
         Ok(())
     }

@@ -3,7 +3,9 @@
 //! Provisioning is idempotent and may run on every node: a layout is created only if there is none, and the rest
 //! happens once in the lifetime of a cluster.
 
+use serde_json::{Value, json};
 use std::path::Path;
+use troupe_audit::Initiator;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_config::BootstrapConfig;
 use troupe_control::layout::{NodeRole, StagedRole};
@@ -79,8 +81,13 @@ pub(crate) async fn single_node_layout(
     let roles = vec![(node, role_of_disk(metadata_dir, &BootstrapConfig::default()))];
     control.change(Command::StageLayout { roles, parameters: None }).await?;
     control.change(Command::ApplyLayout { version: current.number + 1 }).await?;
-    log::info!("layout version {} applied: this node holds everything", current.number + 1);
+    audit("ApplyClusterLayout", json!({ "version": current.number + 1, "nodes": 1 }));
     Ok(())
+}
+
+/// Writes the audit line of a step that has succeeded.
+pub(crate) fn audit(action: &'static str, details: Value) {
+    Initiator::this_node("startup").record(action, details);
 }
 
 /// The role that a node offers: as configured, or else derived from its disk.
@@ -106,6 +113,11 @@ pub(crate) async fn provision_defaults(control: &Control, defaults: &Defaults) -
     let bucket = defaults.bucket.clone().map(|name| (name, BucketId(rand::random())));
     let key = defaults.key.clone().map(|key| (key.id, key.secret, name));
     control.change(Command::Provision { bucket, key }).await?;
+    let key = defaults.key.as_ref().map(|key| key.id.to_string());
+    audit(
+        "EnsureDefaults",
+        json!({ "globalAlias": defaults.bucket.as_ref().map(Alias::as_str), "accessKeyId": key }),
+    );
     warn_of_missing(control, defaults);
     Ok(())
 }
@@ -157,6 +169,10 @@ pub(crate) async fn development(
     if is_new {
         let id = bucket_called(control, bucket).await?;
         control.change(Command::Allow { key: credentials.id, id, permissions: Permissions::ALL }).await?;
+        audit(
+            "AllowBucketKey",
+            json!({ "bucketId": id.to_string(), "accessKeyId": credentials.id.to_string() }),
+        );
     }
     Ok(credentials)
 }
@@ -167,6 +183,7 @@ async fn bucket_called(control: &Control, name: &Alias) -> Result<BucketId, Prov
     }
     let id = BucketId(rand::random());
     control.change(Command::CreateBucket { id, global_alias: Some(name.clone()), local_alias: None }).await?;
+    audit("CreateBucket", json!({ "id": id.to_string(), "globalAlias": name.as_str() }));
     Ok(id)
 }
 
@@ -178,6 +195,7 @@ async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, P
     control
         .change(Command::CreateKey { id, secret, name, expires_ms: None, may_create_buckets: true })
         .await?;
+    audit("CreateKey", json!({ "id": id.to_string() }));
     Ok(fresh)
 }
 

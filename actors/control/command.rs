@@ -3,6 +3,7 @@
 use super::cors::{CorsError, CorsRule};
 use super::entities::Quotas;
 use super::key_id::KeyId;
+use super::limits::TOKEN_CREATORS_MAX;
 use super::merge::Stamp;
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::snapshot::Permissions;
@@ -189,6 +190,8 @@ pub enum Command {
     DeleteAdminToken {
         /// The token.
         id: AdminTokenId,
+        /// Also deletes the tokens that it created, directly or through others.
+        with_descendants: bool,
     },
     /// Stages changes for the next layout version. Other staged changes are kept.
     StageLayout {
@@ -315,6 +318,11 @@ pub enum ControlError {
     /// The scope is out of bounds.
     #[error("the scope of an admin token is a list of 1 to {ADMIN_SCOPE_MAX} endpoint names, or `*`")]
     Scope,
+    /// The chain of a new token's creators is too long.
+    #[error(
+        "a token may descend from at most {TOKEN_CREATORS_MAX} others: delete those that are no longer used"
+    )]
+    TooManyCreators,
     /// The role is invalid.
     #[error("node {node}: {reason}")]
     Role {

@@ -5,7 +5,7 @@
 use super::cors::CorsRule;
 use super::key_id::KeyId;
 use super::merge::{Latest, Merge, Stamp};
-use super::names::{Alias, FreeText, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -211,11 +211,15 @@ pub struct AdminTokenState {
     pub expires_ms: Latest<Option<u64>>,
     /// Names of endpoints that it may call; `*` for all of them.
     pub scope: Latest<Vec<String>>,
+    /// The token that created it, then that token's creator, and so on. Empty if an operator created it. Tokens that were
+    /// already deleted at its creation are left out.
+    pub creators: Vec<AdminTokenId>,
 }
 
 impl Merge for AdminTokenState {
     fn merge_with(&mut self, other: &AdminTokenState) {
-        // Both are set once, together with a random id; the choice only has to be the same everywhere.
+        // These three are set once, together with a random id; the choice only has to be the same everywhere.
+        self.creators = (&self.creators).min(&other.creators).clone();
         self.secret_sha256 = self.secret_sha256.min(other.secret_sha256);
         self.created_ms = self.created_ms.min(other.created_ms);
         self.name.merge_with(&other.name);

@@ -1,4 +1,4 @@
-//! Bounds on access keys.
+//! Bounds on access keys and admin tokens.
 
 /// The shortest id of an access key, as in Garage. Below it: 400.
 pub(crate) const KEY_ID_CHARS_MIN: usize = 8;
@@ -11,3 +11,6 @@ pub(crate) const SECRET_CHARS_MIN: usize = 16;
 
 /// The longest secret key. Every node holds all secrets in memory. Beyond it: 400.
 pub(crate) const SECRET_CHARS_MAX: usize = 256;
+
+/// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond it: 400.
+pub(crate) const TOKEN_CREATORS_MAX: usize = 64;

@@ -161,6 +161,8 @@ pub struct AdminToken {
     pub expires_ms: Option<u64>,
     /// Endpoints that it may call; `*` for all of them.
     pub scope: Vec<String>,
+    /// See [`AdminTokenState::creators`](crate::AdminTokenState::creators).
+    pub creators: Vec<AdminTokenId>,
 }
 
 impl AdminToken {
@@ -385,6 +387,7 @@ fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken>
             created_ms: token.created_ms,
             expires_ms: *token.expires_ms.get(),
             scope: token.scope.get().clone(),
+            creators: token.creators.clone(),
         };
         (id, token)
     })

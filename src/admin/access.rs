@@ -20,6 +20,16 @@ pub enum ListenerAuth {
     Port,
 }
 
+impl ListenerAuth {
+    /// Its name in the audit log.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            ListenerAuth::Socket => "socket",
+            ListenerAuth::Port => "port",
+        }
+    }
+}
+
 /// The tokens from the configuration file. Scoped tokens are stored in the control plane.
 #[derive(Clone, Debug, Default)]
 pub struct PortTokens {
@@ -62,6 +72,26 @@ pub(super) enum Caller {
     Reader,
 }
 
+impl Caller {
+    pub(super) fn login(&self) -> Option<Login> {
+        match self {
+            Caller::Operator => Some(Login::Operator),
+            Caller::Token { id, .. } => Some(Login::Token(*id)),
+            Caller::Reader => None,
+        }
+    }
+}
+
+/// What a presented token is, whatever its scope.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Proof {
+    /// A valid token that nobody can guess.
+    Strong,
+    /// A short token of the configuration.
+    Guessable,
+    Wrong,
+}
+
 /// The holder of an admin token or of the socket, after the proof.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Login {
@@ -74,8 +104,8 @@ pub(crate) enum Login {
 impl std::fmt::Display for Login {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Login::Operator => f.write_str("an operator"),
-            Login::Token(id) => write!(f, "admin token {id}"),
+            Login::Operator => f.write_str("operator"),
+            Login::Token(id) => write!(f, "token:{id}"),
         }
     }
 }
@@ -99,6 +129,20 @@ impl PortTokens {
         live_token(snapshot, given, now).map(|token| Login::Token(token.id))
     }
 
+    pub(super) fn proof(&self, given: &str, snapshot: &ControlSnapshot, now: WallMs) -> Proof {
+        match self.admin.iter().chain(&self.metrics).find(|secret| same(secret.reveal(), given)) {
+            Some(secret) if secret.is_short() => Proof::Guessable,
+            None if live_token(snapshot, given, now).is_none() => Proof::Wrong,
+            Some(_) | None => Proof::Strong,
+        }
+    }
+
+    /// Whether calls for this audience ignore tokens.
+    pub(super) fn is_open_to(&self, audience: Audience) -> bool {
+        audience.is_open()
+            || (audience == Audience::Scrapers && self.metrics.is_none() && !self.metrics_require_token)
+    }
+
     /// Authorises a call that arrived on a port, and returns its caller.
     pub(super) fn check(
         &self,
@@ -109,8 +153,7 @@ impl PortTokens {
         now: WallMs,
     ) -> Result<Caller, AdminError> {
         let is_metrics = audience == Audience::Scrapers;
-        let metrics_are_open = self.metrics.is_none() && !self.metrics_require_token;
-        if audience.is_open() || (is_metrics && metrics_are_open) {
+        if self.is_open_to(audience) {
             return Ok(Caller::Reader);
         }
         let given = bearer(headers);
@@ -132,7 +175,7 @@ impl PortTokens {
     }
 }
 
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }

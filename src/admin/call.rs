@@ -4,12 +4,14 @@ use super::Admin;
 use super::access::Caller;
 use super::dates::rfc3339;
 use super::error::{AdminError, AdminResult};
-use super::unused;
+use super::{audit, unused};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::rc::Rc;
+use troupe_audit::AuditLine;
 use troupe_base::clock::WallMs;
 use troupe_control::{Command, ControlError};
 
@@ -23,6 +25,8 @@ pub(super) struct AdminCall {
     pub(super) body: Bytes,
     pub(super) caller: Caller,
     pub(super) now: WallMs,
+    /// It records the query and the body. A handler adds what those do not tell, such as a new id.
+    pub(super) audit: Rc<AuditLine>,
 }
 
 impl AdminCall {
@@ -33,12 +37,22 @@ impl AdminCall {
         body: Bytes,
         caller: Caller,
         now: WallMs,
+        audit: Rc<AuditLine>,
     ) -> AdminCall {
-        AdminCall { head: head.clone(), endpoint, query, body, caller, now }
+        for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
+            audit.note(name, value);
+        }
+        AdminCall { head: head.clone(), endpoint, query, body, caller, now, audit }
     }
 
     /// Submits a change on behalf of the caller. The control plane checks a token again when it decides on the change.
     pub(super) async fn change(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
+        self.submit(admin, command).await?;
+        self.audit.note(audit::APPLIED, true);
+        Ok(())
+    }
+
+    async fn submit(&self, admin: &Admin, command: Command) -> Result<(), AdminError> {
         let (token, scope, expires_ms) = match &self.caller {
             Caller::Operator => return Ok(admin.control.change(command).await?),
             Caller::Token { id, scope, expires_ms } => (*id, scope, *expires_ms),
@@ -77,7 +91,9 @@ impl AdminCall {
     /// Parses the body, and refuses fields that `T` lacks. `T` must serialise each field that is not `None`.
     pub(super) fn body<T: DeserializeOwned + Serialize>(&self) -> Result<T, AdminError> {
         let parsed: T = serde_json::from_slice(&self.body).map_err(|e| AdminError::Body(e.to_string()))?;
-        unused::check_body(&self.body, &serde_json::json!(parsed))?;
+        let fields = serde_json::json!(parsed);
+        unused::check_body(&self.body, &fields)?;
+        audit::note_body(&self.audit, fields);
         Ok(parsed)
     }
 

@@ -3,10 +3,12 @@
 
 use super::NodeView;
 use super::error::AdminError;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
 use troupe_base::job;
 use troupe_control::{Command, Control, ControlError, Stamp};
@@ -52,7 +54,7 @@ pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView
         let left = closed.iter().find(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
         let Some((id, _)) = left.map(|(key, _)| *key) else { return };
         match finish_deletion(&control, view.as_ref(), id).await {
-            Ok(true) => log::info!("the interrupted deletion of bucket {id} is finished"),
+            Ok(true) => Initiator::this_node("recovery").record("DeleteBucket", json!({ "id": id.to_string() })),
             Ok(false) => {
                 log::warn!(
                     "the interrupted deletion of bucket {id} is cancelled: the bucket is not empty and accepts writes \
@@ -61,7 +63,8 @@ pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView
             }
             Err(error) => {
                 log::warn!("the interrupted deletion of bucket {id} cannot be finished yet: {error}");
-}
-}
-}).await;
+            }
+        }
+    })
+    .await;
 }

@@ -1,6 +1,7 @@
 //! One request from its head to its handler.
 
-use super::access::{Audience, Caller};
+use super::access::{Audience, Caller, ListenerAuth, Login, bearer};
+use super::audit;
 use super::call::AdminCall;
 use super::endpoint::Endpoint;
 use super::error::{AdminError, AdminResult};
@@ -13,6 +14,8 @@ use actix_web::body::BoxBody;
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
+use std::rc::Rc;
+use troupe_audit::AuditLine;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
@@ -26,6 +29,10 @@ impl Admin {
 
     /// Decides whether a client that sent `Expect: 100-continue` may send its body.
     pub fn check_expect(&self, request: &Request) -> Result<(), Response<BoxBody>> {
+        // A verdict on a token here would bypass the queue of guesses and the audit log.
+        if bearer(request.headers()).is_some() {
+            return Ok(());
+        }
         let admitted = admit(self, request.method(), request.path(), request.headers(), wall_now());
         admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
     }
@@ -43,17 +50,48 @@ async fn answer(request: HttpRequest, payload: web::Payload, admin: web::Data<Ad
 }
 
 async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -> AdminResult {
+    let endpoint = handlers::by_path(request.path()).ok_or(AdminError::UnknownEndpoint)?;
+    let token = bearer(request.headers()).filter(|_| !admin.tokens.is_open_to(endpoint.audience));
+    if endpoint.audience != Audience::Probes {
+        admin.screen(request, token).await?;
+    }
+    let query: Vec<_> = form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
+    let login = match admin.access {
+        ListenerAuth::Socket => Some(Login::Operator),
+        ListenerAuth::Port => {
+            token.and_then(|token| admin.tokens.identify(token, &admin.control.snapshot(), wall_now()))
+        }
+    };
+    // Strangers get no line, or they could fill the disk. A token that was unknown just now must not act without one.
+    let line = Rc::new(match (endpoint.is_audited(&query), login) {
+        (false, _) => AuditLine::default(),
+        (true, Some(login)) => audit::begin(admin, login, admin.access.name(), request, endpoint.name),
+        (true, None) => {
+            admit(admin, request.method(), request.path(), request.headers(), wall_now())?;
+            return Err(AdminError::TokenRefused);
+        }
+    });
+    let answer = serve(request, query, payload, admin, Rc::clone(&line)).await;
+    audit::finish(&line, answer.as_ref().err().map(AdminError::status));
+    answer
+}
+
+async fn serve(
+    request: &HttpRequest,
+    query: Vec<(String, String)>,
+    payload: web::Payload,
+    admin: &Admin,
+    line: Rc<AuditLine>,
+) -> AdminResult {
     let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
     let (endpoint, caller) = check()?;
     claim_slot(request, admin, endpoint, &caller)?;
     let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
-    let query = web::Query::<Vec<(String, String)>>::from_query(request.query_string())
-        .map_err(|e| AdminError::Query(e.to_string()))?;
     undeclared::check_request(endpoint, &query, &body)?;
     let call =
-        AdminCall::new(request, endpoint.name, query.0.into_iter().collect(), body, caller, wall_now());
+        AdminCall::new(request, endpoint.name, query.into_iter().collect(), body, caller, wall_now(), line);
     execute(admin, endpoint, &call, || check().map(drop)).await
 }
 

@@ -24,6 +24,7 @@ pub struct Endpoint {
     pub method: Method,
     pub(super) path: String,
     pub(super) audience: Audience,
+    pub(super) audited: Audited,
     pub(super) summary: &'static str,
     /// The parameters of its query string.
     pub parameters: Vec<Parameter>,
@@ -31,6 +32,17 @@ pub struct Endpoint {
     pub(super) body_bytes_max: usize,
     pub(super) response: SuccessResponse,
     pub(super) handler: Box<dyn Handler>,
+}
+
+/// When a call gets a line in the audit log.
+#[derive(Clone, Copy)]
+pub(super) enum Audited {
+    /// The default of a `POST`.
+    Always,
+    /// If this parameter is `true`.
+    With(&'static str),
+    /// The default of a `GET`.
+    Never,
 }
 
 /// A parameter of the query string.
@@ -85,6 +97,7 @@ impl Endpoint {
             method: Method::GET,
             path: format!("/v2/{name}"),
             audience: Audience::Scope,
+            audited: Audited::Never,
             summary,
             parameters: Vec::new(),
             request_body: None,
@@ -100,7 +113,11 @@ impl Endpoint {
         handler: impl Handler,
         summary: &'static str,
     ) -> Endpoint {
-        Endpoint { method: Method::POST, ..Endpoint::get::<T>(name, handler, summary) }
+        Endpoint {
+            method: Method::POST,
+            audited: Audited::Always,
+            ..Endpoint::get::<T>(name, handler, summary)
+        }
     }
 
     /// A call of Garage that Troupe refuses for `reason`.
@@ -114,6 +131,25 @@ impl Endpoint {
             async move |_: &Admin, _: &AdminCall| Err(AdminError::NotOffered { endpoint: name, reason });
         Endpoint { method, ..Endpoint::get::<()>(name, refuse, summary) }
             .responds(SuccessResponse::NotOffered(reason))
+    }
+
+    /// Marks a `POST` that changes nothing and reveals no secret.
+    pub(super) fn read_only(self) -> Endpoint {
+        Endpoint { audited: Audited::Never, ..self }
+    }
+
+    /// Declares an optional query parameter with which a `GET` reveals a secret.
+    pub(super) fn reveals_with(self, name: &'static str, meaning: &'static str) -> Endpoint {
+        Endpoint { audited: Audited::With(name), ..self.accepts(name, meaning) }
+    }
+
+    /// Whether a call with this query gets a line in the audit log.
+    pub(super) fn is_audited(&self, query: &[(String, String)]) -> bool {
+        match self.audited {
+            Audited::Always => true,
+            Audited::With(flag) => query.iter().any(|(name, value)| name == flag && value == "true"),
+            Audited::Never => false,
+        }
     }
 
     /// Marks a call that Garage does not have.

@@ -67,6 +67,11 @@ pub(super) enum AdminError {
     #[error("the token is unknown, has expired, or its scope does not cover this call")]
     TokenRefused,
     #[error(
+        "a browser may not use this host name without TLS: use HTTPS or the node's IP address, or add the name to \
+         `allowed_hosts` in section [admin]"
+    )]
+    ForeignHost,
+    #[error(
         "this token can only create, change and delete tokens with a `scope` within [{scope}]{expires}: for others, \
          use a token with more permissions"
     )]
@@ -134,6 +139,7 @@ impl AdminError {
             | AdminError::NoToken
             | AdminError::TokenRefused
             | AdminError::BeyondCaller { .. } => (StatusCode::FORBIDDEN, "AccessDenied"),
+            AdminError::ForeignHost => (StatusCode::MISDIRECTED_REQUEST, "InvalidRequest"),
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
@@ -181,6 +187,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::Cors(_)
         | ControlError::OwnerWithPrefix
         | ControlError::Scope
+        | ControlError::TooManyCreators
         | ControlError::Role { .. }
         | ControlError::ReplicationFactor
         | ControlError::WrongLayoutVersion { .. }

@@ -5,13 +5,15 @@ use super::access::{Caller, Login};
 use super::call::AdminCall;
 use super::dispatch::execute;
 use super::error::AdminError;
-use super::{Admin, handlers};
+use super::{Admin, audit, handlers};
 use actix_web::HttpRequest;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
 use actix_web::web::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::rc::Rc;
+use troupe_audit::AuditLine;
 use troupe_base::clock::wall_now;
 use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
 
@@ -68,6 +70,11 @@ impl InProcessClient {
         })
     }
 
+    /// Begins the audit line of an action of this login.
+    pub(crate) fn audit(&self, action: &'static str) -> AuditLine {
+        audit::begin(&self.admin, self.login, audit::CONSOLE, &self.head, action)
+    }
+
     /// Makes a call without a body.
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
@@ -94,12 +101,23 @@ impl InProcessClient {
 
     async fn call(&self, name: &str, query: &[(&str, &str)], body: Bytes) -> Result<Bytes, CallFailure> {
         let endpoint = handlers::by_name(name).ok_or(AdminError::UnknownEndpoint)?;
-        self.require(name)?;
-        let query = query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let call = AdminCall::new(&self.head, endpoint.name, query, body, self.caller(name)?, wall_now());
-        let check = || self.caller(name).map(drop);
-        let response = execute(&self.admin, endpoint, &call, check).await?;
-        Ok(to_bytes(response.into_body()).await.unwrap_or_default())
+        let query: Vec<_> =
+            query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let line = Rc::new(if endpoint.is_audited(&query) {
+            self.audit(endpoint.name)
+        } else {
+            AuditLine::default()
+        });
+        let answer = async {
+            self.require(name)?;
+            let (query, caller) = (query.into_iter().collect(), self.caller(name)?);
+            let call =
+                AdminCall::new(&self.head, endpoint.name, query, body, caller, wall_now(), Rc::clone(&line));
+            Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
+        };
+        let answer: Result<_, CallFailure> = answer.await;
+        audit::finish(&line, answer.as_ref().err().map(|failure| failure.status));
+        Ok(to_bytes(answer?.into_body()).await.unwrap_or_default())
     }
 
     fn caller(&self, name: &str) -> Result<Caller, AdminError> {

@@ -11,6 +11,7 @@
 
 mod access;
 mod activity;
+mod audit;
 mod call;
 pub mod console;
 mod dates;
@@ -21,6 +22,7 @@ mod error;
 mod expiry;
 pub mod findings;
 pub mod guarantees;
+mod guesses;
 mod handlers;
 pub mod health;
 mod in_process;
@@ -29,6 +31,7 @@ pub mod local;
 pub mod model;
 mod node_view;
 mod openapi;
+mod rebinding;
 mod search;
 pub mod socket;
 mod state;
@@ -41,7 +44,8 @@ mod unused;
 
 pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};
-pub use handlers::{AUDIT_MODULES, is_scope, json_calls, path_of};
+pub use guesses::GuessQueues;
+pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use node_view::{

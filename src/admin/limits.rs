@@ -47,3 +47,10 @@ pub(super) const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// How long a client may take to send a body. After that: 408.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a wrong token delays the next attempt in its queue. Behind all 256 connections of the port, an attempt
+/// waits for 26 seconds.
+pub(super) const GUESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The queues among which addresses are spread. More would allow a guesser with many addresses more attempts.
+pub(super) const GUESS_QUEUES: usize = 16;

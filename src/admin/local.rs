@@ -12,6 +12,7 @@ use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
+use troupe_audit::Initiator;
 use troupe_base::blocking;
 use troupe_base::ids::NodeId;
 use troupe_config::Bytes;
@@ -50,6 +51,33 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         }
     };
     answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
+}
+
+/// Like [`answer`], for a call that `peer` has forwarded. The peer's audit log names the caller.
+pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalAnswer {
+    let (action, details) = match &call {
+        LocalCall::SetWorkerVariable(asked) => ("SetWorkerVariable", json!(asked)),
+        LocalCall::LaunchRepairOperation(asked) => ("LaunchRepairOperation", json!(asked)),
+        LocalCall::CreateMetadataSnapshot => ("CreateMetadataSnapshot", Value::Null),
+        LocalCall::GetNodeInfo
+        | LocalCall::GetNodeStatistics
+        | LocalCall::ListWorkers(_)
+        | LocalCall::GetWorkerInfo(_)
+        | LocalCall::GetWorkerVariable(_)
+        | LocalCall::GetFreeSpace
+        | LocalCall::GetMemory
+        | LocalCall::GetTop { .. }
+        | LocalCall::ListFindings
+        | LocalCall::GetPollers
+        | LocalCall::GetServing
+        | LocalCall::GetTraffic
+        | LocalCall::ListRecentRequests => return answer(admin, call).await,
+    };
+    let line = Initiator { who: format!("node:{peer}"), via: "rpc", from: None }.begin(action);
+    line.note_fields(details);
+    let answer = answer(admin, call).await;
+    line.finish(if matches!(answer, LocalAnswer::Success(_)) { "ok" } else { "failed" });
+    answer
 }
 
 /// Handles the calls that may read stores or disks.

@@ -1,14 +1,18 @@
 //! What every call of the admin API receives.
 
-use super::access::{Audience, Caller, ListenerAuth, PortTokens};
+use super::access::{Audience, Caller, ListenerAuth, PortTokens, Proof};
 use super::error::AdminError;
+use super::guesses::GuessQueues;
 use super::node_view::{NodeIdentity, NodeView};
+use super::rebinding;
 use super::tickets::Tickets;
+use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 use std::sync::Arc;
-use troupe_base::clock::WallMs;
+use troupe_base::clock::{WallMs, wall_now};
 use troupe_control::Control;
 use troupe_garage::GarageService;
+use troupe_gateway::edge::{self, ClientNetwork};
 
 /// The state of the admin API for one listener.
 #[derive(Clone)]
@@ -23,6 +27,10 @@ pub struct Admin {
     pub identity: NodeIdentity,
     /// The tokens of the configuration.
     pub tokens: PortTokens,
+    /// The attempts with tokens that may be guesses.
+    pub guesses: Arc<GuessQueues>,
+    /// The setting `admin.allowed_hosts`.
+    pub allowed_hosts: Vec<String>,
     /// How this listener identifies its callers.
     pub access: ListenerAuth,
     /// `None` if the node has no admin port, and so no console.
@@ -38,6 +46,24 @@ pub struct ConsoleEntrance {
 }
 
 impl Admin {
+    /// Refuses foreign pages and slows guessing. Nothing may reveal whether `token` is right before this returns.
+    pub(super) async fn screen(&self, request: &HttpRequest, token: Option<&str>) -> Result<(), AdminError> {
+        let proof = token.map(|token| self.tokens.proof(token, &self.control.snapshot(), wall_now()));
+        if self.access == ListenerAuth::Socket || proof == Some(Proof::Strong) {
+            return Ok(());
+        }
+        if rebinding::is_suspected(request.headers(), &self.allowed_hosts) {
+            return Err(AdminError::ForeignHost);
+        }
+        let Some(proof) = proof else { return Ok(()) };
+        let address = edge::client_address(request);
+        self.guesses.wait(address.map(ClientNetwork::of).unwrap_or_default(), proof != Proof::Wrong).await;
+        if let (Proof::Wrong, Some(from)) = (proof, address) {
+            log::warn!(from:%; "admin: an unknown or expired token was presented");
+        }
+        Ok(())
+    }
+
     /// The caller of a request to this listener, if it may make the call `name`.
     pub(super) fn authorise(
         &self,

@@ -34,6 +34,9 @@ pub(super) enum AdminTokenCommand {
     Delete {
         /// An id, a name, or the beginning of an id
         token: String,
+        /// Also delete the tokens that it created, and theirs. Otherwise the command asks, or keeps them with --yes
+        #[arg(long)]
+        with_descendants: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -84,11 +87,8 @@ pub(super) async fn run(client: &Client, command: AdminTokenCommand) -> Result<R
                 UpdateAdminTokenRequestBody { name: None, expiration, never_expires, scope: args.scope };
             update(client, &args.token, change).await
         }
-        AdminTokenCommand::Delete { token, yes } => {
-            let id = id_of(&find(client, &token).await?);
-            confirm(yes, &format!("Delete admin token {id}?"))?;
-            client.post::<()>("DeleteAdminToken", &[("id", &id)], &json!({})).await?;
-            Ok(Report::done(format!("Admin token {id} was deleted.")))
+        AdminTokenCommand::Delete { token, with_descendants, yes } => {
+            delete(client, &token, with_descendants, yes).await
         }
         AdminTokenCommand::DeleteExpired { yes } => {
             let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
@@ -106,9 +106,16 @@ async fn list(client: &Client) -> Result<Report, CliError> {
     let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
     let rows = tokens.iter().map(|token| {
         let (created, expiration) = (token.created.clone().unwrap_or_default(), expiration_of(token));
-        vec![id_of(token), created, token.name.clone(), expiration, token.scope.join(",")]
+        vec![
+            id_of(token),
+            created,
+            token.name.clone(),
+            expiration,
+            token.created_by.clone().unwrap_or_default(),
+            token.scope.join(","),
+        ]
     });
-    let text = table(&["ID", "Created", "Name", "Expiration", "Scope"], rows);
+    let text = table(&["ID", "Created", "Name", "Expiration", "Created by", "Scope"], rows);
     let ids: Vec<&str> = tokens.iter().filter_map(|token| token.id.as_deref()).collect();
     Ok(Report::new(&tokens, text).short(ids.join("\n")))
 }
@@ -146,6 +153,33 @@ async fn update(
     Ok(show(&client.post("UpdateAdminToken", &[("id", &id)], &change).await?))
 }
 
+async fn delete(
+    client: &Client,
+    token: &str,
+    mut with_descendants: bool,
+    yes: bool,
+) -> Result<Report, CliError> {
+    let token = find(client, token).await?;
+    let (id, descendants) = (id_of(&token), token.descendants.join("\n"));
+    let others = if with_descendants { " and all tokens that descend from it" } else { "" };
+    confirm(yes, &format!("Delete admin token {id}{others}?"))?;
+    if !yes && !with_descendants && !descendants.is_empty() {
+        match confirm(false, &format!("These tokens descend from it:\n{descendants}\nDelete them too?")) {
+            Ok(()) => with_descendants = true,
+            Err(CliError::Declined) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let query = [("id", id.as_str()), ("withDescendants", if with_descendants { "true" } else { "" })];
+    client.post::<()>("DeleteAdminToken", &query, &json!({})).await?;
+    let mut text = format!("Admin token {id} was deleted.");
+    if !descendants.is_empty() {
+        let fate = if with_descendants { "were deleted too" } else { "were kept" };
+        text.push_str(&format!(" The tokens that descend from it {fate}:\n{descendants}"));
+    }
+    Ok(Report::done(text))
+}
+
 fn show(token: &GetAdminTokenInfoResponse) -> Report {
     Report::new(token, described(token)).short(id_of(token))
 }
@@ -155,6 +189,7 @@ fn described(token: &GetAdminTokenInfoResponse) -> String {
         ("ID", id_of(token)),
         ("Name", token.name.clone()),
         ("Created", token.created.clone().unwrap_or_default()),
+        ("Created by", token.created_by.clone().unwrap_or_default()),
         ("Expiration", expiration_of(token)),
         ("Scope", scope_text(&token.scope)),
     ])

@@ -119,6 +119,8 @@ pub struct AdminConfig {
     pub metrics_token: Option<Secret>,
     /// Whether `/metrics` needs a token even if none is configured here.
     pub metrics_require_token: bool,
+    /// Public names under which browsers may use the port without TLS: in lower case, without a port.
+    pub allowed_hosts: Vec<String>,
     /// The TLS files; without them the port uses plain HTTP.
     pub tls: Option<TlsFiles>,
 }
@@ -223,6 +225,7 @@ impl Config {
                 admin_token: None,
                 metrics_token: None,
                 metrics_require_token: false,
+                allowed_hosts: Vec::new(),
                 tls: None,
             },
             store: StoreConfig {

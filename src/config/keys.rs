@@ -72,6 +72,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     from_garage("admin.metrics_token", "GARAGE_METRICS_TOKEN"),
     from_garage("admin.metrics_token_file", "GARAGE_METRICS_TOKEN_FILE"),
     supported("admin.metrics_require_token"),
+    supported("admin.allowed_hosts"),
     supported("admin.tls_cert_file"),
     supported("admin.tls_key_file"),
     supported("backup.repository"),

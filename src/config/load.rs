@@ -122,19 +122,7 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
         bind_addr: shape.k2v_api.api_bind_addr,
         region: region.map_or(default.k2v.region, |region| region.0),
     };
-    let AdminApi { admin_token, admin_token_file, metrics_token, metrics_token_file, .. } = shape.admin;
-    let admin_token = secret("admin.admin_token", admin_token, "admin.admin_token_file", admin_token_file)?;
-    let metrics_token =
-        secret("admin.metrics_token", metrics_token, "admin.metrics_token_file", metrics_token_file)?;
-    let files = (shape.admin.tls_cert_file, shape.admin.tls_key_file);
-    let keys = ["admin.tls_cert_file", "admin.tls_key_file"];
-    let admin = AdminConfig {
-        tls: tls(settings, keys, files, shape.admin.api_bind_addr.as_ref(), open_files_are_allowed)?,
-        bind_addr: shape.admin.api_bind_addr,
-        admin_token: admin_token.map(|(_, secret)| secret),
-        metrics_token: metrics_token.map(|(_, secret)| secret),
-        metrics_require_token: shape.admin.metrics_require_token.0,
-    };
+    let admin = admin(settings, shape.admin, open_files_are_allowed, &mut notices)?;
     let GarageSection { follow, admin_token, admin_token_file } = shape.garage;
     let garage_token =
         secret("garage.admin_token", admin_token, "garage.admin_token_file", admin_token_file)?;
@@ -168,6 +156,41 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
         shard_workers: own.shard_workers.map(|count| count.0),
         stop_delay: own.stop_delay_seconds.map_or(default.stop_delay, |delay| delay.0),
         notices,
+    })
+}
+
+fn admin(
+    settings: &Settings,
+    section: AdminApi,
+    open_files_are_allowed: bool,
+    notices: &mut Vec<String>,
+) -> Result<AdminConfig, ConfigError> {
+    let mut token = |inline, file| {
+        let Some((key, token)) = secret(settings, inline, file, open_files_are_allowed)? else {
+            return Ok(None);
+        };
+        if token.is_short() {
+            notices.push(format!(
+                "the token of `{key}` is short enough to be guessed: `openssl rand -hex 32` prints a good one"
+            ));
+        }
+        Ok::<_, ConfigError>(Some(token))
+    };
+    let files = (section.tls_cert_file, section.tls_key_file);
+    let keys = ["admin.tls_cert_file", "admin.tls_key_file"];
+    Ok(AdminConfig {
+        admin_token: token(
+            ("admin.admin_token", section.admin_token),
+            ("admin.admin_token_file", section.admin_token_file),
+        )?,
+        metrics_token: token(
+            ("admin.metrics_token", section.metrics_token),
+            ("admin.metrics_token_file", section.metrics_token_file),
+        )?,
+        tls: tls(settings, keys, files, section.api_bind_addr.as_ref(), open_files_are_allowed)?,
+        bind_addr: section.api_bind_addr,
+        metrics_require_token: section.metrics_require_token.0,
+        allowed_hosts: section.allowed_hosts.0,
     })
 }
 

@@ -11,7 +11,15 @@ use std::path::Path;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
+/// A shorter token counts as guessable. This many random hex digits hold 80 bits.
+const TOKEN_CHARS_MIN: usize = 20;
+
 impl Secret {
+    /// Whether it is short enough to be guessed.
+    pub fn is_short(&self) -> bool {
+        self.reveal().chars().count() < TOKEN_CHARS_MIN
+    }
+
     /// Wraps the text.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(text.into())

@@ -84,6 +84,7 @@ pub(super) struct AdminApi {
     pub(super) metrics_token: Option<Secret>,
     pub(super) metrics_token_file: Option<Text>,
     pub(super) metrics_require_token: Flag,
+    pub(super) allowed_hosts: HostList,
     pub(super) tls_cert_file: Option<Text>,
     pub(super) tls_key_file: Option<Text>,
 }
@@ -135,6 +136,10 @@ pub(super) struct HostAndPort(pub(super) String);
 /// Where other nodes are. In the environment they are separated by commas.
 #[derive(Debug, Default)]
 pub(super) struct PeerList(pub(super) Vec<PeerAddr>);
+
+/// Host names in lower case. A port is dropped.
+#[derive(Debug, Default)]
+pub(super) struct HostList(pub(super) Vec<String>);
 
 #[derive(Debug, Default)]
 pub(super) struct Flag(pub(super) bool);
@@ -195,6 +200,16 @@ impl Raw {
         }
     }
 
+    fn list(self) -> Option<Vec<String>> {
+        match self {
+            Raw::List(texts) => Some(texts),
+            Raw::Text(text) => Some(
+                text.split(',').map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned).collect(),
+            ),
+            _ => None,
+        }
+    }
+
     fn number(self) -> Option<u64> {
         match self {
             Raw::Number(number) => u64::try_from(number).ok(),
@@ -237,15 +252,17 @@ taken!(HostAndPort, "a host and a port, as \"node1.example:3901\"", |raw| {
     peer.node.is_none().then_some(HostAndPort(peer.addr))
 });
 taken!(PeerList, "a list of \"<node id>@<host>:<port>\" or \"<host>:<port>\"", |raw| {
-    let peers = match raw {
-        Raw::List(texts) => texts,
-        Raw::Text(text) => {
-            text.split(',').map(str::trim).filter(|text| !text.is_empty()).map(str::to_owned).collect()
-        }
-        _ => return None,
-    };
-    let peers: Result<Vec<PeerAddr>, _> = peers.iter().map(|peer| peer.parse()).collect();
+    let peers: Result<Vec<PeerAddr>, _> = raw.list()?.iter().map(|peer| peer.parse()).collect();
     peers.ok().map(PeerList)
+});
+taken!(HostList, "a list of host names such as \"node1.example.com\", without wildcards", |raw| {
+    let name_of = |host: &String| {
+        let (name, port) = host.split_once(':').unwrap_or((host, "0"));
+        let is_name =
+            !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
+        (is_name && port.parse::<u16>().is_ok()).then(|| name.trim_end_matches('.').to_ascii_lowercase())
+    };
+    raw.list()?.iter().map(name_of).collect::<Option<_>>().map(HostList)
 });
 taken!(Flag, "true or false", |raw| match raw {
     Raw::Flag(flag) => Some(Flag(flag)),

@@ -80,6 +80,8 @@ fn keys_for_objects_are_listed_in_one_line() {
              [consul_discovery], data_dir, s3_api.api_bind_addr, s3_api.root_domain, \
              [s3_web]",
             "db_engine = \"sqlite\" is not used: Troupe keeps everything in LMDB",
+            "the token of `admin.admin_token` is short enough to be guessed: `openssl rand -hex 32` prints a good one",
+            "the token of `admin.metrics_token` is short enough to be guessed: `openssl rand -hex 32` prints a good one",
         ]
     );
 }

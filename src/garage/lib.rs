@@ -34,6 +34,6 @@ pub use endpoint::TROUPE_HEADER;
 pub use error::GarageError;
 pub use follower::GarageFollower;
 pub use report::SyncReport;
-pub use service::{AUDIT_MODULE, FollowerStatus, GarageService, SYNC_CALL, TroupeAccess};
+pub use service::{FollowerStatus, GarageService, SYNC_CALL, TroupeAccess};
 pub use settings::{IMPORT_KEY_NAME, SettingsImport};
 pub use state::{GarageBucket, GarageKey, GarageState};

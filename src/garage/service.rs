@@ -9,14 +9,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+use troupe_audit::Initiator;
 use troupe_base::job::Progress;
 use troupe_control::{AdminTokenId, Command, Control, ControlError, Imported};
 
 /// The call of the admin API that leads to [`GarageService::serve`].
 pub const SYNC_CALL: &str = "SyncWithGarage";
-
-/// The module that logs imported changes. Like operators' changes, they are exempt from the log's rate limit.
-pub const AUDIT_MODULE: &str = module_path!();
 
 /// Carries requests to a node's [`GarageService`].
 pub trait TroupeAccess {
@@ -80,12 +78,17 @@ impl GarageService {
         Some(FollowerStatus { age: status.age.saturating_add(arrived.elapsed()), problem })
     }
 
-    /// Answers a request. The caller's `token` is checked again with each decree.
-    pub async fn serve(&self, request: &[u8], token: Option<AdminTokenId>) -> Result<Vec<u8>, GarageError> {
+    /// Answers a request. The caller's `token` is checked again with each decree, and each change is audited.
+    pub async fn serve(
+        &self,
+        request: &[u8],
+        token: Option<AdminTokenId>,
+        initiator: &Initiator,
+    ) -> Result<Vec<u8>, GarageError> {
         Ok(match decode(request)? {
             Request::Baseline => encode(&self.baseline()),
             Request::Plan(garage) => encode(&self.plan(&garage)?.1),
-            Request::Apply(garage) => encode(&self.apply(&garage, token).await?),
+            Request::Apply(garage) => encode(&self.apply(&garage, token, initiator).await?),
             Request::Status(status) => {
                 *self.follower.lock() = status.map(|status| (Instant::now(), status));
                 encode(&())
@@ -129,6 +132,7 @@ impl GarageService {
         &self,
         garage: &GarageState,
         token: Option<AdminTokenId>,
+        initiator: &Initiator,
     ) -> Result<Option<SyncReport>, GarageError> {
         let (plan, report) = self.plan(garage)?;
         for (revision, changes) in (garage.revision..u64::MAX).zip(plan.decrees()) {
@@ -136,12 +140,29 @@ impl GarageService {
             if let Some(token) = token {
                 command = Command::ByToken { token, endpoint: SYNC_CALL, command: Box::new(command) };
             }
-            match self.control.change(command).await {
+            let begin = |change| {
+                let line = initiator.begin(SYNC_CALL);
+                line.note("change", describe(change, garage));
+                line
+            };
+            let lines: Vec<_> = changes.iter().map(begin).collect();
+            let outcome = self.control.change(command).await;
+            for line in lines {
+                match outcome {
+                    Ok(()) => line.finish("ok"),
+                    Err(
+                        ControlError::Undecided { .. }
+                        | ControlError::Unconfirmed { .. }
+                        | ControlError::Unknown(_)
+                        | ControlError::Stopped,
+                    ) => line.finish("failed"),
+                    // Nothing has changed, and a follower would repeat all lines in each round.
+                    Err(_) => line.discard(),
+                }
+            }
+            match outcome {
                 Err(ControlError::ImportOutdated) => return Ok(None),
                 outcome => outcome?,
-            }
-            for change in changes {
-                log::info!("from Garage: {}", describe(change, garage));
             }
         }
         Ok(Some(report))
@@ -150,7 +171,7 @@ impl GarageService {
 
 impl TroupeAccess for GarageService {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
-        Box::pin(async move { self.serve(&request, None).await })
+        Box::pin(async move { self.serve(&request, None, &Initiator::this_node("garage")).await })
     }
 }
 

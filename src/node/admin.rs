@@ -87,7 +87,8 @@ impl AdminServers {
             .map_err(cannot_listen(&ListenAddr::Unix(socket)))?;
         if let Some((addr, bound)) = port {
             let admin = Admin { access: ListenerAuth::Port, ..admin };
-            let console = Console::new(admin.clone(), items, certificate.is_some());
+            let console =
+                Console::new(admin.clone(), items, certificate.is_some(), config.requests.log_partition_keys);
             servers.addr = bound.addrs().first().copied();
             servers
                 .serve(admin, Some(console), bound, certificate, connection_limits)
@@ -175,5 +176,15 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         metrics: config.admin.metrics_token.clone(),
         metrics_require_token: config.admin.metrics_require_token,
     };
-    Ok(Admin { control, garage, view, identity, tokens, access: ListenerAuth::Socket, console: None })
+    Ok(Admin {
+        control,
+        garage,
+        view,
+        identity,
+        tokens,
+        guesses: Arc::default(),
+        allowed_hosts: config.admin.allowed_hosts.clone(),
+        access: ListenerAuth::Socket,
+        console: None,
+    })
 }

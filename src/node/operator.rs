@@ -17,12 +17,12 @@ const DEADLINE: Duration = Duration::from_secs(5);
 pub(super) struct OperatorService(pub(super) Admin);
 
 impl PeerService for OperatorService {
-    fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+    fn serve(&self, peer: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let admin = self.0.clone();
         async move {
             // An unknown call comes from a newer version.
             let call: LocalCall = serde_json::from_slice(&body).map_err(|_| Refusal::NotServed)?;
-            let answer = local::answer(&admin, call).await;
+            let answer = local::answer_peer(&admin, peer, call).await;
             serde_json::to_vec(&answer).map(Bytes::from).map_err(|_| Refusal::Failed)
         }
         .boxed()

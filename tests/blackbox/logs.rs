@@ -87,7 +87,7 @@ fn a_repeated_line_is_counted_instead_of_logged_and_every_change_is_logged() {
     let count = |line: &str| line.split_once(" similar lines")?.0.rsplit(' ').next()?.parse::<u32>().ok();
     assert!(refusals.clone().count() < 30, "{log}");
     assert_eq!(refusals.map(|line| count(line).unwrap_or(1)).sum::<u32>(), 200, "{log}");
-    assert_eq!(log.matches("CORS rules changed").count(), 7, "{log}");
+    assert_eq!(log.matches("action=UpdateBucket result=ok").count(), 7, "{log}");
 }
 
 #[test]

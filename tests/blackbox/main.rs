@@ -6,6 +6,8 @@
 mod accept;
 mod address_space;
 mod addressing;
+mod admin_port;
+mod audit;
 mod cli;
 mod collected_tombstones;
 mod concurrent;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::http2::{WorkerServices, serve};
 use troupe_gateway::edge::limits::CLIENT_SILENCE;
-use troupe_gateway::edge::{Capacity, ClientNetwork, Principal, Purpose, Registry, Stream, claim, requests};
+use troupe_gateway::edge::{Capacity, Principal, Purpose, Registry, Stream, claim, requests};
 
 /// Small enough that short inputs reach the share limits and shedding.
 const SLOTS: usize = 4;
@@ -29,8 +29,7 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
         let capacity = Capacity::new(SLOTS);
         let registry = Registry::start(Arc::clone(&capacity));
         let head_share = Budget::new(0, 0).anonymous_share();
-        let link =
-            registry.admit(Instant::now(), ClientNetwork::default(), head_share).expect("all slots are free");
+        let link = registry.admit(Instant::now(), None, head_share).expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
             .new_service(())
             .await

@@ -1,5 +1,6 @@
 use crate::command::{Command, ControlError};
 use crate::entities::AdminTokenState;
+use crate::limits::TOKEN_CREATORS_MAX;
 use crate::merge::{Latest, Lifetime, Stamp};
 use crate::names::{AdminTokenId, FreeText};
 use crate::state::ControlState;
@@ -24,6 +25,7 @@ pub(super) fn create(
         name: Latest::new(stamp, name),
         expires_ms: Latest::new(stamp, expires_ms),
         scope: Latest::new(stamp, scope),
+        creators: Vec::new(),
     };
     let mut delta = ControlState::default();
     delta.admin_tokens.insert(id, Lifetime::Live(token));
@@ -57,10 +59,38 @@ pub(super) fn update(
     Ok(delta)
 }
 
-pub(super) fn delete(state: &ControlState, id: AdminTokenId) -> Result<ControlState, ControlError> {
+pub(super) fn delete(
+    state: &ControlState,
+    id: AdminTokenId,
+    with_descendants: bool,
+) -> Result<ControlState, ControlError> {
     live(state, id)?;
     let mut delta = ControlState::default();
     delta.admin_tokens.insert(id, Lifetime::Deleted);
+    if with_descendants {
+        delta.admin_tokens.extend(descendants(state, id).map(|id| (id, Lifetime::Deleted)));
+    }
+    Ok(delta)
+}
+
+/// Records the caller as the creator of a token that `delta` adds.
+pub(super) fn with_creator(
+    state: &ControlState,
+    caller_id: AdminTokenId,
+    caller: &AdminTokenState,
+    mut delta: ControlState,
+) -> Result<ControlState, ControlError> {
+    for (id, token) in &mut delta.admin_tokens {
+        if let Lifetime::Live(token) = token
+            && !state.admin_tokens.contains_key(id)
+        {
+            let earlier = caller.creators.iter().copied().filter(|id| live(state, *id).is_ok());
+            token.creators = std::iter::once(caller_id).chain(earlier).collect();
+            if token.creators.len() > TOKEN_CREATORS_MAX {
+                return Err(ControlError::TooManyCreators);
+            }
+        }
+    }
     Ok(delta)
 }
 
@@ -93,10 +123,19 @@ pub(super) fn check_within(
         Command::UpdateAdminToken { id, scope, expires_ms, .. } => {
             manages(*id)? && scope.as_deref().is_none_or(covers) && expires_ms.is_none_or(outlives)
         }
-        Command::DeleteAdminToken { id } => manages(*id)?,
+        Command::DeleteAdminToken { id, with_descendants } => {
+            manages(*id)? && (!with_descendants || descendants(state, *id).all(|id| manages(id) == Ok(true)))
+        }
         _ => true,
     };
     if is_within { Ok(()) } else { Err(ControlError::StrongerToken) }
+}
+
+fn descendants(state: &ControlState, of: AdminTokenId) -> impl Iterator<Item = AdminTokenId> {
+    state
+        .admin_tokens
+        .iter()
+        .filter_map(move |(id, token)| token.live()?.creators.contains(&of).then_some(*id))
 }
 
 fn allows(token: &AdminTokenState, endpoint: &str) -> bool {

@@ -25,7 +25,7 @@ pub(super) fn delta_of(
         Command::ByToken { token, endpoint, command } => {
             let caller = admin_token::authorise(state, stamp, token, endpoint)?;
             admin_token::check_within(state, caller, &command)?;
-            delta_of(state, stamp, first, *command)
+            admin_token::with_creator(state, token, caller, delta_of(state, stamp, first, *command)?)
         }
         Command::CreateBucket { id, global_alias, local_alias } => {
             bucket::create(state, stamp, id, global_alias, local_alias)
@@ -64,7 +64,9 @@ pub(super) fn delta_of(
         Command::UpdateAdminToken { id, name, expires_ms, scope } => {
             admin_token::update(state, stamp, id, name, expires_ms, scope)
         }
-        Command::DeleteAdminToken { id } => admin_token::delete(state, id),
+        Command::DeleteAdminToken { id, with_descendants } => {
+            admin_token::delete(state, id, with_descendants)
+        }
         Command::StageLayout { roles, parameters } => layout::stage(state, stamp, roles, parameters),
         Command::SkipDeadNodes { nodes, version, may_miss_data } => {
             layout::skip_dead_nodes(state, &nodes, version, may_miss_data)

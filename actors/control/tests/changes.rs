@@ -258,7 +258,7 @@ fn an_admin_token_has_a_scope_and_can_be_taken_back() {
     plane.refuses(create(&[]), "the scope of an admin token is a list of 1 to 128 endpoint names, or `*`");
     plane.run(create(&["ListBuckets"])).unwrap();
     assert_eq!(plane.snapshot.admin_token(id).unwrap().scope, ["ListBuckets"]);
-    plane.run(Command::DeleteAdminToken { id }).unwrap();
+    plane.run(Command::DeleteAdminToken { id, with_descendants: false }).unwrap();
     assert!(plane.snapshot.admin_token(id).is_none());
     assert_eq!(plane.run(create(&["*"])), Err(ControlError::AdminTokenIdTaken(id)));
 }
@@ -270,7 +270,7 @@ fn a_command_that_waited_behind_the_revocation_of_its_token_changes_nothing() {
         |command| Command::ByToken { token: id, endpoint: "CreateBucket", command: Box::new(command) };
     let update = |expires_ms, scope| Command::UpdateAdminToken { id, name: None, expires_ms, scope };
     let (expire, narrow) = (update(Some(Some(NOW.0)), None), update(None, Some(vec!["ListKeys".to_owned()])));
-    for revocation in [Command::DeleteAdminToken { id }, expire, narrow] {
+    for revocation in [Command::DeleteAdminToken { id, with_descendants: false }, expire, narrow] {
         let mut plane = Plane::new();
         let (name, scope) = ("token".parse().unwrap(), vec!["CreateBucket".to_owned()]);
         plane

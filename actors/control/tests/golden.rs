@@ -124,11 +124,12 @@ fn an_admin_token() {
         name: Latest::new(AT, "t".parse().unwrap()),
         expires_ms: Latest::new(AT, None),
         scope: Latest::new(AT, vec!["*".to_owned()]),
+        creators: vec![AdminTokenId([4; 12])],
     };
     check(
         with(|d| _ = d.admin_tokens.insert(AdminTokenId([5; 12]), Lifetime::Live(token))),
         &format!("07 {}", "05".repeat(12)),
-        &format!("01 00 {} e807 S 01 74 S 00 S 01 01 2a", "06".repeat(32)),
+        &format!("01 00 {} e807 S 01 74 S 00 S 01 01 2a 01 {}", "06".repeat(32), "04".repeat(12)),
     );
 }
 

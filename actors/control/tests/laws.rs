@@ -90,6 +90,7 @@ fn admin_token() -> impl Strategy<Value = AdminTokenState> {
     (0..3_u8, 0..3_u64, latest(free_text()), latest(option::of(0..3_u64)), latest(scope)).prop_map(
         |(secret, created_ms, name, expires_ms, scope)| AdminTokenState {
             secret_sha256: [secret; 32],
+            creators: vec![AdminTokenId([secret; 12]); created_ms as usize],
             created_ms,
             name,
             expires_ms,

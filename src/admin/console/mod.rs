@@ -76,6 +76,7 @@ async fn route(
     path: &str,
     payload: web::Payload,
 ) -> Result<HttpResponse, CallFailure> {
+    console.admin.screen(request, None).await?;
     let is_post = request.method() == Method::POST;
     if is_post {
         session::check_origin(request)?;
@@ -105,6 +106,7 @@ async fn route(
         };
     };
     let answered = if is_post { act(&visit, path, payload).await } else { pages::show(&visit, path).await };
+    visit.finish_audit(answered.as_ref().err());
     Ok(answered.unwrap_or_else(|failure| frame::error_page(&visit, &failure)))
 }
 

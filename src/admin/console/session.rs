@@ -4,7 +4,7 @@ use super::failure::failure;
 use super::fields::{Fields, ROOT};
 use super::limits::{COOKIES_MAX, LOGIN_BYTES_MAX, SESSION_LIFETIME};
 use crate::tickets::{Tickets, random_secret};
-use crate::{Admin, CallFailure};
+use crate::{Admin, CallFailure, audit};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
@@ -71,8 +71,9 @@ impl Sessions {
                 )
             }
             None => {
-                let login =
-                    admin.tokens.identify(form.text("token").trim(), &admin.control.snapshot(), wall_now());
+                let token = form.text("token").trim();
+                admin.screen(request, Some(token)).await?;
+                let login = admin.tokens.identify(token, &admin.control.snapshot(), wall_now());
                 login.ok_or("the token is unknown or has expired")
             }
         };
@@ -80,7 +81,9 @@ impl Sessions {
             log::warn!("console: signing in was denied: {reason}");
             failure(StatusCode::FORBIDDEN, reason)
         })?;
-        log::info!("console: {login} signed in");
+        let line = audit::begin(admin, login, audit::CONSOLE, request, "SignIn");
+        line.note("withLink", form.has("code"));
+        audit::finish(&line, None);
         self.end(request);
         let session = Session { form_token: random_secret(), notice: None };
         let secret = self.tickets.issue(login, session, monotonic_now());

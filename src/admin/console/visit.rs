@@ -6,11 +6,15 @@ use super::items::ConsoleItems;
 use super::session::Notice;
 use super::state::Console;
 use crate::model::GetAdminTokenInfoResponse;
-use crate::{CallFailure, InProcessClient, Login};
+use crate::{CallFailure, InProcessClient, Login, audit};
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
+use std::cell::OnceCell;
 use subtle::ConstantTimeEq;
+use troupe_audit::AuditLine;
 use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{Partition, PartitionKey};
+use troupe_gateway::metrics::top::partition_digest;
 
 /// The script sends this header with its requests.
 pub(super) const SCRIPT_HEADER: &str = "x-console-script";
@@ -28,6 +32,8 @@ pub(super) struct Visit<'r> {
     pub(super) login_name: String,
     pub(super) form_token: String,
     secret: &'r str,
+    /// Begins with the first access to items.
+    audit: OnceCell<AuditLine>,
 }
 
 /// The result of a form that succeeded.
@@ -63,12 +69,49 @@ impl<'r> Visit<'r> {
         };
         let login_name = if login == Login::Operator { "Operator".to_owned() } else { token.name };
         let query = Fields::parse(request.query_string().as_bytes());
-        Ok(Some(Visit { console, request, api, query, login_name, form_token, secret }))
+        Ok(Some(Visit {
+            console,
+            request,
+            api,
+            query,
+            login_name,
+            form_token,
+            secret,
+            audit: OnceCell::new(),
+        }))
     }
 
-    /// The items of all buckets, if the scope has this name.
-    pub(super) fn items(&self, scope: &str) -> Result<&ConsoleItems, CallFailure> {
+    /// The items of all buckets, if the scope has this name. The request gets a line in the audit log.
+    pub(super) fn items(&self, scope: &'static str) -> Result<&ConsoleItems, CallFailure> {
+        self.items_for(scope, &self.query)
+    }
+
+    /// Like [`Visit::items`], if `form` has the keys that the query lacks.
+    pub(super) fn items_for(&self, scope: &'static str, form: &Fields) -> Result<&ConsoleItems, CallFailure> {
+        self.audit.get_or_init(|| self.begin_audit(scope, form));
         self.api.require(scope).map(|()| &self.console.items)
+    }
+
+    fn begin_audit(&self, action: &'static str, form: &Fields) -> AuditLine {
+        let line = self.api.audit(action);
+        line.note("page", self.request.path());
+        let Ok(bucket) = self.console.items.bucket(self.query.text("bucket")) else { return line };
+        line.note("bucketId", bucket.to_string());
+        let key = |name| self.query.get(name).or(form.get(name));
+        let partition = key("pk").and_then(|key| PartitionKey::new(key).ok());
+        line.note("partition", partition.map(|key| partition_digest(&Partition::new(bucket, key))));
+        if self.console.logs_keys {
+            line.note("partitionKey", key("pk"));
+            line.note("sortKey", key("sk"));
+        }
+        line
+    }
+
+    /// Writes the audit line, if the request has asked for items.
+    pub(super) fn finish_audit(&self, failure: Option<&CallFailure>) {
+        if let Some(line) = self.audit.get() {
+            audit::finish(line, failure.map(|failure| failure.status));
+        }
     }
 
     /// Whether the scope has all of these names.

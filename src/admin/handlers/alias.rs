@@ -28,7 +28,6 @@ async fn add(admin: &Admin, call: &AdminCall) -> AdminResult {
         Name::Local(key, alias) => Command::AddLocalAlias { id, key, alias },
     };
     call.change(admin, command).await?;
-    log::info!("bucket {id}: name added");
     info(admin, id).await
 }
 
@@ -39,7 +38,6 @@ async fn remove(admin: &Admin, call: &AdminCall) -> AdminResult {
         Name::Local(key, alias) => Command::RemoveLocalAlias { id, key, alias },
     };
     call.change(admin, command).await?;
-    log::info!("bucket {id}: name removed");
     info(admin, id).await
 }
 

@@ -27,6 +27,10 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 
 async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     let request = BackupRequest::decode(&call.body)?;
+    match request.summary() {
+        Some(summary) => call.audit.note("step", summary),
+        None => call.audit.discard(),
+    }
     if request.is_write() && call.endpoint != RESTORE {
         return Err(BackupError::Refused(format!("only {RESTORE} takes a request that writes")).into());
     }

@@ -88,6 +88,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: CreateBucketRequest = call.body_or_default()?;
     let id = BucketId(rand::random());
+    call.audit.note("id", id.to_string());
     let global_alias = asked.global_alias.map(|alias| alias.parse()).transpose()?;
     let local_alias = asked
         .local_alias
@@ -100,7 +101,6 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         })
         .transpose()?;
     call.change(admin, Command::CreateBucket { id, global_alias, local_alias }).await?;
-    log::info!("bucket {id} created");
     // The new bucket is empty, so no replica is queried, and the call succeeds even if some are down.
     info_with(admin, id, BucketUsage::default())
 }
@@ -119,11 +119,9 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     if let Some(rules) = asked.cors_rules {
         let rules = rules.into_iter().map(Into::into).collect();
         call.change(admin, Command::SetCorsRules { id, rules }).await?;
-        log::info!("bucket {id}: CORS rules changed");
     }
     if let Some(quotas) = asked.quotas {
         call.change(admin, Command::SetQuotas { id, quotas: quotas.into() }).await?;
-        log::info!("bucket {id}: quotas changed");
     }
     info(admin, id).await
 }
@@ -137,7 +135,6 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     if !finish_deletion(&admin.control, admin.view.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
     }
-    log::info!("bucket {id} deleted");
     json(&())
 }
 
@@ -158,7 +155,6 @@ async fn undelete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = id.parse().map_err(|_| AdminError::NoBucketFound(id.to_owned()))?;
     let alias = call.parameter("globalAlias").map(str::parse).transpose()?;
     call.change(admin, Command::UndeleteBucket { id, alias }).await?;
-    log::info!("bucket {id} undeleted");
     info(admin, id).await
 }
 

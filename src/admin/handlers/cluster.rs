@@ -1,4 +1,5 @@
 use super::layout_statistics::shard_bytes;
+use crate::audit::FAILED_NODES;
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -113,14 +114,23 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     if peers.len() > CONNECTS_MAX {
         return Err(AdminError::Body(format!("it names more than {CONNECTS_MAX} nodes")));
     }
-    let outcomes = peers.into_iter().map(|peer| async move {
+    let outcomes = peers.iter().map(|peer| async move {
         let outcome = match peer.parse::<PeerAddr>() {
             Ok(peer) => admin.view.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
         };
         ConnectNodeResponse { success: outcome.is_ok(), error: outcome.err() }
     });
-    json(&join_all(outcomes).await)
+    let outcomes = join_all(outcomes).await;
+    let failed: Vec<_> = peers
+        .iter()
+        .zip(&outcomes)
+        .filter_map(|(peer, outcome)| (!outcome.success).then_some(peer))
+        .collect();
+    if !failed.is_empty() {
+        call.audit.note(FAILED_NODES, failed);
+    }
+    json(&outcomes)
 }
 
 async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {

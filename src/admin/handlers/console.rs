@@ -1,7 +1,6 @@
 //! `CreateConsoleLink`.
 
 use crate::Admin;
-use crate::access::{Caller, Login};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
@@ -22,11 +21,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 
 async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {
     let console = admin.console.as_ref().ok_or(AdminError::NoConsole)?;
-    let login = match call.caller {
-        Caller::Operator => Login::Operator,
-        Caller::Token { id, .. } => Login::Token(id),
-        Caller::Reader => return Err(AdminError::TokenRefused),
-    };
+    let login = call.caller.login().ok_or(AdminError::TokenRefused)?;
     let code = console.links.issue(login, (), monotonic_now());
     json(&CreateConsoleLinkResponse {
         origin: console.origin.clone(),

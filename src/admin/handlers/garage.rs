@@ -1,10 +1,10 @@
 //! The call behind `troupe garage`. Its bodies are a protocol between programs of one version.
 
-use crate::Admin;
-use crate::access::Caller;
+use crate::access::Login;
 use crate::call::AdminCall;
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::{AdminError, AdminResult};
+use crate::{Admin, audit};
 use actix_web::HttpResponse;
 use troupe_garage::limits::BODY_BYTES_MAX;
 use troupe_garage::{GarageError, SYNC_CALL};
@@ -21,13 +21,18 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 }
 
 async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
-    let token = match call.caller {
-        Caller::Operator => None,
-        Caller::Token { id, .. } => Some(id),
-        Caller::Reader => return Err(AdminError::TokenRefused),
+    let login = call.caller.login().ok_or(AdminError::TokenRefused)?;
+    let token = match login {
+        Login::Operator => None,
+        Login::Token(id) => Some(id),
     };
-    match admin.garage.serve(&call.body, token).await {
-        Ok(answer) => Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(answer)),
+    let initiator = audit::initiator(login, admin.access.name(), &call.head);
+    match admin.garage.serve(&call.body, token, &initiator).await {
+        Ok(answer) => {
+            // Each change has a line of its own, and most requests of a follower make none.
+            call.audit.discard();
+            Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(answer))
+        }
         Err(GarageError::Control(error)) => Err(error.into()),
         Err(error) => Err(AdminError::Body(error.to_string())),
     }

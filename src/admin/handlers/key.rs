@@ -30,7 +30,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             "An access key and the buckets that it may use",
         )
         .by_id_or_search()
-        .accepts("showSecretKey", "`true` to include the secret key"),
+        .reveals_with("showSecretKey", "`true` to include the secret key"),
         Endpoint::post::<GetKeyInfoResponse>("CreateKey", create, "Create an access key")
             .may_take::<UpdateKeyRequestBody>(),
         Endpoint::post::<GetKeyInfoResponse>("ImportKey", import, "Import an access key from another server")
@@ -62,12 +62,14 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         (None, Some(text)) => search::key(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
+    call.audit.note("id", key.id.to_string());
     info(&snapshot, key, secret, call.now)
 }
 
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateKeyRequestBody = call.body_or_default()?;
     let id = KeyId::from_random(rand::random());
+    call.audit.note("id", id.to_string());
     let may = |permissions: Option<KeyPerm>| permissions.is_some_and(|p| p.create_bucket);
     let command = Command::CreateKey {
         id,
@@ -77,7 +79,6 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         may_create_buckets: may(asked.allow) && !may(asked.deny),
     };
     call.change(admin, command).await?;
-    log::info!("access key {id} created");
     info_by_id(admin, id, SecretVisibility::Included, call.now)
 }
 
@@ -92,7 +93,6 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
         may_create_buckets: false,
     };
     call.change(admin, command).await?;
-    log::info!("access key {id} imported");
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 
@@ -109,14 +109,12 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets }).await?;
-    log::info!("access key {id} changed");
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     call.change(admin, Command::DeleteKey { id }).await?;
-    log::info!("access key {id} deleted");
     json(&())
 }
 

@@ -43,6 +43,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             preview,
             "Preview the staged changes together with those in the body, without staging the latter",
         )
+        .read_only()
         .may_take::<UpdateClusterLayoutRequest>(),
         Endpoint::post::<ApplyClusterLayoutResponse>("ApplyClusterLayout", apply, "Apply the staged changes")
             .takes::<ApplyClusterLayoutRequest>(),
@@ -138,6 +139,7 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     let nodes = down_nodes::among(admin, &Vec::from_iter(nodes)).await;
     let (version, may_miss_data) = (asked.version, asked.allow_missing_data);
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
+    call.audit.note("skipped", &ids);
     call.change(admin, Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
     if !ids.is_empty() {
         log::warn!("layout version {version} no longer waits for {}", ids.join(", "));
@@ -204,7 +206,6 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let ApplyClusterLayoutRequest { version } = call.body()?;
     let before = admin.control.snapshot().layout.version().clone();
     call.change(admin, Command::ApplyLayout { version }).await?;
-    log::info!("layout version {version} applied");
     let snapshot = admin.control.snapshot();
     let applied = snapshot.layout.version();
     let mut message = explain(&before, applied);
@@ -240,7 +241,6 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
     if !dry_run {
         let dead = down_nodes::among(admin, &leaving).await;
         call.change(admin, Command::WithdrawLayout { version, back_to, dead }).await?;
-        log::info!("layout version {version} withdrawn");
     }
     json(&ApplyClusterLayoutResponse {
         message,
@@ -262,7 +262,6 @@ async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
         });
     }
     call.change(admin, Command::RevertLayout).await?;
-    log::info!("staged layout changes reverted");
     get(admin, call).await
 }
 

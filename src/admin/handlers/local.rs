@@ -1,12 +1,12 @@
 //! Calls that are addressed to particular nodes. `node` is `self` (the default), `*` or a node id.
 
 use crate::call::{AdminCall, json};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Audited, Endpoint};
 use crate::error::{AdminError, AdminResult};
 use crate::local;
 use crate::model::*;
 use crate::model::{LocalAnswer, LocalCall};
-use crate::{Admin, top};
+use crate::{Admin, audit, top};
 use actix_web::http::Method;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
@@ -25,16 +25,19 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         post::<Vec<WorkerInfoResp>>("ListWorkers", "The background workers", |call| {
             call.body_or_default().map(LocalCall::ListWorkers)
         })
+        .read_only()
         .may_take::<LocalListWorkersRequest>(),
         post::<WorkerInfoResp>("GetWorkerInfo", "One of the workers", |call| {
             call.body().map(LocalCall::GetWorkerInfo)
         })
+        .read_only()
         .takes::<LocalGetWorkerInfoRequest>(),
         post::<BTreeMap<String, String>>(
             "GetWorkerVariable",
             "The worker variables and their values",
             |call| call.body_or_default().map(LocalCall::GetWorkerVariable),
         )
+        .read_only()
         .may_take::<LocalGetWorkerVariableRequest>(),
         post::<WorkerVariable>("SetWorkerVariable", "Set a worker variable persistently", |call| {
             call.body().map(LocalCall::SetWorkerVariable)
@@ -88,7 +91,7 @@ fn get<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -
 }
 
 fn post<T: JsonSchema>(name: &'static str, summary: &'static str, parse: Parse) -> Endpoint {
-    Endpoint { method: Method::POST, ..get::<T>(name, summary, parse) }
+    Endpoint { method: Method::POST, audited: Audited::Always, ..get::<T>(name, summary, parse) }
 }
 
 fn repair(call: &AdminCall) -> Result<LocalCall, AdminError> {
@@ -111,6 +114,9 @@ async fn run(admin: &Admin, call: &AdminCall, local_call: LocalCall) -> AdminRes
             LocalAnswer::Success(value) => _ = response.success.insert(node.to_string(), value),
             LocalAnswer::Error(reason) => _ = response.error.insert(node.to_string(), reason),
         }
+    }
+    if !response.error.is_empty() {
+        call.audit.note(audit::FAILED_NODES, Vec::from_iter(response.error.keys()));
     }
     json(&response)
 }

@@ -108,10 +108,6 @@ fn not_offered() -> Vec<Endpoint> {
     ]
 }
 
-/// The prefix of the modules that log operators' changes. They are exempt from the log's rate limit, or a flood could hide a
-/// change.
-pub const AUDIT_MODULES: &str = module_path!();
-
 #[cfg(test)]
 mod tests {
     use super::*;

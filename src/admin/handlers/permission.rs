@@ -24,21 +24,20 @@ async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: BucketKeyPermChangeRequest = call.body()?;
     let (key, id, permissions) = read(admin, &asked)?;
     let within = |prefix| Command::AllowWithin { key, id, permissions, prefix };
-    let (command, place) = match (&asked.prefix, asked.whole_bucket) {
-        (None, false) => (Command::Allow { key, id, permissions }, String::new()),
-        (None, true) => (within(None), " in the whole bucket".to_owned()),
+    let command = match (&asked.prefix, asked.whole_bucket) {
+        (None, false) => Command::Allow { key, id, permissions },
+        (None, true) => within(None),
         // An empty prefix is more often an unset variable than a wish for the whole bucket.
         (Some(text), false) => {
             let expected =
                 "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
             let prefix =
                 PartitionKey::new(text).map_err(|_| AdminError::Field { field: "prefix", expected })?;
-            (within(Some(prefix)), format!(" under the prefix {text:?}"))
+            within(Some(prefix))
         }
         (Some(_), true) => return Err(AdminError::OneOf("`prefix` and `wholeBucket`")),
     };
     call.change(admin, command).await?;
-    log::info!("bucket {id}: key {key} is allowed {}{place}", words(permissions));
     info(admin, id).await
 }
 
@@ -50,7 +49,6 @@ async fn deny(admin: &Admin, call: &AdminCall) -> AdminResult {
         return Err(AdminError::Field { field: "prefix", expected });
     }
     call.change(admin, Command::Deny { key, id, permissions }).await?;
-    log::info!("bucket {id}: key {key} is denied {}", words(permissions));
     info(admin, id).await
 }
 
@@ -60,11 +58,4 @@ fn read(
 ) -> Result<(KeyId, BucketId, Permissions), AdminError> {
     let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
     Ok((search::key_id(&asked.access_key_id)?, id, asked.permissions.into()))
-}
-
-fn words(permissions: Permissions) -> String {
-    let Permissions { read, write, owner } = permissions;
-    let words = [(read, "read"), (write, "write"), (owner, "owner")];
-    let set: Vec<_> = words.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)).collect();
-    if set.is_empty() { "nothing more".to_owned() } else { set.join(", ") }
 }

@@ -31,7 +31,6 @@ async fn download(admin: &Admin, call: &AdminCall) -> AdminResult {
     let view = admin.view.clone();
     let archive = blocking::run(move || view.archive_snapshot()).await.map_err(AdminError::Aside)?;
     let SnapshotArchive { bytes, content } = archive.map_err(AdminError::NoSnapshot)?;
-    log::info!("a snapshot of {bytes} bytes is being downloaded");
 
     // After any failure the body is shorter than announced, which the caller notices.
     let (sender, mut pieces) = mpsc::channel(1);

@@ -36,7 +36,9 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
         Endpoint::post::<GetAdminTokenInfoResponse>("UpdateAdminToken", update, "Change a token")
             .by_id()
             .takes::<UpdateAdminTokenRequestBody>(),
-        Endpoint::post::<()>("DeleteAdminToken", delete, "Delete a token").by_id(),
+        Endpoint::post::<()>("DeleteAdminToken", delete, "Delete a token")
+            .by_id()
+            .accepts("withDescendants", "`true` to also delete the tokens that it created, and theirs"),
     ]
 }
 
@@ -56,7 +58,7 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         (None, Some(text)) => search::admin_token(&snapshot, text)?,
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
-    json(&info(token, call.now))
+    json(&GetAdminTokenInfoResponse { descendants: descendants(admin, token.id), ..info(token, call.now) })
 }
 
 async fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -71,6 +73,7 @@ async fn current(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: UpdateAdminTokenRequestBody = call.body_or_default()?;
     let id = AdminTokenId(rand::random());
+    call.audit.note("id", id.to_string());
     let secret_token = format!("{id}.{}", URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()));
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten();
     let scope = asked.scope.unwrap_or_else(|| vec!["*".to_owned()]);
@@ -82,7 +85,6 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         scope,
     };
     call.change(admin, command).await?;
-    log::info!("admin token {id} created");
     json(&CreateAdminTokenResponse { secret_token, info: info_by_id(admin, id, call.now)? })
 }
 
@@ -93,15 +95,24 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
     let scope = asked.scope;
     call.change(admin, Command::UpdateAdminToken { id, name, expires_ms, scope }).await?;
-    log::info!("admin token {id} changed");
     json(&info_by_id(admin, id, call.now)?)
 }
 
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = token_id(call)?;
-    call.change(admin, Command::DeleteAdminToken { id }).await?;
-    log::info!("admin token {id} deleted");
+    let with_descendants = call.flag("withDescendants")?;
+    call.audit.note("descendants", descendants(admin, id));
+    call.change(admin, Command::DeleteAdminToken { id, with_descendants }).await?;
     json(&())
+}
+
+fn descendants(admin: &Admin, of: AdminTokenId) -> Vec<String> {
+    let snapshot = admin.control.snapshot();
+    snapshot
+        .admin_tokens()
+        .filter(|token| token.creators.contains(&of))
+        .map(|token| token.id.to_string())
+        .collect()
 }
 
 /// A malformed id names no token.
@@ -121,6 +132,8 @@ fn configured_info(name: &str, scope: &str) -> GetAdminTokenInfoResponse {
     GetAdminTokenInfoResponse {
         id: None,
         created: None,
+        created_by: None,
+        descendants: Vec::new(),
         name: format!("{name} (from the configuration)"),
         expiration: None,
         expired: false,
@@ -138,6 +151,8 @@ fn info(token: &AdminToken, now: WallMs) -> GetAdminTokenInfoResponse {
     GetAdminTokenInfoResponse {
         id: Some(token.id.to_string()),
         created: Some(rfc3339(token.created_ms)),
+        created_by: Some(token.creators.first().map_or_else(|| "operator".to_owned(), ToString::to_string)),
+        descendants: Vec::new(),
         name: token.name.to_string(),
         expiration: token.expires_ms.map(rfc3339),
         expired: token.is_expired(now.0),

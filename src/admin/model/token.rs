@@ -11,6 +11,12 @@ pub struct GetAdminTokenInfoResponse {
     /// The creation time, in RFC 3339.
     #[serde(default)]
     pub created: Option<String>,
+    /// The id of the token that created it, or `operator`. Null for a token of the configuration.
+    #[serde(default)]
+    pub created_by: Option<String>,
+    /// Only in `GetAdminTokenInfo`: the ids of the tokens that it created, directly or through others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub descendants: Vec<String>,
     /// The name of the token.
     pub name: String,
     /// The expiration time, in RFC 3339. Null if the token never expires.

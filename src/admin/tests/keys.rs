@@ -82,12 +82,16 @@ async fn admin_tokens_are_created_listed_changed_and_deleted() {
         .post("/v2/CreateAdminToken", json!({ "name": "ci", "scope": ["ListBuckets", "GetKeyInfo"] }))
         .await;
     let fields = ["expired", "name", "scope"];
-    check_fields(&made, &["secretToken", "expired", "name", "scope"], &["created", "expiration", "id"]);
+    check_fields(
+        &made,
+        &["secretToken", "expired", "name", "scope"],
+        &["created", "createdBy", "expiration", "id"],
+    );
     let id = made["id"].as_str().unwrap();
     assert!(made["secretToken"].as_str().unwrap().starts_with(&format!("{id}.")));
     let list = api.get("/v2/ListAdminTokens").await;
     assert_eq!(list.as_array().unwrap().len(), 3);
-    check_fields(&list[2], &fields, &["created", "expiration", "id"]);
+    check_fields(&list[2], &fields, &["created", "createdBy", "expiration", "id"]);
     assert!(!list.to_string().contains("root") && !list.to_string().contains("numbers"));
 
     let changed = api.post(&format!("/v2/UpdateAdminToken?id={id}"), json!({ "scope": ["*"] })).await;

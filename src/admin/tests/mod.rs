@@ -318,7 +318,17 @@ impl Api {
         };
         let garage = troupe_garage::GarageService::new(control.clone());
         Api {
-            admin: Admin { control, garage, view: view.clone(), identity, tokens, access, console: None },
+            admin: Admin {
+                control,
+                garage,
+                view: view.clone(),
+                identity,
+                tokens,
+                guesses: Arc::default(),
+                allowed_hosts: Vec::new(),
+                access,
+                console: None,
+            },
             view,
         }
     }

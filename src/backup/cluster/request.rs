@@ -145,6 +145,29 @@ impl BackupRequest {
         }
     }
 
+    /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or secret.
+    pub fn summary(&self) -> Option<String> {
+        Some(match &self.0 {
+            Request::Now | Request::Count(_) | Request::Hold { .. } | Request::Release { .. } => return None,
+            Request::Describe { with_secrets: true } => "read all buckets and keys, with secrets".to_owned(),
+            Request::Describe { with_secrets: false } => "read all buckets and keys".to_owned(),
+            Request::Partitions { bucket, .. } | Request::Changes { bucket, .. } => {
+                format!("list bucket {bucket}")
+            }
+            Request::Items { bucket, .. } | Request::Write { bucket, is_dry_run: true, .. } => {
+                format!("read items of bucket {bucket}")
+            }
+            Request::Write { bucket, records, .. } => {
+                format!("restore {} items of bucket {bucket}", records.len())
+            }
+            Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
+            Request::CreateKey(key) => format!("create key {}", key.id),
+            Request::Configure(bucket) => {
+                format!("restore the names, grants and settings of bucket {}", bucket.id)
+            }
+        })
+    }
+
     /// The bytes that are sent.
     pub fn encode(&self) -> Vec<u8> {
         encode(&(VERSION, &self.0))

@@ -8,6 +8,7 @@ use super::shares::{Principal, Purpose, ShareUsedUp};
 use super::shedding::{Candidate, ClientNetwork, Holder};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Instant;
@@ -16,6 +17,8 @@ use std::time::Instant;
 /// worker takes it, except when the registry checks the connection.
 #[derive(Debug)]
 pub struct ClientLink {
+    /// `None` for a Unix socket.
+    pub(super) address: Option<IpAddr>,
     pub(super) source: ClientNetwork,
     state: Mutex<LinkInner>,
 }
@@ -48,11 +51,15 @@ struct OpenRequest {
 }
 
 impl ClientLink {
-    pub(super) fn new(connection: ConnectionCore, slot: Slot, source: ClientNetwork) -> ClientLink {
+    pub(super) fn new(connection: ConnectionCore, slot: Slot, address: Option<IpAddr>) -> ClientLink {
         let (slots, requests) = (smallvec![slot], SmallVec::new());
         let state =
             LinkInner { connection, waker: None, slots, requests, requests_begun: 0, principal: None };
-        ClientLink { source, state: Mutex::new(state) }
+        ClientLink {
+            address,
+            source: address.map(ClientNetwork::of).unwrap_or_default(),
+            state: Mutex::new(state),
+        }
     }
 
     /// Begins an HTTP/1.1 request, unless the connection was closed.

@@ -39,7 +39,7 @@ pub use bound_socket::{AcceptGate, BoundSocket};
 pub use capacity::Capacity;
 pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
 pub use registry::Registry;
-pub use request::claim;
+pub use request::{claim, client_address};
 pub use server::{Listener, NOT_APPLIED, requests, serve};
 pub use shares::{Principal, Purpose, ShareUsedUp};
 pub use shedding::ClientNetwork;

@@ -12,8 +12,9 @@ use super::capacity::{Capacity, Slot};
 use super::connection::ConnectionCore;
 use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
 use super::link::ClientLink;
-use super::shedding::{self, ClientNetwork};
+use super::shedding;
 use crate::budget::Share;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
@@ -49,10 +50,10 @@ impl Registry {
     }
 
     /// Admits a connection; `None` if it must be refused.
-    pub fn admit(&self, now: Instant, source: ClientNetwork, head_share: Share) -> Option<Arc<ClientLink>> {
+    pub fn admit(&self, now: Instant, address: Option<IpAddr>, head_share: Share) -> Option<Arc<ClientLink>> {
         let mut state = self.lock();
         let slot = self.take_slot(&mut state, now)?;
-        let link = Arc::new(ClientLink::new(ConnectionCore::new(now, head_share), slot, source));
+        let link = Arc::new(ClientLink::new(ConnectionCore::new(now, head_share), slot, address));
         state.links.push(Arc::downgrade(&link));
         Some(link)
     }
@@ -134,7 +135,7 @@ mod tests {
     impl Fixture {
         fn admit(&self, after_ms: u64) -> Option<Arc<ClientLink>> {
             let share = Budget::new(0, 0).empty_share(Owner::Anonymous);
-            self.registry.admit(self.now + Duration::from_millis(after_ms), ClientNetwork::default(), share)
+            self.registry.admit(self.now + Duration::from_millis(after_ms), None, share)
         }
     }
 

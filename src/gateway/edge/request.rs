@@ -11,6 +11,7 @@ use actix_web::http::{Method, Version};
 use actix_web::{HttpMessage, HttpRequest};
 use bytes::Bytes;
 use futures_util::Stream;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,6 +24,11 @@ pub fn claim(request: &HttpRequest, principal: Principal, purpose: Purpose) -> R
         .extensions()
         .get::<ProgressReporter>()
         .map_or(Ok(()), |ProgressReporter { link, number }| link.claim(*number, principal, purpose))
+}
+
+/// The peer of the request's connection; `None` for a Unix socket.
+pub fn client_address(request: &HttpRequest) -> Option<IpAddr> {
+    request.extensions().get::<ProgressReporter>()?.link.address
 }
 
 /// A request whose response is not fully sent yet.

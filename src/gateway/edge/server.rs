@@ -8,7 +8,6 @@ use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
 use super::link::ClientLink;
 use super::registry::Registry;
 use super::request::InProgress;
-use super::shedding::ClientNetwork;
 use super::stream::Stream;
 use super::tls::{Certificate, HTTP2};
 use crate::budget::Budget;
@@ -29,7 +28,7 @@ use actix_web::rt::net::{TcpStream, UnixStream};
 use socket2::{SockRef, TcpKeepalive};
 use std::future::ready;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -109,7 +108,7 @@ where
         }
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
-                let local = |_: &UnixStream| ClientNetwork::default();
+                let local = |_: &UnixStream| None;
                 admission.clone().service(local).map(plain).and_then(http(
                     app(),
                     check_expect.clone(),
@@ -133,7 +132,7 @@ impl Admission {
     /// Admits each socket to the registry. `prepare` sets the socket up and returns its source address.
     fn service<Io>(
         self,
-        prepare: fn(&Io) -> ClientNetwork,
+        prepare: fn(&Io) -> Option<IpAddr>,
     ) -> impl ServiceFactory<
         Io,
         Config = (),
@@ -296,9 +295,9 @@ fn expect(
     }
 }
 
-fn prepare(stream: &TcpStream) -> ClientNetwork {
+fn prepare(stream: &TcpStream) -> Option<IpAddr> {
     set_dead_client_timeouts(stream);
-    stream.peer_addr().map(|addr| ClientNetwork::of(addr.ip())).unwrap_or_default()
+    stream.peer_addr().ok().map(|addr| addr.ip().to_canonical())
 }
 
 /// Makes the kernel close a connection whose client has vanished or reads nothing for too long. Either would hold

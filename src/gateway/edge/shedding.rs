@@ -17,7 +17,8 @@ use std::time::Duration;
 pub struct ClientNetwork(Option<IpAddr>);
 
 impl ClientNetwork {
-    pub(super) fn of(ip: IpAddr) -> ClientNetwork {
+    /// The network of an address.
+    pub fn of(ip: IpAddr) -> ClientNetwork {
         ClientNetwork(Some(match ip.to_canonical() {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
             ip @ IpAddr::V4(_) => ip,

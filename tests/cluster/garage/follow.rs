@@ -54,6 +54,7 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
     wait_for_read(&client, 403);
     wait_for_write(&cluster.client(1), 204);
     let log = wait_for_text("revoke key", || cluster.node(1).log() + &cluster.node(2).log());
+    assert!(log.contains("who=self via=garage from=- action=SyncWithGarage result=ok"), "{log}");
     assert!(!log.contains(&key.secret) && !log.contains(token.trim()));
 }
 

@@ -61,7 +61,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<HttpResponse, CallFailure>
 
 pub(super) fn new_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let query = &visit.query;
-    visit.items(WRITE_ITEMS)?.bucket(query.text("bucket"))?;
+    visit.api.require(WRITE_ITEMS)?;
+    visit.console.items.bucket(query.text("bucket"))?;
     let form = html! {
         @if !query.has("pk") { (field("Partition key", "pk", "", "")) }
         (field("Sort key", "sk", "", ""))
@@ -91,8 +92,12 @@ pub(super) async fn download(visit: &Visit<'_>) -> Result<HttpResponse, CallFail
 }
 
 /// The item that the query names. Keys that it lacks come from `form`.
-fn address(visit: &Visit<'_>, scope: &str, form: &Fields) -> Result<(Partition, SortKey), CallFailure> {
-    let bucket = visit.items(scope)?.bucket(visit.query.text("bucket"))?;
+fn address(
+    visit: &Visit<'_>,
+    scope: &'static str,
+    form: &Fields,
+) -> Result<(Partition, SortKey), CallFailure> {
+    let bucket = visit.items_for(scope, form)?.bucket(visit.query.text("bucket"))?;
     let key = |name| visit.query.get(name).unwrap_or(form.text(name));
     let partition = Partition::new(bucket, PartitionKey::new(key("pk")).map_err(ApiError::from)?);
     Ok((partition, SortKey::new(key("sk")).map_err(ApiError::from)?))
