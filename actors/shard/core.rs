@@ -148,6 +148,9 @@ pub struct ShardCore {
     completeness: Completeness,
     horizon: CollectionHorizon,
     acceptor: ShardAcceptor,
+    /// The uncommitted batch in which a sole replica accepts and stores a proposal. Only its commit chooses the proposal, so
+    /// until then no write may carry its states to a replica of a newer layout version.
+    unchosen: Option<BatchId>,
     overlay: Overlay,
     in_flight: InFlightBatches,
     next_batch: BatchId,
@@ -189,6 +192,7 @@ impl ShardCore {
             completeness: Completeness::new(state),
             horizon: CollectionHorizon::new(collected_upto, limits.tombstone_delay_ms),
             acceptor: ShardAcceptor::default(),
+            unchosen: None,
             overlay: Overlay::default(),
             in_flight: InFlightBatches::default(),
             next_batch: BatchId(0),
@@ -396,6 +400,12 @@ impl ShardCore {
         let WritePlan { layout, quota, wants_receipts, expiry_time } = plan;
         self.admit_write(&layout)?;
         let mut staged = Staged { is_write: true, ..self.empty_staged(Some(layout)) };
+        if self.unchosen.is_some()
+            && staged.batch.quorum.has_peers()
+            && writes.iter().any(|write| self.overlay.batch_of(&write.key()) >= self.unchosen)
+        {
+            return Err(WriteError::Overloaded);
+        }
         staged.batch.dots.reserve_exact(writes.len());
         if wants_receipts {
             staged.receipts = vec![Receipt::default(); writes.len()].into();
@@ -528,6 +538,7 @@ impl ShardCore {
             self.admit_bytes(staged.batch.bytes)?;
             let grows = register.open.is_some() && request.grows();
             staged.register = Some(Box::new((register, grows)));
+            self.unchosen = (reply == RegisterReply::Finished).then_some(staged.id).or(self.unchosen);
         }
         Ok((staged, reply))
     }
@@ -960,6 +971,7 @@ impl ShardCore {
     }
 
     fn persisted(&mut self, id: BatchId, effects: &mut Vec<Effect>) {
+        self.unchosen.take_if(|batch| *batch == id);
         if self.acceptor.committed(id) {
             self.clock.finished_up_to(self.acceptor.kept().finished_time());
         }
@@ -1006,6 +1018,7 @@ impl ShardCore {
             self.completeness.mark_dirty();
             self.horizon.mark_dirty();
             self.acceptor.refused();
+            self.unchosen = None;
         }
         if has_sent_dots {
             // Other replicas may hold dots that this replica lacks, so its clock must never cover them.
