@@ -152,6 +152,16 @@ situations! {
         ProposalChosenDuringHandOver,
         /// A replica that catches up receives an open proposal with another replica's register.
         OpenProposalCopied,
+        /// A sole replica has staged a proposal, and its commit fails or is lost.
+        SoleProposalNotStored,
+        /// A request is answered a second time while two layout versions are live.
+        RepetitionDuringHandOver,
+        /// A request is answered once by a sole replica, and once by one of several.
+        RepetitionAcrossSoleReplica,
+        /// A request is refused because its outcome may be purged.
+        RepetitionAfterPurge,
+        /// A take gets a job although some of its candidates are gone.
+        TakeWithStaleCandidates,
     }
 }
 

@@ -76,7 +76,7 @@ impl Bank {
                 self.0.insert(key.clone(), result.sum.filter(|sum| *sum == old.unwrap_or(0) + amount)?);
             }
             Some(ItemAction::Enqueue { value, .. }) => {
-                self.add_job(result, key.as_str(), 0, number(value)?)?
+                self.add_job(result, key.as_str(), 0, number(value)?)?;
             }
             Some(ItemAction::Requeue { is_attempt, .. }) => {
                 let job = JobKey::parse(key.as_str())?;

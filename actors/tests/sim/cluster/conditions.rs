@@ -238,6 +238,7 @@ impl Cluster {
         if is_stored || proposed.is_chosen {
             return self.take_effect(key);
         }
+        coverage::reach(Situation::SoleProposalNotStored);
         proposed.known = None;
         proposed.writes().into_iter().for_each(|id| self.oracle.unname(id));
         Ok(())

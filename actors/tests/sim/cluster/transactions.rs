@@ -10,6 +10,7 @@ use crate::invariants::{Violation, refused, require};
 use crate::keyspace::{BANK, BANK_SHARD};
 use crate::shape::Part;
 use std::sync::Arc;
+use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::SortKey;
 use troupe_base::limits::OUTCOME_KEPT_MS;
 use troupe_causality::Value;
@@ -46,7 +47,8 @@ struct BankRequest {
     transaction: Arc<Transaction>,
     /// Its outcome, and the place in the history of the state after it.
     decided: Option<(RequestOutcome, usize)>,
-    is_answered: bool,
+    /// Once it has a final answer: whether a sole replica gave the last one.
+    answered_alone: Option<bool>,
 }
 
 struct SentCopy {
@@ -100,6 +102,10 @@ impl Transactions {
             invariant: serial::SERIAL,
             what: format!("{:?} has {outcome:?} in {bank:?}", sent.queued),
         })?;
+        coverage::reach_if(Situation::TakeWithStaleCandidates, || {
+            let mut candidates = sent.queued.candidates.iter().flat_map(|found| &found.keys);
+            after != *bank && candidates.any(|key| !bank.0.contains_key(key))
+        });
         (*decided, sent.has_effect) = (Some((outcome.clone(), self.history.len())), outcome.is_ok());
         self.history.push(after);
         sent.check_honest()
@@ -120,7 +126,6 @@ impl Transactions {
                 what: format!("transaction {request}: {outcome:?}"),
             });
         };
-        self.requests[request].is_answered = true;
         self.decide(copy, outcome).map(|()| place)
     }
 }
@@ -168,6 +173,15 @@ impl Cluster {
         sent.check_honest()?;
         let (once, is_final) = (sent.queued.transaction.once, sent.queued.transaction.ends_with(outcome));
         if is_final {
+            let (request, is_sole) = (sent.request, self.is_sole_replica(node, BANK_SHARD));
+            if let Some(was_sole) = self.transactions.requests[request].answered_alone.replace(is_sole)
+                && once.is_some()
+            {
+                coverage::reach_if(Situation::RepetitionDuringHandOver, || {
+                    self.layout.oldest < self.layout.newest
+                });
+                coverage::reach_if(Situation::RepetitionAcrossSoleReplica, || was_sole != is_sole);
+            }
             self.transactions.shown = self.transactions.answer(copy, outcome)?.max(self.transactions.shown);
         }
         match once {
@@ -175,6 +189,7 @@ impl Cluster {
             Some(Idempotency { id, .. }) if *outcome == Err(WriteError::IdExpired) => {
                 // The leader's clock may have been set back since the evaluation.
                 let is_old = id.time_ms + OUTCOME_KEPT_MS / 2 < self.wall(node).0;
+                coverage::reach_if(Situation::RepetitionAfterPurge, || !is_old);
                 require(serial::EXPIRED, is_old || id.time_ms <= self.transactions.purged_upto_ms, || {
                     format!("{id:?}")
                 })
@@ -191,7 +206,7 @@ impl Cluster {
         }
         for once in requests
             .iter()
-            .filter(|request| request.is_answered)
+            .filter(|request| request.answered_alone.is_some())
             .filter_map(|request| request.transaction.once)
         {
             serial::check_kept(self, once.id)?;
@@ -248,7 +263,7 @@ impl Cluster {
             Transaction { partition: BANK.clone(), once: None, body, answer_bytes_max: usize::MAX };
         transaction.once =
             transaction.writes().then_some(Idempotency { id, fingerprint: [0; 8], owner: [0; 4] });
-        BankRequest { transaction: Arc::new(transaction), decided: None, is_answered: false }
+        BankRequest { transaction: Arc::new(transaction), decided: None, answered_alone: None }
     }
 
     /// The jobs in one of the last states. Some may be gone.
