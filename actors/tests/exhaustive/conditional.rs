@@ -128,6 +128,14 @@ const SCENARIOS: &[Scenario] = &[
         is_long: true,
     },
     Scenario {
+        name: "a replica without the rows learns of the finish, and another one loses its disk",
+        versions: THREE,
+        racers: &[at(0, &[2]), Racer { wish: Wish::Nothing, waits: true, ..at(0, &[1]) }],
+        bounds: Bounds { wipes: 1, steps: 15, ..NONE },
+        mutations: &[Mutation::RegisterCoveredByOneRound],
+        is_long: false,
+    },
+    Scenario {
         name: "one leader knows a newer layout version than the other",
         versions: &[&[0, 1, 2], &[0, 3, 4]],
         racers: &[at(0, &[3, 2]), Racer { versions: 1, ..at(1, &[2]) }],

@@ -40,8 +40,8 @@ use coverage::Coverage;
 use effort::tried;
 use minimise::minimise;
 use mutations::{
-    OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, RARE_IN_CONDITIONAL_WRITES,
-    SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE, SLOW_IN_CONDITIONAL_WRITES, shape_of_rare,
+    OF_A_CLUSTER, OF_A_NODE, OF_CONDITIONAL_WRITES, RARE_IN_A_CLUSTER, SLOW_IN_A_CLUSTER, SLOW_IN_A_NODE,
+    SLOW_IN_CONDITIONAL_WRITES, shape_of_rare,
 };
 use shape::Shape;
 use simulation::{CLUSTER, CONDITIONAL, NODE, Outcome, Simulation};
@@ -225,12 +225,7 @@ fn every_mutation_of_replicas_is_caught() {
 
 #[test]
 fn every_mutation_of_conditional_writes_is_caught() {
-    check_all_caught(
-        CONDITIONAL,
-        OF_CONDITIONAL_WRITES,
-        RARE_IN_CONDITIONAL_WRITES,
-        SLOW_IN_CONDITIONAL_WRITES,
-    );
+    check_all_caught(CONDITIONAL, OF_CONDITIONAL_WRITES, &[], SLOW_IN_CONDITIONAL_WRITES);
 }
 
 /// A mutation, and the invariants of which it must break one.

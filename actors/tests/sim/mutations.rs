@@ -4,7 +4,7 @@ use crate::cluster::invariants as of_a_cluster;
 use crate::invariants::{
     control, counters, digests, dots, pages, polls, ranges, recovered, refused, rest, snapshots, tokens,
 };
-use crate::shape::{Part, Shape};
+use crate::shape::Shape;
 use troupe_base::mutation::Mutation;
 
 /// The invariants that break when a writer id mints a dot a second time.
@@ -89,10 +89,6 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::UnknownTombstoneDropped, 422),
 ];
 
-/// The same for a cluster with conditional writes.
-pub(crate) const RARE_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] =
-    &[(Mutation::RegisterCoveredByOneRound, 5_365)];
-
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
 /// short test run: if the seed moves, the next one is near.
 pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
@@ -106,9 +102,6 @@ pub(crate) const SLOW_IN_A_CLUSTER: &[(Mutation, u64)] = &[
 pub(crate) fn shape_of_rare(mutation: Mutation) -> Shape {
     match mutation {
         Mutation::FewerReplicasReadWithoutComparing => Shape::whole(),
-        Mutation::RegisterCoveredByOneRound => {
-            Shape { without: vec![Part::PollQuorums, Part::Transactions], ..Shape::whole() }
-        }
         _ => Shape::of_kept_runs(),
     }
 }
@@ -217,7 +210,6 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
         &[of_a_cluster::acknowledged::DURABLE, of_a_cluster::serial::CHOSEN],
     ),
     (Mutation::RefusedWithoutTheRepair, &[of_a_cluster::acknowledged::READ]),
-    (Mutation::RegisterCoveredByOneRound, &[of_a_cluster::context::TRUE]),
     (Mutation::RefusalNotRecorded, &[of_a_cluster::serial::CHOSEN, of_a_cluster::serial::KEPT]),
     (Mutation::OutcomeReadAtTheLeaderOnly, &[of_a_cluster::serial::ONCE]),
     (Mutation::IdEvaluatedTwiceInAGroup, &[of_a_cluster::serial::ONCE]),
