@@ -221,8 +221,10 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
     (Mutation::ConditionCheckedAtTheLeaderOnly, 118),
-    (Mutation::AcceptedBelowThePromise, 173),
-    (Mutation::RefusedWithoutTheRepair, 73),
+    (Mutation::AcceptedBelowThePromise, 174),
+    (Mutation::RefusedWithoutTheRepair, 102),
     (Mutation::OpenProposalIgnored, 178),
     (Mutation::ProposalKnownByItsBallot, 202),
+    (Mutation::AnsweredBeforeTheStore, 10),
+    (Mutation::OutcomeReadAtTheLeaderOnly, 17),
 ];

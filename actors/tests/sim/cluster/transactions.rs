@@ -218,7 +218,7 @@ impl Cluster {
             self.come_to_rest()?;
             let SentCopy { queued, answer, .. } = &self.transactions.copies[copy];
             let is_decided = match answer {
-                Some(Err(WriteError::IdExpired)) => true,
+                Some(Ok(_) | Err(WriteError::IdExpired)) => true,
                 Some(Err(WriteError::Contended)) => queued.candidates.is_some(),
                 Some(outcome) => queued.transaction.ends_with(outcome),
                 None => false,
