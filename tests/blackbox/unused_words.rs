@@ -2,7 +2,7 @@
 
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
-use troupe_harness::{Client, Request, check_error, shared_node};
+use troupe_harness::{Client, Request, Signing, check_error, shared_node};
 
 /// Each with a value that the calls which take it accept. Keywords that select another call are left to `route`.
 const PARAMETERS: [(&str, &str); 15] = [
@@ -241,8 +241,11 @@ fn a_write_refuses_unknown_parameters_except_those_of_signers() {
         }
     }
     assert_eq!(client.contents(), before);
+    let presigned =
+        Signing { presigned_for: Some(std::time::Duration::from_secs(300)), ..Signing::default() };
     for sample in &writes {
-        let answer = client.exchange(&client.credentials.presign(request(sample, ("x-id", "PutObject"))));
+        let answer =
+            client.exchange(&client.credentials.sign_as(request(sample, ("x-id", "PutObject")), &presigned));
         assert!(answer.status < 300, "{answer}");
     }
 }
