@@ -157,6 +157,12 @@ class Protocol(unittest.TestCase):
         self.assertRaises(k2v.Denied, next, watch)
         self.assertEqual(resumed, ["0", "2"])
 
+    def test_a_tls_record_that_arrives_in_parts_does_not_end_the_body(self) -> None:
+        response = Response()
+        for decrypted in (OK + b"content-length: 4\r\n\r\nab", b"", b"cd"):
+            response.feed(decrypted)
+        self.assertEqual(response.body, [b"ab", b"cd"])
+
     def test_tls_carries_large_bodies_and_checks_the_certificate(self) -> None:
         def echo(body: bytes) -> Iterable[bytes]:
             return [

@@ -222,7 +222,9 @@ class Response:
             self.keeps_alive = self._parser.should_keep_alive()
 
     def on_body(self, data: bytes) -> None:
-        self.body.append(data)
+        # A part of a TLS record decrypts to nothing, and `read` would take that for the end of the body.
+        if data:
+            self.body.append(data)
 
     def on_message_complete(self) -> None:
         self.is_complete = bool(self.status)
