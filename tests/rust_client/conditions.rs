@@ -48,7 +48,7 @@ fn items_are_set_counted_touched_and_read_together() {
     program.ok("set-many p a -5 b text --expires-at 4102444800.007");
     assert_eq!(program.ok("incr p a --by -2 --min -7").text(), "-7\n");
     for (refused, hint) in [
-        ("incr p a --max -7", "bounds"),
+        ("incr p a --max -7", "would exceed 'max'"),
         ("incr p b", "integer"),
         (r#"transact p [{"sk":"a","add":1},{"sk":"b","if":"absent"}]"#, "Another writer"),
     ] {
