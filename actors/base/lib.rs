@@ -3,11 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | [`ids`] | a type for every key and id |
+//! | [`account`] | who causes a piece of work |
 //! | [`limits`] | every bound of the engine, with its reason |
 //! | [`clock`] | the only reader of this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
-//! | [`request_timing`] | where a slow request spent its time |
+//! | [`request_context`] | where a slow request spent its time |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`machine`] | the memory that the process may use |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |
@@ -15,6 +16,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("the server needs Linux: on other systems, run it in a container (deploy/Dockerfile)");
 
+pub mod account;
 pub mod blocking;
 pub mod clock;
 pub mod cluster_time;
@@ -24,6 +26,6 @@ pub mod job;
 pub mod limits;
 pub mod machine;
 pub mod mutation;
-pub mod request_timing;
+pub mod request_context;
 pub mod wake;
 pub mod whole_file;

@@ -31,7 +31,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{PEER_TICK_MS, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
-use troupe_base::request_timing::TimedWrite;
+use troupe_base::request_context::TimedWrite;
 use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
     Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,

@@ -31,7 +31,7 @@ use troupe_base::ids::{BucketId, NodeId, Partition, PartitionHash, ShardIndex, S
 use troupe_base::limits::{
     ROW_CHECK_WAIT_MS, SHARD_REQUESTS_MAX, STALLED_AFTER_MS, WATERMARK_STEP_MS, WRITE_TIMEOUT_S,
 };
-use troupe_base::request_timing::TimedWrite;
+use troupe_base::request_context::TimedWrite;
 use troupe_causality::{Context, SeenMarker};
 use troupe_control::layout::Layout;
 use troupe_store::integrity::row_check::Findings;

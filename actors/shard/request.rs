@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
-use troupe_base::request_timing::TimedWrite;
+use troupe_base::request_context::TimedWrite;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
 use troupe_store::range::KeyRange;

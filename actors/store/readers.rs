@@ -17,12 +17,13 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
+use troupe_base::account::Account;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{
     DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX, RESUMED_READS_MAX,
 };
-use troupe_base::request_timing::{RequestTiming, current_key};
+use troupe_base::request_context::{RequestContext, current_account};
 
 thread_local! {
     /// The requests that this thread resumes before it next looks at its sockets.
@@ -71,7 +72,7 @@ struct PoolState {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum QueueOwner {
-    Key([u8; 12]),
+    Key(Account),
     Shard(ShardIndex),
 }
 
@@ -183,7 +184,7 @@ impl Fetch {
         // Boxed, so that a read that need not wait carries no timer.
         let waited = Box::pin(timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), queued.result())).await;
         yield_to_cached_requests().await;
-        RequestTiming::waited_for_disk(began.elapsed());
+        RequestContext::waited_for_disk(began.elapsed());
         waited.map(drop).map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))
     }
 }
@@ -209,7 +210,7 @@ impl<T> Queued<T> {
 
 impl QueueOwner {
     fn current(shard: ShardIndex) -> QueueOwner {
-        current_key().map_or(QueueOwner::Shard(shard), QueueOwner::Key)
+        current_account().map_or(QueueOwner::Shard(shard), QueueOwner::Key)
     }
 }
 
@@ -269,7 +270,7 @@ mod tests {
     fn busy_pool() -> (Readers, mpsc::Sender<()>, Queued<()>) {
         let (readers, (release, released), (start, started)) =
             (Readers::with_threads(1), mpsc::channel::<()>(), mpsc::channel());
-        let done = readers.queue(QueueOwner::Key([0; 12]), move || {
+        let done = readers.queue(QueueOwner::Key(Account::of_key([0; 12])), move || {
             start.send(()).unwrap();
             let _ = released.recv();
         });
@@ -282,7 +283,7 @@ mod tests {
         let (readers, all) = (Readers::default(), Arc::new(Barrier::new(READER_THREADS_MAX)));
         let wait = |_| {
             let all = Arc::clone(&all);
-            readers.queue(QueueOwner::Key([1; 12]), move || _ = all.wait())
+            readers.queue(QueueOwner::Key(Account::of_key([1; 12])), move || _ = all.wait())
         };
         for done in (0..2 * READER_THREADS_MAX).map(wait).collect::<Vec<_>>() {
             done.result().await.unwrap();
@@ -295,11 +296,11 @@ mod tests {
         let ((readers, release, _busy), (note, order)) = (busy_pool(), mpsc::channel());
         let queue = |key: u8| {
             let note = note.clone();
-            readers.queue(QueueOwner::Key([key; 12]), move || note.send(key).unwrap())
+            readers.queue(QueueOwner::Key(Account::of_key([key; 12])), move || note.send(key).unwrap())
         };
         let jobs = [1, 1, 1, 1, 2, 2].map(queue);
-        assert!(readers.0.is_backlogged(QueueOwner::Key([1; 12])));
-        assert!(!readers.0.is_backlogged(QueueOwner::Key([3; 12])));
+        assert!(readers.0.is_backlogged(QueueOwner::Key(Account::of_key([1; 12]))));
+        assert!(!readers.0.is_backlogged(QueueOwner::Key(Account::of_key([3; 12]))));
         drop(release);
         for job in jobs {
             job.result().await.unwrap();
@@ -322,7 +323,7 @@ mod tests {
         let ((readers, _release, _busy), body) = (busy_pool(), Arc::new(()));
         for _ in 0..100 {
             let body = Arc::clone(&body);
-            drop(readers.queue(QueueOwner::Key([1; 12]), move || drop(body)));
+            drop(readers.queue(QueueOwner::Key(Account::of_key([1; 12])), move || drop(body)));
         }
         assert_eq!((Arc::strong_count(&body), readers.stats().in_flight), (1, 2));
     }

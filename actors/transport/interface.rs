@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use troupe_base::ids::NodeId;
-use troupe_base::request_timing::TimedPeerRequest;
+use troupe_base::request_context::TimedPeerRequest;
 
 /// Why a request has no answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]

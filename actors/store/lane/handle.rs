@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use troupe_base::clock::monotonic_now;
 use troupe_base::limits::{LANE_BATCHES_MAX, LANE_BYTES_MAX};
-use troupe_base::request_timing::TimedWrite;
+use troupe_base::request_context::TimedWrite;
 
 /// The handle that writers send batches through. Cheap to clone.
 #[derive(Clone)]

@@ -51,7 +51,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
-use troupe_base::request_timing::set_current_key;
+use troupe_base::request_context::set_current_account;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
 /// A request's value comes back in the response, so that a client can tell whether the response is the one to its request.
@@ -273,7 +273,7 @@ impl Gateway {
         let requester = Requester::new(signed)?;
         routed.grant(&self.service.control.snapshot(), &requester)?;
         routed.claim_place(request, requester.principal())?;
-        set_current_key(signed.key.fingerprint());
+        set_current_account(requester.account());
         Ok(requester)
     }
 

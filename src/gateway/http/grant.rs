@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
@@ -42,6 +43,12 @@ impl Requester {
     pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
         Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s })
+    }
+
+    /// The account that its work is charged to.
+    pub(crate) fn account(&self) -> Account {
+        let key = Account::of_key(self.key.fingerprint());
+        self.policy.as_ref().map_or(key, |policy| key.user(&policy.bucket, policy.prefix()))
     }
 
     /// Whose share of the connections it uses. Temporary credentials with the same bucket and prefix are one user, so

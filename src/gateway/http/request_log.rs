@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, Partition};
-use troupe_base::request_timing::RequestTiming;
+use troupe_base::request_context::RequestContext;
 use troupe_control::{Control, KeyId};
 
 /// The caller and the call, as far as they are known.
@@ -57,7 +57,7 @@ impl SlowLog {
         partition: Option<&Partition>,
         status: u16,
         took: Duration,
-        timing: &RequestTiming,
+        timing: &RequestContext,
     ) {
         let partition = partition.map(|partition| match self.shows_partition_keys {
             // Quoted, so that a key cannot forge a field or a line.

@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::clock::monotonic_now;
 use troupe_base::job::Stop;
-use troupe_base::request_timing::RequestTiming;
+use troupe_base::request_context::RequestContext;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
@@ -165,7 +165,7 @@ async fn serve(
     metrics: &CallMetrics,
 ) -> ServiceResponse {
     let started = monotonic_now();
-    let (in_flight, timing) = (metrics.begin(), RequestTiming::default());
+    let (in_flight, timing) = (metrics.begin(), RequestContext::default());
     let ServedRequest { mut response, asked, refusal, is_poll, partition } =
         timing.scope(gateway.serve(&mut request)).await;
     drop(in_flight);

@@ -1,8 +1,9 @@
 //! Records where a request spends its time, for the log of slow requests.
 //!
-//! [`RequestTiming::scope`] runs a request with its [`RequestTiming`] in a task-local variable. Code that makes the
+//! [`RequestContext::scope`] runs a request with its [`RequestContext`] in a task-local variable. Code that makes the
 //! request wait adds the time there. The variable also names the request's access key, for queues that keys share.
 
+use crate::account::Account;
 use crate::clock::monotonic_now;
 use crate::ids::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,26 +11,26 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 tokio::task_local! {
-    static CURRENT_REQUEST: RequestTiming;
+    static CURRENT_REQUEST: RequestContext;
 }
 
-/// Names the access key that signed the current request.
-pub fn set_current_key(key: [u8; 12]) {
-    let _ = CURRENT_REQUEST.try_with(|timing| timing.0.key.set(key));
+/// Names the account of the current request.
+pub fn set_current_account(account: Account) {
+    let _ = CURRENT_REQUEST.try_with(|timing| timing.0.account.set(account));
 }
 
-/// The access key that signed the current request; `None` outside a client's request.
-pub fn current_key() -> Option<[u8; 12]> {
-    CURRENT_REQUEST.try_with(|timing| timing.0.key.get().copied()).ok().flatten()
+/// The account of the current request; `None` outside a client's request.
+pub fn current_account() -> Option<Account> {
+    CURRENT_REQUEST.try_with(|timing| timing.0.account.get().copied()).ok().flatten()
 }
 
 /// The time that one request waited for queues, the disk, the journal and peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct RequestTiming(Arc<Times>);
+pub struct RequestContext(Arc<Times>);
 
 #[derive(Debug, Default)]
 struct Times {
-    key: OnceLock<[u8; 12]>,
+    account: OnceLock<Account>,
     queue_us: AtomicU64,
     disk_us: AtomicU64,
     journal_us: AtomicU64,
@@ -49,19 +50,19 @@ struct PeerWaits {
 /// Times one write on its way to the disk.
 #[derive(Clone, Debug)]
 pub struct TimedWrite {
-    timing: RequestTiming,
+    timing: RequestContext,
     sent: Instant,
 }
 
 /// Times one request to a peer, until it is dropped.
 #[derive(Debug)]
 pub struct TimedPeerRequest {
-    timing: RequestTiming,
+    timing: RequestContext,
     peer: NodeId,
     sent: Instant,
 }
 
-impl RequestTiming {
+impl RequestContext {
     /// Runs `request` and records its waiting times here.
     pub fn scope<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT_REQUEST.scope(self.clone(), request)
@@ -82,7 +83,7 @@ impl RequestTiming {
         Duration::from_micros(self.0.disk_us.load(Ordering::Relaxed))
     }
 
-    /// Adds to [`RequestTiming::disk`] of the current request, if there is one.
+    /// Adds to [`RequestContext::disk`] of the current request, if there is one.
     pub fn waited_for_disk(time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         let _ = CURRENT_REQUEST.try_with(|timing| timing.0.disk_us.fetch_add(us, Ordering::Relaxed));
@@ -106,7 +107,7 @@ impl RequestTiming {
 impl TimedWrite {
     /// Starts timing a write of the current request. Returns `None` outside a timed request.
     pub fn begin() -> Option<TimedWrite> {
-        let timing = CURRENT_REQUEST.try_with(RequestTiming::clone).ok()?;
+        let timing = CURRENT_REQUEST.try_with(RequestContext::clone).ok()?;
         Some(TimedWrite { timing, sent: monotonic_now() })
     }
 
@@ -138,7 +139,7 @@ impl TimedWrite {
 impl TimedPeerRequest {
     /// Starts timing a request to `peer`. Returns `None` outside a timed request.
     pub fn begin(peer: NodeId) -> Option<TimedPeerRequest> {
-        let timing = CURRENT_REQUEST.try_with(RequestTiming::clone).ok()?;
+        let timing = CURRENT_REQUEST.try_with(RequestContext::clone).ok()?;
         let mut peers = timing.peers_now();
         peers.open += 1;
         let sent = monotonic_now();
@@ -167,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_records_its_longest_queue_and_journal_times() {
-        let timing = RequestTiming::default();
+        let timing = RequestContext::default();
         let write = timing.scope(async { TimedWrite::begin() }).await.unwrap();
         let ms = Duration::from_millis;
         write.committed(write.sent + ms(3), write.sent + ms(10));
@@ -178,7 +179,7 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_peer_requests_count_as_one_wait() {
-        let timing = RequestTiming::default();
+        let timing = RequestContext::default();
         let begin = |number| TimedPeerRequest::begin(NodeId([number; 32]));
         let (second, first) = timing.scope(async { (begin(2), begin(1)) }).await;
         drop(first);

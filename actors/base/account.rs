@@ -1,0 +1,39 @@
+//! Who causes a piece of work: an access key, or one user of that key.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// An access key's own credentials, or all of its temporary credentials for one prefix. It is the same on every node.
+///
+/// It divides what a node has among its callers, and never decides a permission.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct Account {
+    key: [u8; 12],
+    user: Option<[u8; 12]>,
+}
+
+impl Account {
+    /// The account of the access key with this fingerprint.
+    pub const fn of_key(key: [u8; 12]) -> Account {
+        Account { key, user: None }
+    }
+
+    /// The account of the same key's temporary credentials for `prefix` in the bucket of this name. The prefix is empty
+    /// for all partitions.
+    #[must_use]
+    pub fn user(self, bucket: &str, prefix: &str) -> Account {
+        let digest = Sha256::new().chain_update(bucket).chain_update([0]).chain_update(prefix).finalize();
+        Account { user: Some(std::array::from_fn(|at| digest[at])), ..self }
+    }
+
+    /// The account of the key's own credentials.
+    #[must_use]
+    pub const fn key(self) -> Account {
+        Account::of_key(self.key)
+    }
+
+    /// Whether it belongs to temporary credentials.
+    pub const fn is_user(self) -> bool {
+        self.user.is_some()
+    }
+}
