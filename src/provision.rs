@@ -193,7 +193,14 @@ async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, P
     let fresh = Credentials { id, secret: secret.clone() };
     let name = name.clone();
     control
-        .change(Command::CreateKey { id, secret, name, expires_ms: None, may_create_buckets: true })
+        .change(Command::CreateKey {
+            id,
+            secret,
+            name,
+            expires_ms: None,
+            may_create_buckets: true,
+            limits: troupe_control::Limits::default(),
+        })
         .await?;
     audit("CreateKey", json!({ "id": id.to_string() }));
     Ok(fresh)

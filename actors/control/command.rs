@@ -1,11 +1,12 @@
 //! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
 
 use super::cors::{CorsError, CorsRule};
-use super::entities::Quotas;
+use super::entities::{Limits, Quotas};
 use super::key_id::KeyId;
 use super::limits::TOKEN_CREATORS_MAX;
 use super::merge::Stamp;
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
+use super::revocation::Revocation;
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
@@ -145,6 +146,8 @@ pub enum Command {
         expires_ms: Option<u64>,
         /// Whether it may create buckets.
         may_create_buckets: bool,
+        /// Its limits.
+        limits: Limits,
     },
     /// Updates the fields that are `Some`.
     UpdateKey {
@@ -156,6 +159,15 @@ pub enum Command {
         expires_ms: Option<Option<u64>>,
         /// Whether it may create buckets.
         may_create_buckets: Option<bool>,
+        /// All of its new limits.
+        limits: Option<Limits>,
+    },
+    /// Revokes temporary credentials. No command undoes it.
+    Revoke {
+        /// The access key that they were derived from.
+        key: KeyId,
+        /// Which of them.
+        revocations: Vec<Revocation>,
     },
     /// Deletes an access key; its id cannot be used again.
     DeleteKey {

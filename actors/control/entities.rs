@@ -8,6 +8,7 @@ use super::merge::{Latest, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::TOKEN_KEYS_MAX;
 
@@ -108,7 +109,18 @@ pub struct Quotas {
     pub items_max: Option<u64>,
 }
 
-/// An access key. Its bucket permissions are separate rows.
+/// What an access key together with its users, or one of these users, may use. `None` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Limits {
+    /// Requests a second, at each node.
+    pub requests_per_second: Option<NonZeroU64>,
+    /// Bytes a second in the bodies of requests and responses, at each node.
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// Bytes that are stored where it may write, counted as for [`Quotas`].
+    pub stored_bytes: Option<NonZeroU64>,
+}
+
+/// An access key. Its bucket permissions, limits and revocations are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {
     /// The secret that signs its requests.

@@ -45,6 +45,7 @@ mod options;
 mod position;
 mod published_layouts;
 mod recent_decrees;
+mod revocation;
 mod rows;
 mod snapshot;
 mod stamps;
@@ -60,7 +61,7 @@ pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{
     AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, Imported, ItemPermission, KeyState,
-    PermissionState, Quotas, Secrets,
+    Limits, PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
 pub use key_id::KeyId;
@@ -71,6 +72,7 @@ pub use names::{AdminTokenId, Alias, FreeText, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
 pub use options::{ControlOptions, StartError};
 pub use published_layouts::PublishedLayouts;
+pub use revocation::{Revocation, Revocations};
 pub use rows::{Row, RowError};
 pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes};
 pub use state::ControlState;

@@ -14,3 +14,7 @@ pub(crate) const SECRET_CHARS_MAX: usize = 256;
 
 /// The longest chain of existing admin tokens above a new one. Each token stores its chain. Beyond it: 400.
 pub(crate) const TOKEN_CREATORS_MAX: usize = 64;
+
+/// The most prefixes of one key whose revocations are kept apart. Every node holds them in memory. Beyond it, the oldest
+/// revocation applies to all of the key's temporary credentials.
+pub(crate) const KEY_REVOCATIONS_MAX: u16 = 10_000;

@@ -23,6 +23,8 @@
 //! 14                                 Latest<Option<u64>>: the layout version that the nodes withdrew by themselves
 //! 15 ‖ 01 ‖ postcard of Imported     empty: marks a key or a bucket as imported
 //! 16                                 the import revision u64
+//! 17 ‖ key id                        Latest<Limits>
+//! 18 ‖ key id ‖ slot u16 BE          Latest<Revocation>
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
@@ -90,9 +92,11 @@ const LAYOUT_SIGNATURE: u8 = 19;
 const WITHDRAWN: u8 = 20;
 const IMPORTED: u8 = 21;
 const IMPORT_REVISION: u8 = 22;
+const KEY_LIMITS: u8 = 23;
+const REVOCATION: u8 = 24;
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = IMPORT_REVISION;
+const KIND_MAX: u8 = REVOCATION;
 
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
@@ -146,6 +150,10 @@ impl ControlState {
         keys.extend(self.buckets.keys().map(|bucket| key(BUCKET, &[&bucket.0])));
         keys.extend(self.global_aliases.keys().map(|alias| key(GLOBAL_ALIAS, &[alias.as_str().as_bytes()])));
         keys.extend(self.keys.keys().map(|id| key(KEY, &[&key_id(id)])));
+        keys.extend(self.key_limits.keys().map(|id| key(KEY_LIMITS, &[&key_id(id)])));
+        keys.extend(
+            self.revocations.keys().map(|(id, slot)| key(REVOCATION, &[&key_id(id), &slot.to_be_bytes()])),
+        );
         let local = self.local_aliases.keys();
         keys.extend(local.map(|(id, alias)| key(LOCAL_ALIAS, &[&key_id(id), alias.as_str().as_bytes()])));
         keys.extend(self.permissions.keys().map(|(id, bucket)| key(PERMISSION, &[&key_id(id), &bucket.0])));
@@ -186,6 +194,8 @@ impl ControlState {
                 let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
                 self.permissions.get(&(key, BucketId(fixed(rest)?))).map(value)
             }
+            KEY_LIMITS => self.key_limits.get(&read::<KeyId>(id)?).map(value),
+            REVOCATION => self.revocations.get(&slot(id)?).map(value),
             ADMIN_TOKEN => self.admin_tokens.get(&AdminTokenId(fixed(id)?)).map(value),
             LAYOUT => {
                 self.layouts.get(&u64::from_be_bytes(fixed(id)?)).map(|version| value(version.as_ref()))
@@ -260,6 +270,8 @@ impl ControlState {
                 let (key, rest) = postcard::take_from_bytes::<KeyId>(id).ok()?;
                 self.permissions.insert((key, BucketId(fixed(rest)?)), read(body)?);
             }
+            KEY_LIMITS => _ = self.key_limits.insert(read::<KeyId>(id)?, read(body)?),
+            REVOCATION => _ = self.revocations.insert(slot(id)?, read(body)?),
             ADMIN_TOKEN => _ = self.admin_tokens.insert(AdminTokenId(fixed(id)?), read(body)?),
             LAYOUT => return self.read_layout(id, body),
             LAYOUT_SIGNATURE => {
@@ -366,6 +378,11 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
 
 fn fixed<const N: usize>(id: &[u8]) -> Option<[u8; N]> {
     id.try_into().ok()
+}
+
+fn slot(id: &[u8]) -> Option<(KeyId, u16)> {
+    let (key, slot) = postcard::take_from_bytes::<KeyId>(id).ok()?;
+    Some((key, u16::from_be_bytes(fixed(slot)?)))
 }
 
 fn alias(id: &[u8]) -> Option<Alias> {

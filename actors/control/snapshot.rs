@@ -3,10 +3,11 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
 use super::cors::CorsRule;
-use super::entities::{BucketNames, Imported, Quotas};
+use super::entities::{BucketNames, Imported, Limits, Quotas};
 use super::key_id::KeyId;
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
+use super::revocation::Revocations;
 use super::state::ControlState;
 use super::trusted::Trusted;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
@@ -109,6 +110,10 @@ pub struct AccessKey {
     pub expires_ms: Option<u64>,
     /// Whether it may create buckets.
     pub may_create_buckets: bool,
+    /// The limits of the key and its temporary credentials together.
+    pub limits: Limits,
+    /// Which of its temporary credentials are revoked.
+    pub revocations: Revocations,
     permissions: HashMap<BucketId, (Permissions, Prefixes)>,
     local_aliases: HashMap<String, BucketId>,
 }
@@ -369,6 +374,8 @@ fn live_keys(state: &ControlState) -> HashMap<KeyId, AccessKey> {
             created_ms: key.created_ms,
             expires_ms: *key.expires_ms.get(),
             may_create_buckets: *key.may_create_buckets.get(),
+            limits: state.limits_of(id),
+            revocations: state.revocations_of(id).cloned().collect(),
             permissions: HashMap::new(),
             local_aliases: HashMap::new(),
         };

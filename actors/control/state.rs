@@ -1,10 +1,11 @@
 use super::entities::{
-    AdminTokenState, BucketState, Closing, Imported, KeyState, PermissionState, Quotas, Secrets,
+    AdminTokenState, BucketState, Closing, Imported, KeyState, Limits, PermissionState, Quotas, Secrets,
 };
 use super::key_id::KeyId;
 use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias};
+use super::revocation::Revocation;
 use crate::layout::{
     Incarnation, Layout, LayoutVersion, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
 };
@@ -30,6 +31,10 @@ pub struct ControlState {
     pub global_aliases: BTreeMap<Alias, Latest<Option<BucketId>>>,
     /// Access keys, by id.
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
+    /// Limits, by access key.
+    pub key_limits: BTreeMap<KeyId, Latest<Limits>>,
+    /// Revocations of temporary credentials, by access key and slot.
+    pub revocations: BTreeMap<(KeyId, u16), Latest<Revocation>>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
     /// Permissions, by key and bucket.
@@ -99,6 +104,8 @@ impl Merge for ControlState {
         self.quotas.merge_with(&other.quotas);
         self.global_aliases.merge_with(&other.global_aliases);
         self.keys.merge_with(&other.keys);
+        self.key_limits.merge_with(&other.key_limits);
+        self.revocations.merge_with(&other.revocations);
         self.local_aliases.merge_with(&other.local_aliases);
         self.permissions.merge_with(&other.permissions);
         self.admin_tokens.merge_with(&other.admin_tokens);
@@ -161,6 +168,8 @@ impl ControlState {
             quotas: gained(&self.quotas, &other.quotas),
             global_aliases: gained(&self.global_aliases, &other.global_aliases),
             keys: gained(&self.keys, &other.keys),
+            key_limits: gained(&self.key_limits, &other.key_limits),
+            revocations: gained(&self.revocations, &other.revocations),
             local_aliases: gained(&self.local_aliases, &other.local_aliases),
             permissions: gained(&self.permissions, &other.permissions),
             admin_tokens: gained(&self.admin_tokens, &other.admin_tokens),
@@ -252,6 +261,8 @@ impl ControlState {
         let quotas = self.quotas.values().map(Latest::stamp);
         let stamps = secret.chain(buckets).chain(global).chain(local).chain(keys).chain(permissions);
         let stamps = stamps.chain(tokens).chain(roles).chain(parameters).chain(incarnations).chain(closing);
+        let stamps = stamps.chain(self.revocations.values().map(Latest::stamp));
+        let stamps = stamps.chain(self.key_limits.values().map(Latest::stamp));
         stamps.chain(quotas).chain(self.withdrawn.iter().map(Latest::stamp))
     }
 }

@@ -93,5 +93,13 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
     }
     let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
     let (prefix, all_partitions) = (args.prefix.clone(), args.all_partitions);
-    Ok(Policy { expires, bucket: bucket.id.clone(), prefix, all_partitions, read, write })
+    Ok(Policy {
+        expires,
+        bucket: bucket.id.clone(),
+        prefix,
+        all_partitions,
+        read,
+        write,
+        ..Policy::default()
+    })
 }

@@ -1,8 +1,10 @@
 use crate::command::ControlError;
-use crate::entities::{ItemPermission, KeyState, PermissionState};
+use crate::entities::{ItemPermission, KeyState, Limits, PermissionState};
 use crate::key_id::KeyId;
+use crate::limits::KEY_REVOCATIONS_MAX;
 use crate::merge::{Latest, Lifetime, Stamp};
 use crate::names::{FreeText, SecretKey};
+use crate::revocation::Revocation;
 use crate::snapshot::{Permissions, Prefixes};
 use crate::state::ControlState;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -53,6 +55,38 @@ pub(super) fn update(
     let mut delta = ControlState::default();
     if after != *before {
         delta.keys.insert(id, Lifetime::Live(after));
+    }
+    Ok(delta)
+}
+
+/// Adds the key's new limits to `delta`, if they change.
+pub(super) fn with_limits(
+    state: &ControlState,
+    stamp: Stamp,
+    id: KeyId,
+    limits: Option<Limits>,
+    mut delta: ControlState,
+) -> ControlState {
+    if let Some(limits) = limits.filter(|limits| *limits != state.limits_of(id)) {
+        delta.key_limits.insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
+    }
+    delta
+}
+
+/// A command sees all earlier decrees, so the key's slots have no gaps.
+pub(super) fn revoke(
+    state: &ControlState,
+    stamp: Stamp,
+    key: KeyId,
+    revocations: Vec<Revocation>,
+) -> Result<ControlState, ControlError> {
+    state.live_key(key)?;
+    let mut slots: Vec<Revocation> = state.revocations_of(key).cloned().collect();
+    let mut delta = ControlState::default();
+    for revocation in revocations {
+        let slot = revocation.add_to(&mut slots, KEY_REVOCATIONS_MAX.into());
+        let row = (key, u16::try_from(slot).expect("a key has no more slots than 16 bits can number"));
+        delta.revocations.insert(row, Latest::after(state.revocations.get(&row), stamp, slots[slot].clone()));
     }
     Ok(delta)
 }
@@ -159,6 +193,15 @@ impl PermissionState {
 }
 
 impl ControlState {
+    pub(crate) fn limits_of(&self, key: KeyId) -> Limits {
+        self.key_limits.get(&key).map(|limits| *limits.get()).unwrap_or_default()
+    }
+
+    /// In the order of their slots.
+    pub(crate) fn revocations_of(&self, key: KeyId) -> impl Iterator<Item = &Revocation> {
+        self.revocations.range((key, 0)..=(key, u16::MAX)).map(|(_, revocation)| revocation.get())
+    }
+
     pub(super) fn live_key(&self, id: KeyId) -> Result<&KeyState, ControlError> {
         self.keys.get(&id).and_then(Lifetime::live).ok_or_else(|| ControlError::NoSuchKey(id.into()))
     }

@@ -51,12 +51,15 @@ pub(super) fn delta_of(
         Command::Deny { key, id, permissions } => {
             access_key::change_permissions(state, stamp, (key, id), permissions, false)
         }
-        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets } => {
-            access_key::create(state, stamp, id, secret, name, expires_ms, may_create_buckets)
+        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits } => {
+            let delta = access_key::create(state, stamp, id, secret, name, expires_ms, may_create_buckets)?;
+            Ok(access_key::with_limits(state, stamp, id, Some(limits), delta))
         }
-        Command::UpdateKey { id, name, expires_ms, may_create_buckets } => {
-            access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)
+        Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits } => {
+            let delta = access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)?;
+            Ok(access_key::with_limits(state, stamp, id, limits, delta))
         }
+        Command::Revoke { key, revocations } => access_key::revoke(state, stamp, key, revocations),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),
         Command::CreateAdminToken { id, secret_sha256, name, expires_ms, scope } => {
             admin_token::create(state, stamp, id, secret_sha256, name, expires_ms, scope)

@@ -98,6 +98,23 @@ fn an_access_key() {
 }
 
 #[test]
+fn the_limits_and_a_revocation_of_a_key() {
+    let key = "11".repeat(12);
+    let limits = Limits { bytes_per_second: std::num::NonZeroU64::new(1_000), ..Limits::default() };
+    check(
+        with(|d| _ = d.key_limits.insert(KEY, Latest::new(AT, limits))),
+        &format!("17 {key}"),
+        "01 S 00 01 e807 00",
+    );
+    let revocation = Revocation { displaced_ms: Some(3), ..revocations::revocation("u/", 7) };
+    check(
+        with(|d| _ = d.revocations.insert((KEY, 258), Latest::new(AT, revocation))),
+        &format!("18 {key} 0102"),
+        "01 S 01 02 752f B 01 03 617070 07 01 03",
+    );
+}
+
+#[test]
 fn a_permission() {
     let permission = |read, write| {
         let (read, write, owner) = (Latest::new(AT, read), Latest::new(AT, write), Latest::new(AT, true));

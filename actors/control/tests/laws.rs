@@ -197,33 +197,44 @@ fn state() -> impl Strategy<Value = ControlState> {
     let mark =
         prop_oneof![key_id().prop_map(crate::Imported::Key), bucket_id().prop_map(crate::Imported::Bucket)];
     let imports = (proptest::collection::btree_set(mark, 0..3), 0..3_u64);
-    (names, layout, progress(), imports).prop_map(|(names, layout, progress, imports)| {
-        let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) = names;
-        let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
-        ControlState {
-            secrets: Secrets::from_iter(secrets),
-            closing: progress.closing,
-            quotas: progress.quotas,
-            buckets,
-            global_aliases,
-            keys,
-            local_aliases,
-            permissions,
-            admin_tokens,
-            layouts,
-            layout_signatures: BTreeMap::new(),
-            staged_roles,
-            staged_parameters,
-            incarnations: progress.incarnations,
-            trackers: progress.trackers,
-            skipped: progress.skipped,
-            withdrawn: progress.withdrawn,
-            provisioned,
-            imported: imports.0,
-            import_revision: imports.1,
-            electorate,
-        }
-    })
+    let limits = (0..3_u64)
+        .prop_map(|bytes| crate::Limits { stored_bytes: bytes.try_into().ok(), ..Default::default() });
+    let revocation = ("[ab]?", 0..3_u64).prop_map(|(prefix, ms)| super::revocations::revocation(&prefix, ms));
+    let users = (
+        btree_map(key_id(), latest(limits), 0..3),
+        btree_map((key_id(), 0..2_u16), latest(revocation), 0..3),
+    );
+    (names, layout, progress(), imports, users).prop_map(
+        |(names, layout, progress, imports, (key_limits, revocations))| {
+            let (secrets, buckets, global_aliases, keys, local_aliases, permissions, admin_tokens) = names;
+            let (layouts, staged_roles, staged_parameters, provisioned, electorate) = layout;
+            ControlState {
+                secrets: Secrets::from_iter(secrets),
+                closing: progress.closing,
+                quotas: progress.quotas,
+                key_limits,
+                revocations,
+                buckets,
+                global_aliases,
+                keys,
+                local_aliases,
+                permissions,
+                admin_tokens,
+                layouts,
+                layout_signatures: BTreeMap::new(),
+                staged_roles,
+                staged_parameters,
+                incarnations: progress.incarnations,
+                trackers: progress.trackers,
+                skipped: progress.skipped,
+                withdrawn: progress.withdrawn,
+                provisioned,
+                imported: imports.0,
+                import_revision: imports.1,
+                electorate,
+            }
+        },
+    )
 }
 
 fn merged(mut left: ControlState, right: &ControlState) -> ControlState {

@@ -10,6 +10,7 @@ mod messages;
 mod newcomers;
 mod ordering;
 mod prefixes;
+mod revocations;
 mod trust;
 
 use super::*;
@@ -42,6 +43,7 @@ pub(super) fn create_key(id: KeyId, name: &str) -> Command {
         name: name.parse().unwrap(),
         expires_ms: None,
         may_create_buckets: false,
+        limits: Limits::default(),
     }
 }
 

@@ -77,6 +77,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         name: asked.name.as_deref().unwrap_or(NAME_DEFAULT).parse()?,
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
         may_create_buckets: may(asked.allow) && !may(asked.deny),
+        limits: troupe_control::Limits::default(),
     };
     call.change(admin, command).await?;
     info_by_id(admin, id, SecretVisibility::Included, call.now)
@@ -91,6 +92,7 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
         name: asked.name.as_deref().unwrap_or(NAME_IMPORTED).parse()?,
         expires_ms: None,
         may_create_buckets: false,
+        limits: troupe_control::Limits::default(),
     };
     call.change(admin, command).await?;
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
@@ -108,7 +110,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     };
     let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets }).await?;
+    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits: None }).await?;
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 

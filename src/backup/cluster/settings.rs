@@ -24,7 +24,14 @@ pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool
         let changes = vec![ImportChange::Key { id, secret, name, expires_ms, may_create_buckets }];
         Command::Import { revision: snapshot.import_revision, changes }
     } else {
-        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets }
+        Command::CreateKey {
+            id,
+            secret,
+            name,
+            expires_ms,
+            may_create_buckets,
+            limits: troupe_control::Limits::default(),
+        }
     };
     drop(snapshot);
     match control.change(command).await {

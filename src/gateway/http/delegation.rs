@@ -12,11 +12,13 @@ use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
+use troupe_control::Limits;
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Policy {
     /// The first second at which they are refused, counted from 1970.
@@ -35,6 +37,18 @@ pub struct Policy {
     /// Whether they may write.
     #[serde(default)]
     pub write: bool,
+    /// When they were made, in milliseconds since 1970. Without it, every revocation of their prefix applies to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issued: Option<u64>,
+    /// See [`Limits::requests_per_second`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<NonZeroU64>,
+    /// See [`Limits::bytes_per_second`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// See [`Limits::stored_bytes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<NonZeroU64>,
 }
 
 /// A session token that holds no policy.
@@ -79,6 +93,12 @@ impl Policy {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).expect("a policy has a JSON form"))
     }
 
+    /// The limits of its user. Those of the key apply as well.
+    pub fn limits(&self) -> Limits {
+        let Policy { requests_per_second, bytes_per_second, stored_bytes, .. } = *self;
+        Limits { requests_per_second, bytes_per_second, stored_bytes }
+    }
+
     /// The prefix; empty for the whole bucket.
     pub(crate) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
@@ -110,7 +130,8 @@ mod tests {
                 prefix: None,
                 all_partitions: true,
                 read: true,
-                write: false
+                write: false,
+                ..Policy::default()
             }
         );
         assert_eq!(Policy::parse(&policy.session_token()).unwrap(), policy);
@@ -135,6 +156,8 @@ mod tests {
             r#"{"expires":7,"bucket":"app","allPartitions":false}"#,
             r#"{"expires":7,"bucket":"app","prefix":"","allPartitions":true}"#,
             r#"{"expires":7,"bucket":"app","prefix":"u/","allPartitions":true}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","requestsPerSecond":0}"#,
+            r#"{"expires":7,"bucket":"app","prefix":"u/","bytesPerSecond":0.5}"#,
             &long,
         ] {
             assert!(parse(json).is_err(), "{json}");

@@ -223,5 +223,6 @@ fn create_key(id: KeyId) -> Command {
         name: "key".parse().expect("a short name"),
         expires_ms: None,
         may_create_buckets: false,
+        limits: troupe_control::Limits::default(),
     }
 }
