@@ -5,7 +5,7 @@ use crate::transact::{transact, transaction};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use troupe_harness::{Client, Home, Node, check_error};
+use troupe_harness::{Client, Home, Node, check_error, wait_for_status};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -99,7 +99,9 @@ fn on_a_full_store_a_transaction_can_read_and_delete_and_a_refused_one_can_be_re
     transact(&client, "pk", &json!([{ "sk": "000000", "get": true, "delete": true }])).expect(200);
     let rest = (1..count).map(|at| json!({ "sk": format!("{at:06}"), "delete": true })).collect();
     transact(&client, "pk", &rest).expect(200);
-    assert_eq!(client.call(growing).expect(200).json()["results"][0]["sum"], 1);
+    // A full store looks for space once a second.
+    let repeated = wait_for_status("the store has space", 200, || client.call(growing.clone()));
+    assert_eq!(repeated.json()["results"][0]["sum"], 1);
 }
 
 /// The holder of a leaked key must not be able to keep it by filling the store.
