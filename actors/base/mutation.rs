@@ -134,6 +134,8 @@ mutations! {
     LaterCommitIgnored,
     /// A node ignores that a copy of it ran in the meantime.
     RunOfACopyIgnored,
+    /// A node records a peer's start although its earlier record proves that the peer lost data.
+    StartReplacesTheProofOfLoss,
     /// A node that lost data and restarts queries its peers as if it had lost nothing.
     LossForgottenByRestart,
     /// A node that restarts while it queries its peers compares their replies with its state at the restart.
@@ -346,6 +348,7 @@ impl Mutation {
         Mutation::LostNodeVotes,
         Mutation::LaterCommitIgnored,
         Mutation::RunOfACopyIgnored,
+        Mutation::StartReplacesTheProofOfLoss,
         Mutation::LossForgottenByRestart,
         Mutation::AskingSinceTheLastStart,
         Mutation::CommitsReportedBeforeDurable,

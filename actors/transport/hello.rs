@@ -20,7 +20,7 @@ use troupe_base::limits::{PEER_ADDR_BYTES_MAX, PEER_ENVIRONMENTS_MAX};
 
 /// The wire versions that this build supports. A release supports its own and the previous one, which allows rolling
 /// upgrades. Versions 1 to 3 were never released.
-pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 10..=10;
+pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 11..=11;
 
 /// A node's first message on a connection. Fields are only ever appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -178,14 +178,17 @@ impl IncarnationCore {
             }
             Event::LinkUp(peer) => {
                 self.reconnected.extend(self.linked.replace(peer));
-                effects.push(Effect::Send { to: peer, message: Message::Query(self.report()) });
+                effects.push(Effect::Send { to: peer, message: self.query() });
             }
             Event::LinkDown(peer) => {
                 self.linked.remove(&peer);
                 self.reconnected.insert(peer);
             }
             Event::Received { from, message } => match message {
-                Message::Query(report) => self.query_received(from, &report, &mut effects),
+                Message::Query { report, starts } => {
+                    self.record_start(from, &report, &starts);
+                    self.query_received(from, &report, &mut effects);
+                }
                 Message::Reply(answer) => self.reply_received(from, &answer, &mut effects),
                 Message::Heartbeat(report) => self.heartbeat_received(from, report, &mut effects),
                 Message::Contradiction(heard) => _ = self.compare(&heard, &mut effects),
@@ -215,6 +218,24 @@ impl IncarnationCore {
             SavedState::Lost(_) | SavedState::Intact { .. } => self.stores.clone(),
         };
         CommitReport { incarnation: self.state.incarnation, boot: self.boot, stores }
+    }
+
+    fn query(&self) -> Message {
+        let starts = if self.is_state_durable { self.state.starts.clone() } else { Vec::new() };
+        Message::Query { report: self.report(), starts }
+    }
+
+    /// Records a peer's start before the reply lets it vote, because the run may end before its first heartbeat. A
+    /// record that proves a loss stays: the reply that carries it may not arrive.
+    fn record_start(&mut self, from: NodeId, report: &CommitReport, starts: &[u64]) {
+        if let Some(heard) = self.state.heard.get_mut(&from)
+            && heard.boot != report.boot
+            && !starts.is_empty()
+            && (heard.is_continued_by(report, starts) || is_on(Mutation::StartReplacesTheProofOfLoss))
+        {
+            heard.clone_from(report);
+            self.has_unsaved_reports = true;
+        }
     }
 
     fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
@@ -249,13 +270,7 @@ impl IncarnationCore {
 
     /// Checks a peer's record of this node. Returns `false` if it proves data loss.
     fn compare(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) -> bool {
-        let report = self.report();
-        let agrees =
-            !heard.contradicts(report.incarnation, &report.stores) || is_on(Mutation::LaterCommitIgnored);
-        // An unknown boot means that a copy of this disk ran as this node. It may have acknowledged writes that are
-        // missing here, whatever the commit numbers are.
-        let is_own = heard.incarnation != report.incarnation || self.state.has_started_as(heard.boot);
-        let agrees = agrees && (is_own || is_on(Mutation::RunOfACopyIgnored));
+        let agrees = heard.is_continued_by(&self.report(), &self.state.starts);
         if !agrees {
             self.lose(heard, effects);
         }
@@ -378,7 +393,7 @@ impl IncarnationCore {
         // Repeat the query until each peer's reply counts: recovery needs all of them.
         let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
         for peer in self.linked.iter().filter(is_open) {
-            effects.push(Effect::Send { to: *peer, message: Message::Query(self.report()) });
+            effects.push(Effect::Send { to: *peer, message: self.query() });
         }
         if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
             let peers: BTreeSet<NodeId> = self.replicas.iter().flatten().copied().collect();

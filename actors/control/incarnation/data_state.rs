@@ -14,7 +14,7 @@ pub enum DataLoss {
     },
     /// The stores are new, but a peer has a record of this node.
     Wiped,
-    /// Another process ran as this node, on a copy of its disk.
+    /// A peer recorded a run that this disk does not know: the disk is older, or a copy of it ran.
     Copied,
 }
 
@@ -28,7 +28,7 @@ impl fmt::Display for DataLoss {
                 )
             }
             DataLoss::Copied => f.write_str(
-                "another process ran as this node, on a copy of its disk, and may have stored more",
+                "the store lacks a whole run of this node: it is an older image, or another process ran on a copy of it",
             ),
             DataLoss::Wiped => f.write_str("the store is new, and peers know of an earlier one of this node"),
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! variant varint ‖ its fields, as postcard writes them
-//!   0 Query          report
+//!   0 Query          report ‖ count varint ‖ count × boot varint
 //!   1 Reply          0, or 1 ‖ report ‖ lost u8
 //!   2 Heartbeat      report
 //!   3 Contradiction  report
@@ -13,13 +13,18 @@
 
 use super::report::CommitReport;
 use serde::{Deserialize, Serialize};
-use troupe_base::limits::REPORTED_STORES_MAX;
+use troupe_base::limits::{REPORTED_STORES_MAX, STARTS_REMEMBERED_MAX};
 
 /// A message between incarnation actors.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
-    /// Sends the node's report and requests the peer's record of it.
-    Query(CommitReport),
+    /// Requests the peer's record of the node.
+    Query {
+        /// The node's report.
+        report: CommitReport,
+        /// The latest boots of its disk. Empty while a crash could take the report back, so that it is not recorded.
+        starts: Vec<u64>,
+    },
     /// The reply to a query.
     Reply(QueryReply),
     /// The node's report, sent every second once verification has ended.
@@ -38,10 +43,11 @@ pub struct QueryReply {
 }
 
 impl Message {
-    /// Whether the message lists no more stores than a node can have.
+    /// Whether the message lists no more stores and starts than a node can have.
     pub fn is_within_bounds(&self) -> bool {
         let report = match self {
-            Message::Query(report) | Message::Heartbeat(report) | Message::Contradiction(report) => {
+            Message::Query { starts, .. } if starts.len() > STARTS_REMEMBERED_MAX => return false,
+            Message::Query { report, .. } | Message::Heartbeat(report) | Message::Contradiction(report) => {
                 Some(report)
             }
             Message::Reply(answer) => answer.heard.as_ref(),

@@ -73,13 +73,6 @@ impl IncarnationRecord {
         self.starts.drain(..too_many);
     }
 
-    /// Whether `boot` ran on this disk. Boots older than the recorded ones are assumed to have.
-    pub(super) fn has_started_as(&self, boot: u64) -> bool {
-        let is_forgotten = self.starts.len() == STARTS_REMEMBERED_MAX
-            && self.starts.iter().min().is_some_and(|oldest| boot < *oldest);
-        is_forgotten || self.starts.contains(&boot)
-    }
-
     /// The bytes of the file.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = [MAGIC.as_slice(), &[FORMAT]].concat();

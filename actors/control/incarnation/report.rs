@@ -1,4 +1,6 @@
 use serde::{Deserialize, Serialize};
+use troupe_base::limits::STARTS_REMEMBERED_MAX;
+use troupe_base::mutation::{Mutation, is_on};
 use troupe_transport::Environment;
 
 /// Identifies an incarnation: a period in which a node keeps everything that it stores. Data loss starts a new one.
@@ -22,6 +24,18 @@ pub struct CommitReport {
 }
 
 impl CommitReport {
+    /// Whether the node that sent this report can still have all of it, given its `later` report and the `starts` that
+    /// its disk records.
+    pub(super) fn is_continued_by(&self, later: &CommitReport, starts: &[u64]) -> bool {
+        let has_commits = !self.contradicts(later.incarnation, &later.stores);
+        // A run that the disk does not know may have acknowledged writes, whatever the commit numbers are.
+        let is_forgotten =
+            starts.len() == STARTS_REMEMBERED_MAX && starts.iter().all(|start| self.boot < *start);
+        let has_run = self.incarnation != later.incarnation || is_forgotten || starts.contains(&self.boot);
+        (has_commits || is_on(Mutation::LaterCommitIgnored))
+            && (has_run || is_on(Mutation::RunOfACopyIgnored))
+    }
+
     /// Whether a node that sent this report has lost data, given that it has `incarnation` and `stores` now.
     pub(super) fn contradicts(&self, incarnation: IncarnationId, stores: &[Environment]) -> bool {
         if self.incarnation != incarnation {

@@ -117,7 +117,7 @@ impl PeerService for MembershipService {
             Message::decode(&body),
             Ok(Message::Gossip { .. }
                 | Message::About(_)
-                | Message::Incarnation(incarnation::Message::Query(_)))
+                | Message::Incarnation(incarnation::Message::Query { .. }))
         );
         if is_allowed {
             self.on_tell(from, body);

@@ -33,6 +33,10 @@ fn with(kept: Option<IncarnationRecord>, sequence: u64) -> IncarnationCore {
     core
 }
 
+fn query(report: CommitReport) -> Message {
+    Message::Query { starts: vec![report.boot], report }
+}
+
 fn answer(from: NodeId, heard: Option<CommitReport>) -> Event {
     Event::Received { from, message: Message::Reply(QueryReply { heard, is_lost: false }) }
 }
@@ -170,7 +174,7 @@ fn a_peer_that_lost_data_vouches_for_reports_received_since() {
     core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 30))));
     core.step(&stores(10), answer(C, Some(report(INCARNATION, 50))));
     assert!(matches!(core.data_state(), DataState::Lost(_)));
-    let mut answered = |question| core.step(&stores(10), delivery(B, Message::Query(question)));
+    let mut answered = |question| core.step(&stores(10), delivery(B, query(question)));
     let answer = |heard: Option<CommitReport>, is_lost| {
         [Effect::Send { to: B, message: Message::Reply(QueryReply { heard, is_lost }) }]
     };
@@ -180,7 +184,7 @@ fn a_peer_that_lost_data_vouches_for_reports_received_since() {
         "what it had heard may be as old as its disk"
     );
     core.step(&stores(10), delivery(B, Message::Heartbeat(report(INCARNATION, 31))));
-    let effects = core.step(&stores(10), delivery(B, Message::Query(report(INCARNATION, 31))));
+    let effects = core.step(&stores(10), delivery(B, query(report(INCARNATION, 31))));
     assert_eq!(effects, answer(Some(report(INCARNATION, 31)), false));
 }
 
@@ -188,10 +192,8 @@ fn a_peer_that_lost_data_vouches_for_reports_received_since() {
 fn a_restarted_peer_is_answered_once_its_acks_are_void() {
     let delivery =
         Effect::Send { to: B, message: Message::Reply(QueryReply { heard: None, is_lost: false }) };
-    let question = |boot| Event::Received {
-        from: B,
-        message: Message::Query(CommitReport { boot, ..report(INCARNATION, 3) }),
-    };
+    let question =
+        |boot| Event::Received { from: B, message: query(CommitReport { boot, ..report(INCARNATION, 3) }) };
     // The acknowledgements of its earlier boot are void, whether or not that boot sent a query.
     for has_asked in [true, false] {
         let mut core = started(10);
@@ -270,6 +272,32 @@ fn a_node_must_recover_after_a_copy_of_it_ran() {
     core.step(&stores(10), heard(INCARNATION, 1));
     core.step(&stores(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact, "that was an earlier start of its own");
+}
+
+/// Regression: a node was copied, ran for less than a second, and was restored. It had sent no heartbeat, so it kept
+/// voting without the outcomes that it had acknowledged, and three requests took effect twice.
+#[test]
+fn an_image_from_before_a_run_is_noticed_however_short_the_run_was() {
+    let (mut peer, image) = (started(10), started(10).state().clone());
+    peer.step(&stores(10), Event::Received { from: B, message: Message::Heartbeat(report(INCARNATION, 10)) });
+    let mut run = |kept, boot| {
+        let mut node = IncarnationCore::new(Some(kept), stores(10), boot, 1);
+        node.step(&stores(10), Event::Replicas(BTreeSet::from([BTreeSet::from([C])])));
+        let sent = |from, effects: Vec<Effect>| match effects.last() {
+            Some(Effect::Send { message, .. }) => Event::Received { from, message: message.clone() },
+            other => panic!("{other:?} sends nothing"),
+        };
+        let query = sent(B, node.step(&stores(10), Event::LinkUp(C)));
+        // The first reply is lost.
+        peer.step(&stores(10), query.clone());
+        peer.step(&stores(10), Event::AcksVoided(B));
+        node.step(&stores(10), sent(C, peer.step(&stores(10), query)));
+        node
+    };
+    let short = run(image.clone(), 3);
+    assert_eq!(short.data_state(), DataState::Intact);
+    assert_eq!(run(image, 4).data_state(), DataState::Lost(DataLoss::Copied));
+    assert_eq!(run(short.state().clone(), 5).data_state(), DataState::Intact, "this disk has the run");
 }
 
 #[test]

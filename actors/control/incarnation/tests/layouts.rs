@@ -21,7 +21,7 @@ fn report() -> impl Strategy<Value = CommitReport> {
 
 fn message() -> impl Strategy<Value = Message> {
     prop_oneof![
-        report().prop_map(Message::Query),
+        (report(), any::<Vec<u64>>()).prop_map(|(report, starts)| Message::Query { report, starts }),
         (prop::option::of(report()), any::<bool>())
             .prop_map(|(heard, is_lost)| Message::Reply(QueryReply { heard, is_lost })),
         report().prop_map(Message::Heartbeat),
@@ -75,7 +75,7 @@ fn example() -> CommitReport {
 #[test]
 fn the_bytes_of_messages_never_change() {
     let bytes = |message: &Message| hex::encode(postcard::to_allocvec(message).unwrap());
-    assert_eq!(bytes(&Message::Query(example())), format!("00{REPORT}"));
+    assert_eq!(bytes(&Message::Query { report: example(), starts: vec![1, 2] }), format!("00{REPORT}020102"));
     let answer = |heard| Message::Reply(QueryReply { heard, is_lost: true });
     assert_eq!(bytes(&answer(Some(example()))), format!("0101{REPORT}01"));
     assert_eq!(bytes(&answer(None)), "010001");
