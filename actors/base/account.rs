@@ -1,5 +1,9 @@
 //! Who causes a piece of work: an access key, or one user of that key.
 
+mod queue;
+
+pub use queue::FairQueue;
+
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

@@ -507,6 +507,10 @@ pub const CHECKED_READS_ONE_IN: u32 = 31;
 /// less, and lower the rate of cold ones.
 pub const RESUMED_READS_MAX: usize = 4;
 
+/// The accounts without waiting work whose past use one fork of a fair queue remembers. Beyond it, the smallest debt is
+/// forgiven.
+pub const IDLE_DEBTORS_MAX: usize = 128;
+
 /// After a lookup has found its leaf absent, this many lookups of leaves that were not used lately go to the readers
 /// unchecked. A wrong guess costs two switches of threads.
 pub const GUESSES_AFTER_MISS: u32 = 15;

@@ -1,0 +1,320 @@
+//! The order in which accounts get what they wait for: the one that has used the least goes first.
+//!
+//! This is hierarchical start-time fair queueing (Goyal, Vin, Cheng, 1996). The branches of each fork get equal shares:
+//!
+//! ```text
+//! ─┬─ work without an account
+//!  ├─ key A ─┬─ its own credentials
+//!  │         └─ its users ─┬─ ann
+//!  └─ key B                └─ eve
+//! ```
+//!
+//! The order depends only on work that is done already, so a cost may be charged after it has been measured.
+
+use super::Account;
+use crate::limits::IDLE_DEBTORS_MAX;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A queue that is first in, first out for each account, and fair between accounts. Its owner bounds its length.
+#[derive(Debug)]
+pub struct FairQueue<T>(Branch<T>);
+
+/// Tells the branches of one fork apart.
+type Label = Option<Account>;
+
+/// A leaf has items, and a fork has branches.
+#[derive(Debug)]
+struct Branch<T> {
+    /// The virtual time of its next turn in its parent, and a serial number that orders equal times.
+    turn: (u64, u64),
+    was_charged: bool,
+    /// The items in it and below it.
+    len: usize,
+    items: VecDeque<(Option<Account>, T)>,
+    branches: BTreeMap<Label, Box<Branch<T>>>,
+    /// The branches with items, by their turns.
+    ready: BTreeSet<((u64, u64), Label)>,
+    /// The others. They are forgotten when the virtual time has passed them.
+    idle: BTreeSet<((u64, u64), Label)>,
+    /// The virtual time, at which a branch without debt begins. So idle time earns no credit.
+    now: u64,
+    serial: u64,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> FairQueue<T> {
+        FairQueue(Branch::new())
+    }
+}
+
+impl<T> FairQueue<T> {
+    /// The number of items.
+    pub fn len(&self) -> usize {
+        self.0.len
+    }
+
+    /// Whether nothing waits.
+    pub fn is_empty(&self) -> bool {
+        self.0.len == 0
+    }
+
+    /// The number of items of one account.
+    pub fn len_of(&self, account: Option<Account>) -> usize {
+        let leaf = path(account).try_fold(&self.0, |fork, label| Some(&**fork.branches.get(&label)?));
+        leaf.map_or(0, |leaf| leaf.len)
+    }
+
+    /// Adds an item behind the others of its account.
+    pub fn push(&mut self, account: Option<Account>, item: T) {
+        self.0.edit(path(account), 0, |items| items.push_back((account, item)));
+    }
+
+    /// Puts an item back, before the others of its account.
+    pub fn push_front(&mut self, account: Option<Account>, item: T) {
+        self.0.edit(path(account), 0, |items| items.push_front((account, item)));
+    }
+
+    /// What [`FairQueue::pop`] would return.
+    pub fn peek(&self) -> Option<(Option<Account>, &T)> {
+        let mut branch = &self.0;
+        while let Some((_, label)) = branch.ready.first() {
+            branch = &branch.branches[label];
+        }
+        branch.items.front().map(|(account, item)| (*account, item))
+    }
+
+    /// Takes the item whose turn it is. Accounts that were charged the same alternate.
+    pub fn pop(&mut self) -> Option<(Option<Account>, T)> {
+        self.0.pop()
+    }
+
+    /// Delays the account's next turn until the others have used as much. `cost` is that of an item that was popped, in
+    /// any unit that the queue's owner uses throughout.
+    pub fn charge(&mut self, account: Option<Account>, cost: u64) {
+        self.0.edit(path(account), cost, |_| {});
+    }
+
+    /// Makes room in a full queue: takes the newest item of the account with the most, in the key with the most.
+    pub fn pop_heaviest(&mut self) -> Option<(Option<Account>, T)> {
+        let mut branch = &self.0;
+        while let Some(longest) = branch.branches.values().max_by_key(|branch| (branch.len, branch.turn)) {
+            branch = longest;
+        }
+        let account = branch.items.back()?.0;
+        self.0.edit(path(account), 0, VecDeque::pop_back)
+    }
+
+    /// Takes the items for which `is_taken` holds. The other items keep their turns.
+    pub fn extract(&mut self, mut is_taken: impl FnMut(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        self.0.extract(&mut is_taken, &mut taken);
+        taken
+    }
+}
+
+fn path(account: Option<Account>) -> impl Iterator<Item = Label> {
+    let users = account.is_some_and(Account::is_user).then_some(None);
+    [Some(account.map(Account::key)), users, account.map(Some)].into_iter().flatten()
+}
+
+impl<T> Branch<T> {
+    fn new() -> Branch<T> {
+        Branch {
+            turn: (0, 0),
+            was_charged: false,
+            len: 0,
+            items: VecDeque::new(),
+            branches: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            idle: BTreeSet::new(),
+            now: 0,
+            serial: 0,
+        }
+    }
+
+    /// Changes the items of the leaf at `path`, and charges `cost` to each branch on the way.
+    fn edit<R>(
+        &mut self,
+        mut path: impl Iterator<Item = Label>,
+        cost: u64,
+        change: impl FnOnce(&mut VecDeque<(Option<Account>, T)>) -> R,
+    ) -> R {
+        let Some(label) = path.next() else {
+            let result = change(&mut self.items);
+            self.len = self.items.len();
+            return result;
+        };
+        let (is_first_charge, result) = self.update(label, |branch| {
+            branch.turn.0 = branch.turn.0.saturating_add(cost);
+            (cost > 0 && !std::mem::replace(&mut branch.was_charged, true), branch.edit(path, cost, change))
+        });
+        // Otherwise a stream of new accounts would stop the virtual time, and starve every account with a debt.
+        if is_first_charge {
+            self.now = self.now.saturating_add(cost.div_ceil(self.ready.len().max(2) as u64));
+        }
+        result
+    }
+
+    fn pop(&mut self) -> Option<(Option<Account>, T)> {
+        let Some(&((start, _), label)) = self.ready.first() else {
+            return self.items.pop_front().inspect(|_| self.len -= 1);
+        };
+        (self.now, self.serial) = (self.now.max(start), self.serial + 1);
+        let serial = self.serial;
+        self.update(label, |branch| {
+            branch.turn.1 = serial;
+            branch.pop()
+        })
+    }
+
+    fn extract(&mut self, is_taken: &mut impl FnMut(&T) -> bool, taken: &mut Vec<T>) {
+        for (account, item) in std::mem::take(&mut self.items) {
+            if is_taken(&item) {
+                self.len -= 1;
+                taken.push(item);
+            } else {
+                self.items.push_back((account, item));
+            }
+        }
+        for (_, label) in self.ready.clone() {
+            self.update(label, |branch| branch.extract(is_taken, taken));
+        }
+    }
+
+    /// Changes one branch, and keeps the length and the two orders of this fork true.
+    fn update<R>(&mut self, label: Label, change: impl FnOnce(&mut Branch<T>) -> R) -> R {
+        let branch = self.branches.entry(label).or_insert_with(|| Box::new(Branch::new()));
+        if !self.ready.remove(&(branch.turn, label)) {
+            self.idle.remove(&(branch.turn, label));
+            self.serial += 1;
+            branch.turn = (branch.turn.0.max(self.now), self.serial);
+        }
+        self.len -= branch.len;
+        let result = change(branch);
+        self.len += branch.len;
+        if branch.len > 0 {
+            self.ready.insert((branch.turn, label));
+        } else {
+            branch.items.shrink_to(1);
+            self.idle.insert((branch.turn, label));
+        }
+        while let Some(&((start, _), oldest)) = self.idle.first()
+            && ((start <= self.now && oldest != label) || self.idle.len() > IDLE_DEBTORS_MAX)
+        {
+            self.idle.pop_first();
+            self.branches.remove(&oldest);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const KEY: Account = Account::of_key([1; 12]);
+    const OTHER_KEY: Account = Account::of_key([2; 12]);
+
+    fn user(number: usize) -> Option<Account> {
+        Some(KEY.user("app", &number.to_string()))
+    }
+
+    /// Serves items that are their own costs.
+    fn serve(queue: &mut FairQueue<u64>, turns: usize) -> Vec<u64> {
+        let turn = |_| {
+            let (account, cost) = queue.pop().unwrap();
+            queue.charge(account, cost);
+            cost
+        };
+        (0..turns).map(turn).collect()
+    }
+
+    #[test]
+    fn accounts_get_equal_costs_and_not_equal_turns() {
+        let mut queue = FairQueue::default();
+        (0..9).for_each(|_| queue.push(user(0), 30));
+        (0..9).for_each(|_| queue.push(user(1), 10));
+        assert_eq!(serve(&mut queue, 8), [30, 10, 10, 10, 30, 10, 10, 10]);
+    }
+
+    #[test]
+    fn a_thousand_users_get_as_much_as_their_keys_own_credentials_and_half_as_much_as_another_key() {
+        let mut queue = FairQueue::default();
+        (0..1000).for_each(|number| queue.push(user(number), 'u'));
+        (0..9).for_each(|_| queue.push(Some(KEY), 'k'));
+        (0..9).for_each(|_| queue.push(Some(OTHER_KEY), 'o'));
+        assert_eq!((0..8).map(|_| queue.pop().unwrap().1).collect::<String>(), "uokouoko");
+    }
+
+    #[test]
+    fn a_debt_outlasts_an_empty_queue_and_idle_time_earns_no_credit() {
+        let mut queue = FairQueue::default();
+        (0..100).for_each(|_| queue.push(user(0), 25));
+        serve(&mut queue, 100);
+        queue.push(user(0), 25);
+        (0..9).for_each(|_| queue.push(user(1), 10));
+        assert_eq!(serve(&mut queue, 5), [10, 10, 10, 25, 10]);
+    }
+
+    #[test]
+    fn a_stream_of_new_accounts_starves_no_old_one_and_is_forgotten() {
+        let (mut queue, mut served) = (FairQueue::default(), Vec::new());
+        (0..3).for_each(|_| queue.push(user(0), 11));
+        for number in 1..20 {
+            queue.push(user(number), 10);
+            served.extend(serve(&mut queue, 1));
+        }
+        assert_eq!(queue.len_of(user(0)), 0, "{served:?}");
+        let mut queue = FairQueue::<()>::default();
+        (0..=u8::MAX)
+            .for_each(|key| (0..2).for_each(|n| queue.charge(Some(Account::of_key([key; 12])), 1 + n * 999)));
+        assert!(queue.0.branches.len() <= IDLE_DEBTORS_MAX);
+    }
+
+    #[test]
+    fn a_full_queue_drops_the_newest_item_of_the_heaviest_account() {
+        let mut queue = FairQueue::default();
+        (0..3).for_each(|item| queue.push(user(0), item));
+        queue.push(user(1), 7);
+        queue.push(Some(OTHER_KEY), 8);
+        assert_eq!(queue.pop_heaviest(), Some((user(0), 2)));
+    }
+
+    proptest! {
+        #[test]
+        fn each_account_is_a_plain_queue(steps in prop::collection::vec((0..7_u8, 0..5_usize, 0..99_u64), 0..60)) {
+            let accounts = [None, Some(KEY), Some(OTHER_KEY), user(0), user(1)];
+            let (mut queue, mut model) = (FairQueue::default(), BTreeMap::<_, VecDeque<u64>>::new());
+            for (step, account, number) in steps {
+                let account = accounts[account];
+                match step {
+                    0 | 1 => {
+                        queue.push(account, number);
+                        model.entry(account).or_default().push_back(number);
+                    }
+                    2 => {
+                        queue.push_front(account, number);
+                        model.entry(account).or_default().push_front(number);
+                    }
+                    3 if !queue.is_empty() => {
+                        let (account, &item) = queue.peek().unwrap();
+                        prop_assert_eq!(queue.pop(), Some((account, item)));
+                        prop_assert_eq!(model.entry(account).or_default().pop_front(), Some(item));
+                    }
+                    4 if !queue.is_empty() => {
+                        let (account, item) = queue.pop_heaviest().unwrap();
+                        prop_assert_eq!(model.entry(account).or_default().pop_back(), Some(item));
+                    }
+                    5 => {
+                        queue.extract(|item| *item > number);
+                        model.values_mut().for_each(|items| items.retain(|item| *item <= number));
+                    }
+                    _ => queue.charge(account, number),
+                }
+                prop_assert_eq!(queue.len(), model.values().map(VecDeque::len).sum::<usize>());
+                prop_assert_eq!(queue.len_of(account), model.entry(account).or_default().len());
+            }
+        }
+    }
+}
