@@ -179,9 +179,19 @@ pub const OUTCOME_KEPT_MS: u64 = 15 * 60_000;
 /// How far the time in a request id may be ahead, in milliseconds. Its outcome is kept that much longer. Beyond it: 400.
 pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
 
-/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`]. A key's outcomes with values get at most
-/// half, and so do its others: 9 MB or 70,000 small requests a second. Beyond it: 503 for new requests with an id.
+/// The users of a key leave its share of a ledger divided by this to the key's own credentials.
+pub const KEY_RESERVE_DIVISOR: u64 = 16;
+
+/// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`], half of them for outcomes with values. Beyond
+/// it: 503 for new requests with an id.
 pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
+
+/// Bytes of outcomes that a key may hold for each free one. A single key gets 7 MB or 50,000 small requests a second.
+pub const OUTCOME_BYTES_PER_FREE: u64 = 3;
+
+/// Bytes of outcomes that a user may hold beyond its share, because those of others cannot be taken back: some hundred
+/// small requests.
+pub const OUTCOME_USER_BYTES_ASSURED: u64 = 64 << 10;
 
 /// A bucket with a quota of bytes gets as many for each kind of outcomes, and at least this many. Beyond it: the same 503.
 pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 1 << 30;
@@ -308,6 +318,16 @@ pub const CHANGE_LOG_BYTES_MAX: usize = 16 << 20;
 
 /// Bytes of all change logs of one node. If it is too little for [`CHANGE_LOG_BYTES_MAX`] each, they get equal parts.
 pub const CHANGE_LOGS_BYTES_MAX: usize = 64 << 20;
+
+/// A change log also keeps older changes of quiet prefixes, and a list of the prefixes that it has dropped. Each of the two
+/// gets the log's bytes divided by this.
+pub const CHANGE_OVERFLOW_DIVISOR: usize = 16;
+
+/// Older changes that are sampled to find a busy prefix.
+pub const CHANGE_SAMPLES: usize = 64;
+
+/// A prefix is busy if it has this many of the samples. More busy users than fit the samples lose their common prefix.
+pub const CHANGE_SAMPLES_BUSY: usize = 8;
 
 /// What an entry of a change log is charged besides the text of its keys, in bytes: its slot and two allocations.
 pub const CHANGE_BYTES_FIXED: usize = 80;

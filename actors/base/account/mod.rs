@@ -1,7 +1,9 @@
 //! Who causes a piece of work: an access key, or one user of that key.
 
+mod ledger;
 mod queue;
 
+pub use ledger::{LargerHolder, Ledger};
 pub use queue::FairQueue;
 
 use serde::{Deserialize, Serialize};
