@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 use troupe_base::ids::{BucketId, PartitionKey};
-use troupe_control::{AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Permissions, Quotas};
+use troupe_control::{
+    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Quotas, Revocation,
+};
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
@@ -40,6 +42,8 @@ pub(crate) struct KeyEntry {
     pub(crate) may_create_buckets: bool,
     /// Whether a Garage manages it, and so can revoke it.
     pub(crate) is_imported: bool,
+    pub(crate) limits: Limits,
+    pub(crate) revocations: Vec<Revocation>,
 }
 
 impl Catalog {
@@ -51,6 +55,8 @@ impl Catalog {
             expires_ms: key.expires_ms,
             may_create_buckets: key.may_create_buckets,
             is_imported: control.imported.contains(&Imported::Key(key.id)),
+            limits: key.limits,
+            revocations: key.revocations.as_slice().to_vec(),
         };
         Catalog {
             buckets: control.buckets().into_iter().map(|bucket| BucketEntry::of(control, bucket)).collect(),

@@ -90,6 +90,7 @@ impl BackupService {
             }
             Request::CreateBucket(id) => encode(&settings::create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&settings::create_key(control, key).await?),
+            Request::RestrictKey(key) => encode(&settings::restrict_key(control, key).await?),
             Request::Configure(bucket) => encode(&settings::configure(control, bucket).await?),
         })
     }

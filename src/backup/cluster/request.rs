@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -44,6 +44,8 @@ pub(crate) enum Request {
     CreateKey(KeyEntry),
     /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that are taken.
     Configure(BucketEntry),
+    /// Gives a key its revocations, and its limits unless it has some.
+    RestrictKey(KeyEntry),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -141,7 +143,10 @@ impl BackupRequest {
             | Request::Hold { .. }
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
-            Request::CreateBucket(_) | Request::CreateKey(_) | Request::Configure(_) => true,
+            Request::CreateBucket(_)
+            | Request::CreateKey(_)
+            | Request::RestrictKey(_)
+            | Request::Configure(_) => true,
         }
     }
 
@@ -162,6 +167,7 @@ impl BackupRequest {
             }
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
             Request::CreateKey(key) => format!("create key {}", key.id),
+            Request::RestrictKey(key) => format!("restore the limits and revocations of key {}", key.id),
             Request::Configure(bucket) => {
                 format!("restore the names, grants and settings of bucket {}", bucket.id)
             }

@@ -2,8 +2,9 @@
 
 use crate::catalog::{BucketEntry, KeyEntry};
 use crate::error::BackupError;
+use crate::limits::DECREE_REVOCATIONS_MAX;
 use troupe_base::ids::BucketId;
-use troupe_control::{Command, Control, ControlError, ImportChange, NameError, Permissions, Quotas};
+use troupe_control::{Command, Control, ControlError, ImportChange, Limits, NameError, Permissions, Quotas};
 
 /// Returns whether the bucket exists now.
 pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
@@ -17,27 +18,36 @@ pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<boo
 pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
     let (id, name) = (key.id.parse()?, key.name.parse()?);
     let secret = key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?;
-    let KeyEntry { expires_ms, may_create_buckets, .. } = *key;
+    let KeyEntry { expires_ms, may_create_buckets, limits, .. } = *key;
     let snapshot = control.snapshot();
     // An import would update a key that exists, which a follower may have revoked meanwhile.
     let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
         let changes = vec![ImportChange::Key { id, secret, name, expires_ms, may_create_buckets }];
         Command::Import { revision: snapshot.import_revision, changes }
     } else {
-        Command::CreateKey {
-            id,
-            secret,
-            name,
-            expires_ms,
-            may_create_buckets,
-            limits: troupe_control::Limits::default(),
-        }
+        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits }
     };
     drop(snapshot);
     match control.change(command).await {
         Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
         created => Ok(created.map(|()| true)?),
     }
+}
+
+/// Adds the revocations of a key, and its limits unless it has some. A key that does not exist is skipped.
+pub(super) async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<(), BackupError> {
+    let id = key.id.parse()?;
+    let Some(present) = control.snapshot().key_by_id(id).map(|present| present.limits) else { return Ok(()) };
+    if present == Limits::default() && key.limits != present {
+        let limits = Some(key.limits);
+        control
+            .change(Command::UpdateKey { id, name: None, expires_ms: None, may_create_buckets: None, limits })
+            .await?;
+    }
+    for revocations in key.revocations.chunks(DECREE_REVOCATIONS_MAX) {
+        control.change(Command::Revoke { key: id, revocations: revocations.to_vec() }).await?;
+    }
+    Ok(())
 }
 
 /// Returns the aliases that belong to other buckets.

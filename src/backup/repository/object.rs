@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use std::io::{self, Read};
 
 const MAGIC: &[u8] = b"troupe";
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 
 /// The fastest regular level: a continuous backup shares its processor with clients.
 const ZSTD_LEVEL: i32 = 1;

@@ -21,6 +21,7 @@ use std::pin::pin;
 use troupe_base::ids::{BucketId, ClusterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
+use troupe_control::Limits;
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
@@ -77,6 +78,8 @@ pub struct Restore<'a> {
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
+    /// The keys with limits or revocations, also those that an operator or an interrupted restore has created.
+    restricted_keys: Vec<KeyEntry>,
     sorter: Sorter,
     report: RestoreReport,
 }
@@ -112,9 +115,19 @@ impl<'a> Restore<'a> {
                 keys: Vec::new(),
                 warnings: Vec::new(),
             };
-            let (parts, keys, sorter) = Default::default();
-            let mut restore =
-                Restore { cluster, repository, options, meter, present, parts, keys, sorter, report };
+            let (parts, keys, restricted_keys, sorter) = Default::default();
+            let mut restore = Restore {
+                cluster,
+                repository,
+                options,
+                meter,
+                present,
+                parts,
+                keys,
+                restricted_keys,
+                sorter,
+                report,
+            };
             let mut records = 0;
             for source in &catalog.buckets {
                 let scan = contents
@@ -177,6 +190,10 @@ impl<'a> Restore<'a> {
                     self.report.warnings.push(stays_deleted(key));
                 }
             }
+            // Before any permission, so that revoked credentials never work.
+            for key in &self.restricted_keys {
+                self.cluster.ask::<()>(Request::RestrictKey(key.clone())).await?;
+            }
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
                 self.report.buckets[at].items = self.write(part, id, false).await?;
@@ -218,6 +235,11 @@ impl<'a> Restore<'a> {
         let is_recreated = self.options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if self.options.bucket.is_some() && !is_recreated {
             return;
+        }
+        if !is_origin {
+            let is_restricted =
+                |key: &&KeyEntry| key.limits != Limits::default() || !key.revocations.is_empty();
+            self.restricted_keys = keys.iter().filter(is_restricted).cloned().collect();
         }
         for key in keys.into_iter().filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
         {

@@ -6,7 +6,7 @@ use crate::repository::names::{Contents, Manifest, Name, ObjectId, RunId, Scan};
 use crate::repository::object::{pack, unpack};
 use crate::{BackupError, BackupTime, RepositoryLocation};
 use proptest::prelude::*;
-use troupe_control::{CorsRule, Permissions, Quotas};
+use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
 
 #[test]
 fn what_is_stored_has_fixed_bytes() {
@@ -45,9 +45,18 @@ fn what_is_stored_has_fixed_bytes() {
         expires_ms: None,
         may_create_buckets: true,
         is_imported: true,
+        limits: Limits { stored_bytes: 6.try_into().ok(), ..Limits::default() },
+        revocations: vec![Revocation {
+            prefix: None,
+            bucket: BUCKET,
+            aliases: [].into(),
+            up_to_ms: 8,
+            displaced_ms: None,
+        }],
     }];
     let golden = format!(
-        "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101"
+        "01{bucket} 010161 01016b016c 01016b01000001047030303100 010500 010001012a00000000 00 01016b016e010173000101 \
+         00000106 0100{bucket}000800"
     );
     assert_eq!(hex::encode(encode(&Catalog { buckets, keys })), golden.replace(' ', ""));
 
@@ -57,7 +66,7 @@ fn what_is_stored_has_fixed_bytes() {
         Name::Manifest(manifest).to_string(),
         "manifests/1970-01-01T01/3600001-000000000000000a-1-2-3"
     );
-    let object = hex::decode("74726f757065030028b52ffd200109000076bbb15eef37ec122ea6f4fa4e36f25208679464cc8875f88b1dda303567c3dfa1").unwrap();
+    let object = hex::decode("74726f757065040028b52ffd200109000076c1621397e32d998a84313c20cf0816a64bccdd0dc28941d8d133fbf95599412c").unwrap();
     assert_eq!(unpack(Name::Repository, &object, None).unwrap(), b"v");
     let with_seconds = hex::decode("74726f757065020028b52ffd200109000076db0e186c31cb308dc00bd3721c6f010d368d12238dd84fd394dab2d3141728b2").unwrap();
     assert!(matches!(unpack(Name::Repository, &with_seconds, None), Err(BackupError::OtherFormat(_))));

@@ -157,7 +157,10 @@ impl Model {
                 }
                 encode(&RestoreCounts::default())
             }
-            Request::CreateBucket(_) | Request::CreateKey(_) | Request::Configure(_) => {
+            Request::CreateBucket(_)
+            | Request::CreateKey(_)
+            | Request::RestrictKey(_)
+            | Request::Configure(_) => {
                 panic!("the bucket exists")
             }
         }
