@@ -10,7 +10,7 @@ use troupe_base::ids::{BucketId, NodeId};
 use troupe_config::BootstrapConfig;
 use troupe_control::layout::{NodeRole, StagedRole};
 use troupe_control::{
-    AccessKey, Alias, Command, Control, ControlError, FreeText, KeyId, Permissions, SecretKey,
+    AccessKey, Alias, Command, Control, ControlError, FreeText, KeyId, Limits, Permissions, SecretKey,
 };
 
 /// An access key with its secret.
@@ -199,7 +199,7 @@ async fn create_key(control: &Control, name: &FreeText) -> Result<Credentials, P
             name,
             expires_ms: None,
             may_create_buckets: true,
-            limits: troupe_control::Limits::default(),
+            limits: Limits::default(),
         })
         .await?;
     audit("CreateKey", json!({ "id": id.to_string() }));

@@ -51,6 +51,7 @@ struct ControlActor {
 struct PublishedState {
     snapshot: ArcSwap<ControlSnapshot>,
     layout_changed: watch::Sender<()>,
+    published: watch::Sender<()>,
     status: ArcSwap<ControlStatus>,
     started: Instant,
 }
@@ -89,6 +90,7 @@ impl Control {
         let shared = Arc::new(PublishedState {
             snapshot: ArcSwap::from_pointee(ControlSnapshot::empty(&token_key)),
             layout_changed: watch::Sender::default(),
+            published: watch::Sender::default(),
             status: ArcSwap::from_pointee(status),
             started: monotonic_now(),
         });
@@ -120,6 +122,11 @@ impl Control {
     /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)
+    }
+
+    /// Subscribes to new snapshots.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.shared.published.subscribe()
     }
 
     /// Subscribes to changes of the layout, including progress of a layout change.
@@ -273,7 +280,10 @@ impl ControlActor {
         for effect in self.core.step(wall_now(), event) {
             match effect {
                 Effect::Persist { rows, grows } => self.persist(rows, grows, context),
-                Effect::Publish(snapshot) => self.publish(snapshot),
+                Effect::Publish(snapshot) => {
+                    self.publish(snapshot);
+                    self.shared.published.send_replace(());
+                }
                 Effect::Answer { request, result } => {
                     // A caller that has hung up needs no answer.
                     let _ = self.callers.remove(&request).map(|caller| caller.send(result));

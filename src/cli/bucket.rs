@@ -83,9 +83,9 @@ pub(super) struct QuotaArgs {
 
 /// A quota, or `None` to remove it.
 #[derive(Clone, Copy, Debug)]
-struct Bound<T>(Option<T>);
+pub(super) struct Bound<T>(pub(super) Option<T>);
 
-fn bound<T: FromStr>(text: &str) -> Result<Bound<T>, T::Err> {
+pub(super) fn bound<T: FromStr>(text: &str) -> Result<Bound<T>, T::Err> {
     if text == "none" { Ok(Bound(None)) } else { text.parse().map(|max| Bound(Some(max))) }
 }
 
@@ -355,7 +355,7 @@ async fn change_permissions(
     Ok(Report::new(&bucket, format!("Key {access_key_id} now has {now} on bucket {}.", args.bucket)))
 }
 
-fn or_none(quota: Option<String>) -> String {
+pub(super) fn or_none(quota: Option<String>) -> String {
     quota.unwrap_or_else(|| "none".to_owned())
 }
 

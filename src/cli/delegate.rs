@@ -1,52 +1,64 @@
-//! `troupe key delegate`: derives temporary credentials from a key's secret. The cluster stores nothing of them.
+//! `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke` ends them.
 
 use super::client::Client;
 use super::error::CliError;
 use super::expiration::time_from_now;
+use super::key_limits::LimitArgs;
 use super::report::Report;
-use super::search::find_bucket;
+use super::search::{find_bucket, find_key};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
-use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse};
+use troupe_admin::model::{
+    ApiKeyLimits, GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest,
+};
+use troupe_base::clock::wall_now;
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::session_secret;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("scope").required(true))]
-pub(super) struct DelegateArgs {
+pub(super) struct ScopeArgs {
     /// The parent key: an id, a name, or the beginning of an id
     key: String,
-    /// The time until the credentials expire, such as 1h or 15m
-    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
-    expires_in: Timestamp,
     /// The bucket; not needed if the key has permissions on only one
     #[arg(long)]
     bucket: Option<String>,
-    /// Restrict the credentials to partition keys with this prefix
+    /// The prefix of the partition keys to which the credentials are restricted
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
     prefix: Option<String>,
-    /// Instead of --prefix: all partitions that the key may use
+    /// Instead of --prefix: credentials for all partitions that the key may use
     #[arg(long, group = "scope")]
     all_partitions: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DelegateArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// The time until the credentials expire, such as 1h or 15m
+    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
+    expires_in: Timestamp,
     /// Allow reading. This is the default, unless --write is given
     #[arg(long)]
     read: bool,
     /// Allow writing; add --read to allow both
     #[arg(long)]
     write: bool,
+    #[command(flatten)]
+    limits: LimitArgs,
 }
 
 /// The text form sets the variables that clients read. The short form is `id:secret:token`.
 pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
     let key: GetKeyInfoResponse =
-        client.get("GetKeyInfo", &[("search", &args.key), ("showSecretKey", "true")]).await?;
+        client.get("GetKeyInfo", &[("search", &args.scope.key), ("showSecretKey", "true")]).await?;
     let id = &key.access_key_id;
     let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };
     let usable: Vec<_> =
         key.buckets.iter().filter(|bucket| bucket.permissions.read || bucket.permissions.write).collect();
-    let bucket = match (&args.bucket, usable.as_slice()) {
+    let bucket = match (&args.scope.bucket, usable.as_slice()) {
         (Some(name), _) => {
             let id = find_bucket(client, name).await?.id;
             usable
@@ -78,10 +90,26 @@ pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Repo
     Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
 }
 
+pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
+    let ScopeArgs { key, bucket, prefix, all_partitions } = args;
+    let GetKeyInfoResponse { access_key_id, buckets, .. } = find_key(client, &key).await?;
+    let bucket_id = match (bucket, buckets.as_slice()) {
+        (Some(name), _) => find_bucket(client, &name).await?.id,
+        (None, [only]) => only.id.clone(),
+        (None, all) => return Err(CliError::WhichBucket { key: access_key_id, count: all.len() }),
+    };
+    let scope = prefix.as_ref().map_or_else(|| "all partitions".to_owned(), |prefix| format!("{prefix:?}"));
+    let request = RevokeCredentialsRequest { access_key_id, bucket_id, prefix, all_partitions };
+    client.post::<()>("RevokeCredentials", &[], &request).await?;
+    Ok(Report::done(format!(
+        "The temporary credentials for exactly {scope} are revoked. New ones will work."
+    )))
+}
+
 /// Refuses a policy under which every request would be denied. The bucket is named by its id, which cannot come to mean
 /// another bucket.
 fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
-    let asked = args.prefix.as_deref().unwrap_or_default();
+    let asked = args.scope.prefix.as_deref().unwrap_or_default();
     let overlaps = |granted: Option<&str>| {
         granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
     };
@@ -92,7 +120,9 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
         return Err("it lacks the permission for this part of the bucket");
     }
     let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
-    let (prefix, all_partitions) = (args.prefix.clone(), args.all_partitions);
+    let (prefix, all_partitions) = (args.scope.prefix.clone(), args.scope.all_partitions);
+    let ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes } =
+        args.limits.change(ApiKeyLimits::default()).unwrap_or_default();
     Ok(Policy {
         expires,
         bucket: bucket.id.clone(),
@@ -100,6 +130,9 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
         all_partitions,
         read,
         write,
-        ..Policy::default()
+        issued: Some(wall_now().0),
+        requests_per_second,
+        bytes_per_second,
+        stored_bytes,
     })
 }

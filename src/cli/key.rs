@@ -1,9 +1,12 @@
+use super::bucket::or_none;
 use super::client::Client;
 use super::confirm::confirm;
-use super::delegate::{DelegateArgs, delegate};
+use super::delegate::{DelegateArgs, ScopeArgs, delegate, revoke};
 use super::error::CliError;
 use super::expiration::{Expiration, NewExpiration, expiration_text};
 use super::expired::delete_all;
+use super::key_limits::LimitArgs;
+use super::limits::REVOCATIONS_SHOWN_MAX;
 use super::permission::permission_text;
 use super::report::Report;
 use super::search::find_key;
@@ -12,9 +15,9 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io;
 use troupe_admin::model::{
-    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
+    ApiKeyLimits, GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
 };
-use troupe_config::cleaned;
+use troupe_config::{Bytes, cleaned};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
@@ -37,7 +40,7 @@ pub(super) enum KeyCommand {
         /// The new name
         new_name: String,
     },
-    /// Set or remove an expiration
+    /// Set or remove an expiration or limits
     Set(SetKeyArgs),
     /// Grant an access key permissions that are not tied to a bucket
     Allow(AllowArgs),
@@ -45,6 +48,8 @@ pub(super) enum KeyCommand {
     Deny(AllowArgs),
     /// Derive temporary credentials for a bucket, or a part of it, from an access key
     Delegate(DelegateArgs),
+    /// Revoke the temporary credentials that were derived so far for exactly one prefix
+    Revoke(ScopeArgs),
     /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
         /// An id, a name, or the beginning of an id
@@ -69,15 +74,21 @@ pub(super) struct CreateKeyArgs {
     name: Option<String>,
     #[command(flatten)]
     expiration: Expiration,
+    #[command(flatten)]
+    limits: LimitArgs,
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("change").required(true).args(["expires", "expires_in", "never_expires"])))]
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args([
+    "expires", "expires_in", "never_expires", "requests_per_second", "bytes_per_second", "stored_bytes",
+])))]
 pub(super) struct SetKeyArgs {
     /// An id, a name, or the beginning of an id
     key: String,
     #[command(flatten)]
     expiration: NewExpiration,
+    #[command(flatten)]
+    limits: LimitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -117,6 +128,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
             let request = UpdateKeyRequestBody {
                 name: args.name,
                 expiration: args.expiration.date(),
+                limits: args.limits.change(ApiKeyLimits::default()),
                 ..UpdateKeyRequestBody::default()
             };
             Ok(show(&client.post("CreateKey", &[], &request).await?))
@@ -126,7 +138,8 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
         }
         KeyCommand::Set(args) => {
             let (expiration, never_expires) = args.expiration.change();
-            let change = UpdateKeyRequestBody { expiration, never_expires, ..Default::default() };
+            let limits = args.limits.change(find_key(client, &args.key).await?.limits.unwrap_or_default());
+            let change = UpdateKeyRequestBody { expiration, never_expires, limits, ..Default::default() };
             update(client, &args.key, change).await
         }
         KeyCommand::Allow(args) => {
@@ -138,6 +151,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
             update(client, &args.key, UpdateKeyRequestBody { deny, ..Default::default() }).await
         }
         KeyCommand::Delegate(args) => delegate(client, args).await,
+        KeyCommand::Revoke(args) => revoke(client, args).await,
         KeyCommand::Delete { key, yes } => delete(client, &key, yes).await,
         KeyCommand::DeleteExpired { yes } => delete_expired(client, yes).await,
         KeyCommand::Import(args) => import(client, args).await,
@@ -158,6 +172,7 @@ async fn list(client: &Client) -> Result<Report, CliError> {
 fn show(key: &GetKeyInfoResponse) -> Report {
     let secret = key.secret_access_key.clone().unwrap_or_else(|| "(redacted)".to_owned());
     let yes = |truth: bool| if truth { "yes" } else { "no" }.to_owned();
+    let limits = key.limits.unwrap_or_default();
     let head = fields(&[
         ("Key ID", key.access_key_id.clone()),
         ("Key name", key.name.clone()),
@@ -166,6 +181,9 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         ("Expiration", key.expiration.clone().unwrap_or_else(|| "never".to_owned())),
         ("Expired", yes(key.expired)),
         ("Can create buckets", yes(key.permissions.create_bucket)),
+        ("Max requests/s", or_none(limits.requests_per_second.map(|max| max.to_string()))),
+        ("Max bytes/s", or_none(limits.bytes_per_second.map(|max| Bytes(max.get()).to_string()))),
+        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()).to_string()))),
     ]);
     let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {
@@ -177,11 +195,30 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         true => "It may use no bucket.".to_owned(),
         false => table(&["Permissions", "ID", "Global aliases", "Local aliases"], rows),
     };
+    if !key.revocations.is_empty() {
+        text += &format!("\n\n==== REVOKED TEMPORARY CREDENTIALS ====\n{}", revocations(key));
+    }
     let short = match &key.secret_access_key {
         Some(secret) => format!("{}:{secret}", key.access_key_id),
         None => key.access_key_id.clone(),
     };
     Report::new(key, text).short(short)
+}
+
+fn revocations(key: &GetKeyInfoResponse) -> String {
+    let rows = key.revocations.iter().take(REVOCATIONS_SHOWN_MAX).map(|revocation| {
+        let prefix = revocation
+            .prefix
+            .as_ref()
+            .map_or_else(|| "all partitions".to_owned(), |prefix| format!("{prefix:?}"));
+        vec![revocation.issued_up_to.clone(), revocation.bucket_id.clone(), prefix]
+    });
+    let all = key.all_revoked_up_to.clone().map(|date| vec![date, "any".to_owned(), "any".to_owned()]);
+    let text = table(&["Issued up to", "Bucket", "Prefix"], rows.chain(all));
+    match key.revocations.len().saturating_sub(REVOCATIONS_SHOWN_MAX) {
+        0 => text,
+        more => format!("{text}\n`-o json` shows {more} more."),
+    }
 }
 
 async fn update(client: &Client, key: &str, change: UpdateKeyRequestBody) -> Result<Report, CliError> {

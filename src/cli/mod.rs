@@ -24,6 +24,7 @@ mod garage;
 mod healthcheck;
 mod json_api;
 mod key;
+mod key_limits;
 mod layout;
 mod layout_nodes;
 mod limits;

@@ -3,13 +3,17 @@ use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
-    GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem,
-    UpdateKeyRequestBody,
+    ApiRevocation, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
+    ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
 use crate::{Admin, search};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use troupe_base::clock::WallMs;
-use troupe_control::{AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, SecretKey};
+use troupe_base::ids::PartitionKey;
+use troupe_control::{
+    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Revocation, SecretKey,
+};
 
 const NAME_DEFAULT: &str = "Unnamed key";
 const NAME_IMPORTED: &str = "Imported key";
@@ -39,6 +43,9 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .by_id()
             .takes::<UpdateKeyRequestBody>(),
         Endpoint::post::<()>("DeleteKey", delete, "Delete an access key").by_id(),
+        Endpoint::post::<()>("RevokeCredentials", revoke, "Revoke the temporary credentials of one prefix")
+            .takes::<RevokeCredentialsRequest>()
+            .extension(),
     ]
 }
 
@@ -77,7 +84,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         name: asked.name.as_deref().unwrap_or(NAME_DEFAULT).parse()?,
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
         may_create_buckets: may(asked.allow) && !may(asked.deny),
-        limits: troupe_control::Limits::default(),
+        limits: asked.limits.unwrap_or_default().into(),
     };
     call.change(admin, command).await?;
     info_by_id(admin, id, SecretVisibility::Included, call.now)
@@ -92,7 +99,7 @@ async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
         name: asked.name.as_deref().unwrap_or(NAME_IMPORTED).parse()?,
         expires_ms: None,
         may_create_buckets: false,
-        limits: troupe_control::Limits::default(),
+        limits: Limits::default(),
     };
     call.change(admin, command).await?;
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
@@ -110,13 +117,33 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     };
     let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits: None }).await?;
+    let limits = asked.limits.map(Limits::from);
+    call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits }).await?;
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }
 
 async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     let id = existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     call.change(admin, Command::DeleteKey { id }).await?;
+    json(&())
+}
+
+async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let asked: RevokeCredentialsRequest = call.body()?;
+    if asked.prefix.is_some() == asked.all_partitions {
+        return Err(AdminError::OneOf("`prefix` and `allPartitions`"));
+    }
+    let invalid =
+        |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
+    let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
+    let key = search::key_id(&asked.access_key_id)?;
+    let revocation = Revocation::new(
+        key,
+        super::bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?,
+        prefix,
+        call.now.0,
+    );
+    call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
     json(&())
 }
 
@@ -156,5 +183,19 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, n
         secret_access_key: (secret == SecretVisibility::Included).then(|| key.secret.reveal().to_owned()),
         permissions: KeyPerm { create_bucket: key.may_create_buckets },
         buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
+        limits: (key.limits != Limits::default()).then(|| key.limits.into()),
+        revocations: revocations(key),
+        all_revoked_up_to: key.revocations.all_up_to_ms().map(rfc3339),
     })
+}
+
+fn revocations(key: &AccessKey) -> Vec<ApiRevocation> {
+    let mut revocations: Vec<&Revocation> = key.revocations.as_slice().iter().collect();
+    revocations.sort_by_key(|revocation| Reverse(revocation.up_to_ms));
+    let described = |revocation: &Revocation| ApiRevocation {
+        bucket_id: revocation.bucket.to_string(),
+        prefix: revocation.prefix.as_ref().map(|prefix| prefix.as_str().to_owned()),
+        issued_up_to: rfc3339(revocation.up_to_ms),
+    };
+    revocations.into_iter().map(described).collect()
 }

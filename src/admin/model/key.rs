@@ -1,5 +1,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU64;
+use troupe_control::Limits;
 
 /// One access key in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -42,6 +44,55 @@ pub struct GetKeyInfoResponse {
     pub permissions: KeyPerm,
     /// The buckets on which the key has a permission or a local alias.
     pub buckets: Vec<KeyInfoBucketResponse>,
+    /// Troupe extension: the limits of the key. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<ApiKeyLimits>,
+    /// Troupe extension: the revocations of its temporary credentials, the newest first. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revocations: Vec<ApiRevocation>,
+    /// Troupe extension: all temporary credentials that were issued up to this time are revoked, in RFC 3339. Absent
+    /// until the key has more revocations than are kept apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_revoked_up_to: Option<String>,
+}
+
+/// What an access key and its temporary credentials may use together. A limit that is null or omitted does not apply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApiKeyLimits {
+    /// Requests a second, at each node.
+    pub requests_per_second: Option<NonZeroU64>,
+    /// Bytes a second in the bodies of requests and responses, at each node.
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// Bytes that are stored where the key may write.
+    pub stored_bytes: Option<NonZeroU64>,
+}
+
+/// Revoked temporary credentials.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ApiRevocation {
+    /// The bucket id: 64 hex digits.
+    pub bucket_id: String,
+    /// Their prefix. Null for those for all partitions.
+    pub prefix: Option<String>,
+    /// The latest time of issue that is refused, in RFC 3339.
+    pub issued_up_to: String,
+}
+
+/// Revokes the temporary credentials that a key has issued so far for one prefix.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RevokeCredentialsRequest {
+    /// The id of the access key.
+    pub access_key_id: String,
+    /// The bucket id: 64 hex digits.
+    pub bucket_id: String,
+    /// Exactly the prefix in their policy.
+    pub prefix: Option<String>,
+    /// Instead of `prefix`: those whose policy has `allPartitions`.
+    #[serde(default)]
+    pub all_partitions: bool,
 }
 
 /// The permissions of a key that are not tied to a bucket.
@@ -93,6 +144,9 @@ pub struct UpdateKeyRequestBody {
     /// The permissions to revoke.
     #[serde(default)]
     pub deny: Option<KeyPerm>,
+    /// Troupe extension: replaces all limits of the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<ApiKeyLimits>,
 }
 
 /// Imports an access key from another server.
@@ -134,5 +188,19 @@ impl From<ApiBucketKeyPerm> for troupe_control::Permissions {
     fn from(permissions: ApiBucketKeyPerm) -> troupe_control::Permissions {
         let ApiBucketKeyPerm { read, write, owner } = permissions;
         troupe_control::Permissions { read, write, owner }
+    }
+}
+
+impl From<Limits> for ApiKeyLimits {
+    fn from(limits: Limits) -> ApiKeyLimits {
+        let Limits { requests_per_second, bytes_per_second, stored_bytes } = limits;
+        ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes }
+    }
+}
+
+impl From<ApiKeyLimits> for Limits {
+    fn from(limits: ApiKeyLimits) -> Limits {
+        let ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes } = limits;
+        Limits { requests_per_second, bytes_per_second, stored_bytes }
     }
 }

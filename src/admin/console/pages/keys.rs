@@ -2,17 +2,24 @@
 
 use super::grants;
 use crate::CallFailure;
+use crate::console::failure::invalid;
 use crate::console::fields::{Fields, url};
-use crate::console::format::when;
+use crate::console::format::{count, short_id, size, when};
 use crate::console::frame::Page;
-use crate::console::limits::LIST_BYTES_MAX;
+use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::session::Notice;
 use crate::console::stored_text::cell;
 use crate::console::visit::{Done, Visit};
-use crate::console::widgets::{Tone, badge, card, confirmed, empty, field, filter, paged_table, popup};
-use crate::model::{GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody};
+use crate::console::widgets::{
+    Tone, badge, bounded_table, card, confirmed, empty, field, filter, paged_table, popup,
+};
+use crate::model::{
+    ApiKeyLimits, ApiRevocation, GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody,
+};
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
+use std::num::NonZeroU64;
+use troupe_config::Bytes;
 
 pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let mut keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await?;
@@ -53,19 +60,25 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let id = [("id", visit.query.text("id"))];
     let key: GetKeyInfoResponse = visit.api.get("GetKeyInfo", &id).await?;
     let grants = grants::of_key(visit, &key).await;
+    let limits = key.limits.unwrap_or_default();
     let body = html! {
         (card("About", &html! {
             dl.facts {
                 dt { "Id" } dd { code { (key.access_key_id) } }
                 dt { "Created" } dd { (when(key.created.as_deref().unwrap_or_default())) }
                 dt { "Expires" } dd { (expiry(key.expiration.as_deref(), key.expired)) }
+                dt { "Requests a second" } dd { (limit(limits.requests_per_second, count)) }
+                dt { "Bytes a second" } dd { (limit(limits.bytes_per_second, size)) }
+                dt { "Stored bytes" } dd { (limit(limits.stored_bytes, size)) }
             }
         }))
         (grants)
+        @if !key.revocations.is_empty() { (card("Revoked temporary credentials", &revocations(&key))) }
     };
     let actions = html! {
         @if visit.may(&["UpdateKey"]) {
             (popup(visit, ("Rename or expire", ""), &url("/key/update", &id), &key_form(&key.name, key.expiration.as_deref().unwrap_or_default(), "Save")))
+            (popup(visit, ("Limits", ""), &url("/key/limits", &id), &limits_form(limits)))
         }
         @if visit.may(&["DeleteKey"]) {
             (confirmed(visit, ("Delete", "Delete the key"), &url("/key/delete", &id), &html! {
@@ -80,6 +93,37 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         actions,
         ..Page::of("Keys", body)
     })
+}
+
+fn limit(max: Option<NonZeroU64>, unit: fn(u64) -> String) -> Markup {
+    html! { @if let Some(max) = max { "at most " (unit(max.get())) } @else { span.faint { "no limit" } } }
+}
+
+fn limits_form(limits: ApiKeyLimits) -> Markup {
+    let text = |max: Option<NonZeroU64>| max.map(|max| max.to_string()).unwrap_or_default();
+    html! {
+        (field("Requests a second, at each node", "requests", &text(limits.requests_per_second), "no limit, or 1000"))
+        (field("Bytes a second, at each node", "bytes", &text(limits.bytes_per_second), "no limit, or 10MiB"))
+        (field("Stored bytes", "stored", &text(limits.stored_bytes), "no limit, or 10GiB"))
+        button.primary { "Set the limits" }
+    }
+}
+
+fn revocations(key: &GetKeyInfoResponse) -> Markup {
+    let columns = [("Prefix", ""), ("Bucket", "wide"), ("Issued up to", "num")];
+    let row = |revocation: &&ApiRevocation| {
+        html! {
+            tr {
+                td { @if let Some(prefix) = &revocation.prefix { (cell(prefix)) } @else { span.faint { "all partitions" } } }
+                td.wide { a href=(url("/bucket", &[("id", &revocation.bucket_id)])) { code { (short_id(&revocation.bucket_id)) } } }
+                td.num { (when(&revocation.issued_up_to)) }
+            }
+        }
+    };
+    html! {
+        (bounded_table(&columns, &key.revocations, (SIDE_LIST_BYTES_MAX, "troupe key info KEY -o json"), row))
+        @if let Some(date) = &key.all_revoked_up_to { p { "Every prefix, if issued up to " (when(date)) "." } }
+    }
 }
 
 fn key_form(name: &str, expires: &str, button: &str) -> Markup {
@@ -118,6 +162,23 @@ pub(super) async fn update(visit: &Visit<'_>, form: &Fields) -> Result<Done, Cal
     let id = [("id", visit.query.text("id"))];
     visit.api.post::<IgnoredAny>("UpdateKey", &id, &request_of(form)?).await?;
     Ok(Done::new(url("/key", &id), "The key is changed."))
+}
+
+pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
+    let id = [("id", visit.query.text("id"))];
+    let positive =
+        |Bytes(bytes)| NonZeroU64::new(bytes).ok_or_else(|| invalid("a limit must be above 0, or empty"));
+    let bytes = |name| form.parsed(name, "a size such as 10MiB, or empty")?.map(positive).transpose();
+    let limits = Some(ApiKeyLimits {
+        requests_per_second: form.parsed("requests", "a number above 0, or empty")?,
+        bytes_per_second: bytes("bytes")?,
+        stored_bytes: bytes("stored")?,
+    });
+    visit
+        .api
+        .post::<IgnoredAny>("UpdateKey", &id, &UpdateKeyRequestBody { limits, ..Default::default() })
+        .await?;
+    Ok(Done::new(url("/key", &id), "The limits are set."))
 }
 
 pub(super) async fn delete(visit: &Visit<'_>) -> Result<Done, CallFailure> {

@@ -56,6 +56,7 @@ pub(super) async fn act(visit: &Visit<'_>, path: &str, form: &Fields) -> Result<
         "/item/delete" => item::delete(visit, form).await,
         "/key/create" => keys::create(visit, form).await,
         "/key/update" => keys::update(visit, form).await,
+        "/key/limits" => keys::set_limits(visit, form).await,
         "/key/delete" => keys::delete(visit).await,
         _ => Err(failure(StatusCode::NOT_FOUND, "the console has no such form")),
     }
