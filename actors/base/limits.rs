@@ -671,6 +671,35 @@ pub const SUMMARY_STEP_ROWS: usize = 8;
 /// What a quota charges for each item besides its keys and siblings, in bytes: about the hash, head and context of its row.
 pub const QUOTA_ITEM_BYTES: i64 = 48;
 
+/// A repeated deletion removes nothing and adds a tombstone. It needs no quota while its item has at most this many siblings.
+pub const QUOTA_FREE_SIBLINGS_MAX: usize = 4;
+
+/// The keys and users whose usage a node remembers, at about 300 bytes and a prefix each. Beyond it, the node forgets those
+/// without a write in flight, and counts them again at their next write.
+pub const QUOTA_SCOPES_MAX: usize = 1 << 15;
+
+/// Between their counts of a key's or a user's usage, all nodes together admit the room that was left, divided by this.
+pub const QUOTA_CREDIT_DIVISOR: u64 = 8;
+
+/// A write has an older count of its key's or user's usage renewed in the background. Milliseconds.
+pub const QUOTA_COUNT_AGE_MS_MAX: u64 = 10_000;
+
+/// Partitions that a node counts in one step. No write waits for the renewal of a longer count.
+pub const QUOTA_PAGE_ROWS: usize = 1024;
+
+/// The pause after a longer count, in milliseconds for each of its steps: many times as long as the step takes.
+pub const QUOTA_PAGE_PAUSE_MS: u64 = 50;
+
+/// What a lease reserves for the key of each job, which only the leader knows. Bytes.
+pub const QUOTA_JOB_KEY_BYTES: usize = 64;
+
+/// A user with a quota of bytes gets as many for each kind of outcomes, and at least this many: 8,000 small requests.
+/// Beyond it: 503 for that user's new requests with an id.
+pub const QUOTA_USER_OUTCOME_BYTES_MIN: u64 = 1 << 20;
+
+/// The largest partitions that a count names.
+pub const LARGEST_PARTITIONS_MAX: usize = 20;
+
 // ---- Anti-entropy and tombstone collection ----
 
 /// How often replicas compare a shard, in milliseconds. Comparing equal replicas costs about 60 bytes per shard.
@@ -917,6 +946,17 @@ pub const EXPIRY_STEP_ROWS: usize = 512;
 
 /// Bytes of expired values after which a step takes no more items. The shards read a value to delete it.
 pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
+
+/// Bytes of values up to which an item is rewritten whenever one of them expires. A larger item is rewritten when half of
+/// its moments of expiry have passed. Reads hide its values on time all the same.
+pub const EXPIRY_PROMPT_ITEM_BYTES_MAX: usize = 16 << 10;
+
+/// At each end of a page of due rows, in the order of partition keys, one in this many may overtake a backlog.
+pub const EXPIRY_OVERTAKING_DIVISOR: usize = 16;
+
+/// A page of the index with up to this many partitions looks up the due values of each. A longer one first asks which
+/// partitions have any.
+pub const EXPIRY_INDEX_LOOKUPS_MAX: usize = 64;
 
 /// After each step, the deletion of expired values pauses this many times as long as the step took. So it takes at most
 /// half of a lane's time.

@@ -5,20 +5,28 @@
 //! | the partition has | row in `names` | row in `partitions` |
 //! |---|---|---|
 //! | an item that is not only tombstones | its names | counters, rows, digest, size |
-//! | rows, but only tombstones | its names, rows, digest, size | none: a listing does not come across it |
+//! | rows, but only tombstones | its names, rows, digest, size | none, but one in `unlisted`: a listing does not come across it |
 //! | no row | none | none |
 
 use super::counters::{CountersDelta, PartitionCounters};
 use super::digest::item_digest;
+use super::keys::{partitions, unlisted};
 use super::range::KeyRange;
+use super::rows::{Keyspace, RowView};
 use super::{Snapshot, StoreError};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use troupe_base::ids::{Partition, PartitionHash, SortKey};
-use troupe_causality::Item;
+use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, SortKey};
+use troupe_causality::{Expiry, Item};
 
 /// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the store's format.
-const SIBLING_BYTES: usize = 16;
+pub(super) const SIBLING_BYTES: usize = 16;
+
+/// The bytes charged for the two rows that the schedule has for one moment of an item. It is part of the format too.
+pub(super) const fn schedule_bytes(sort_key_bytes: usize) -> usize {
+    2 * (32 + sort_key_bytes)
+}
 
 /// The totals over a partition's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -30,7 +38,7 @@ pub struct PartitionState {
     /// XOR of the items' digests ([`item_digest`]).
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
-    /// The size of the rows: sort keys and all siblings, including duplicates and tombstones.
+    /// The size of the rows: sort keys, all siblings including duplicates and tombstones, and the schedule of expiries.
     pub stored_bytes: u64,
 }
 
@@ -115,6 +123,10 @@ impl PartitionState {
         self.rows.saturating_sub(self.counters.entries)
     }
 
+    pub(super) fn has_only_tombstones(&self) -> bool {
+        self.rows > 0 && !self.is_listed()
+    }
+
     /// Whether the index lists the partition.
     pub fn is_listed(&self) -> bool {
         self.counters != PartitionCounters::default()
@@ -159,16 +171,53 @@ pub struct StoredPartition {
     pub state: PartitionState,
 }
 
+impl StoredPartition {
+    /// The first `rows_max` partitions of an ascending range, including those that hold only tombstones.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn page(
+        view: &impl RowView,
+        bucket: BucketId,
+        range: &KeyRange,
+        rows_max: usize,
+    ) -> Result<Vec<StoredPartition>, StoreError> {
+        let mut page = Vec::new();
+        if range.is_void() {
+            return Ok(page);
+        }
+        view.scan_partitions(bucket, range, &mut |key, state| {
+            page.extend(
+                PartitionKey::new(key)
+                    .map(|key| StoredPartition { partition: Partition::new(bucket, key), state }),
+            );
+            if page.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        let rows = view.range(Keyspace::Unlisted, partitions::bounds(bucket, range), false)?;
+        for stored in
+            rows.filter_map(|row| row.and_then(|row| unlisted::read(view, row)).transpose()).take(rows_max)
+        {
+            page.push(stored?);
+        }
+        page.sort_by(|a, b| a.partition.key.cmp(&b.partition.key));
+        page.truncate(rows_max);
+        Ok(page)
+    }
+}
+
 /// Leaves out the item's context, which differs between replicas that hold the same values.
 fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
     let siblings = item.siblings().map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
-    if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>()) as u64 }
+    let mut moments = BTreeSet::new();
+    moments.extend(item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::unix_ms));
+    let schedule = moments.len() * schedule_bytes(sort_key.len());
+    if item.is_empty() { 0 } else { (sort_key.len() + siblings.sum::<usize>() + schedule) as u64 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::{BucketId, PartitionKey, WriterId};
+    use troupe_base::ids::WriterId;
     use troupe_causality::{Dot, Value};
 
     #[test]

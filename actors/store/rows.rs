@@ -30,11 +30,15 @@ pub enum Keyspace {
     Buckets = 10,
     /// The outcomes of requests with an id.
     Outcomes = 11,
+    /// The partitions that hold only tombstones.
+    Unlisted = 12,
+    /// The schedule of expiries once more, by partition.
+    PartitionExpiries = 13,
 }
 
 impl Keyspace {
     /// Every keyspace, by number.
-    pub const ALL: [Keyspace; 11] = [
+    pub const ALL: [Keyspace; 13] = [
         Keyspace::Items,
         Keyspace::Partitions,
         Keyspace::Shards,
@@ -46,6 +50,8 @@ impl Keyspace {
         Keyspace::Expiries,
         Keyspace::Buckets,
         Keyspace::Outcomes,
+        Keyspace::Unlisted,
+        Keyspace::PartitionExpiries,
     ];
 
     /// The keyspace's position in [`Keyspace::ALL`].

@@ -4,10 +4,11 @@ use super::counters::{CountersDelta, PartitionCounters};
 use super::keys::expiries;
 use super::rows::{Keyspace, RowView};
 use super::{Snapshot, StoreError};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, Partition, PartitionHash};
+use troupe_base::limits::EXPIRY_PROMPT_ITEM_BYTES_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Expiry, Item, Value};
 
@@ -68,6 +69,40 @@ pub fn still_scheduled(
     Ok(named)
 }
 
+/// The partitions that have rows which are due at `now`; `None` if more than `rows_max` rows are due.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub fn due_partitions(
+    view: &impl RowView,
+    now: WallMs,
+    rows_max: usize,
+) -> Result<Option<BTreeSet<PartitionHash>>, StoreError> {
+    let (high, mut due) = (now.0.saturating_add(1).to_be_bytes().to_vec(), BTreeSet::new());
+    // Descending, because a backlog begins with the rows that were removed since the last checkpoint.
+    let mut rows = view.range(Keyspace::Expiries, (Bound::Unbounded, Bound::Excluded(high)), true)?.fuse();
+    for row in rows.by_ref().take(rows_max) {
+        due.extend(expiries::split_key(row?.0).map(|(_, partition, _)| partition));
+    }
+    Ok(rows.next().is_none().then_some(due))
+}
+
+/// A partition's stored `counters` without the values that are due at `now`. It reads no row of another partition.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub fn without_due(
+    view: &impl RowView,
+    partition: PartitionHash,
+    mut counters: PartitionCounters,
+    now: WallMs,
+) -> Result<PartitionCounters, StoreError> {
+    for row in view.range(Keyspace::PartitionExpiries, expiries::due_bounds(partition, now), false)? {
+        counters = expiries::decode(row?.1).and_then(|delta| counters.checked_add(delta)).unwrap_or(counters);
+    }
+    Ok(counters)
+}
+
 /// The changes to the schedule when an item changes from `old` to `new`. There are none if no value expires.
 pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
     if old.next_expiry().is_none() && new.next_expiry().is_none() {
@@ -88,7 +123,10 @@ pub(super) fn grows(old: &Item<'_>, new: &Item<'_>) -> bool {
     expiring(new) > expiring(old)
 }
 
-/// For each moment at which values of the item expire, the change of its counters.
+/// For each moment at which expired values of the item are deleted, the change of its counters.
+///
+/// Each deletion rewrites the whole item. So a large item keeps only the last moment, the second to last, the fourth to
+/// last, and so on. The values in between wait for the next of these.
 fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     // The values and bytes that end. Of equal values only the last to expire counts.
     let times = item.siblings().filter_map(|(_, value)| value.expiry()).map(Expiry::scheduled);
@@ -99,13 +137,18 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     }
     let mut counters = PartitionCounters::of(item);
     let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
-    let row = |(at, (values, bytes)): (Expiry, (u64, u64))| {
-        let (values, bytes) = (counters.values - values, counters.bytes - bytes);
-        let (entries, conflicts) = (u64::from(values > 0), u64::from(values + u64::from(has_deletion) > 1));
-        let after = PartitionCounters { entries, conflicts, values, bytes };
-        (at, std::mem::replace(&mut counters, after).to(after))
-    };
-    ending.into_iter().map(row).collect()
+    let stored: usize = item.siblings().filter_map(|(_, value)| value.bytes()).map(<[u8]>::len).sum();
+    let (mut rows, mut values, mut bytes) = (BTreeMap::new(), counters.values, counters.bytes);
+    for (from_last, (at, ended)) in (1..=ending.len()).rev().zip(ending) {
+        (values, bytes) = (values - ended.0, bytes - ended.1);
+        if stored <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two() {
+            let (entries, conflicts) =
+                (u64::from(values > 0), u64::from(values + u64::from(has_deletion) > 1));
+            let after = PartitionCounters { entries, conflicts, values, bytes };
+            rows.insert(at, std::mem::replace(&mut counters, after).to(after));
+        }
+    }
+    rows
 }
 
 /// See [`super::Snapshot::scan_due`].
@@ -154,6 +197,27 @@ mod tests {
             }
             item
         })
+    }
+
+    #[test]
+    fn a_large_item_is_rewritten_eight_times_for_255_expiries() {
+        let mut item = Item::empty();
+        let large = Value::Bytes(vec![0; EXPIRY_PROMPT_ITEM_BYTES_MAX].into());
+        let small = (1..=255).map(|at: u8| Value::until(vec![at].into(), Expiry::at_ms(at.into())));
+        for (time, value) in (1..).zip(small.chain([large])) {
+            item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+        }
+        let mut rewrites = Vec::new();
+        while let Some((at, delta)) = rows_of(&item).pop_first() {
+            let old = item.clone();
+            item.expire(at.moment());
+            assert_eq!(
+                (CountersDelta::between(&old, &item), changes(&old, &item)),
+                (delta, vec![(at, None)])
+            );
+            rewrites.push(at.unix_ms());
+        }
+        assert_eq!(rewrites, [128, 192, 224, 240, 248, 252, 254, 255]);
     }
 
     proptest! {

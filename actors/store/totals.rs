@@ -4,7 +4,7 @@
 //! cluster's total can only be summed by shard.
 
 use super::counters::{CountersDelta, PartitionCounters};
-use super::partition::PartitionDelta;
+use super::partition::{PartitionDelta, SIBLING_BYTES, schedule_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -41,6 +41,18 @@ impl Growth {
             items: delta.rows,
             bytes: delta.rows.saturating_mul(per_item).saturating_add(delta.stored_bytes),
         }
+    }
+
+    /// The growth by a new item with one value. No write of that value causes more.
+    pub fn of_new_item(
+        partition: &Partition,
+        sort_key_bytes: usize,
+        value_bytes: usize,
+        expires: bool,
+    ) -> Growth {
+        let schedule = if expires { schedule_bytes(sort_key_bytes) } else { 0 };
+        let stored_bytes = (sort_key_bytes + SIBLING_BYTES + value_bytes + schedule) as i64;
+        Growth::of(partition, PartitionDelta { rows: 1, stored_bytes, ..PartitionDelta::default() })
     }
 
     /// The sum, saturating.

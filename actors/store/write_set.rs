@@ -28,6 +28,7 @@ struct PendingRow<'w> {
     value: PendingValue<'w>,
 }
 
+#[derive(Clone)]
 enum PendingValue<'w> {
     Borrowed(&'w [u8]),
     Buffered(Range<usize>),
@@ -80,7 +81,9 @@ impl<'w> WriteSet<'w> {
         }
         for (key, delta) in &group.schedule {
             let row = delta.map(|delta| rows.encode(|buffer| buffer.extend(expiries::encode(delta))));
-            rows.push(Keyspace::Expiries, key, row.unwrap_or(PendingValue::Removed));
+            let row = row.unwrap_or(PendingValue::Removed);
+            rows.push(Keyspace::Expiries, key, row.clone());
+            rows.push(Keyspace::PartitionExpiries, &expiries::by_partition(key.clone()), row);
         }
         for (key, row) in outcomes::changed_rows(view, &group.outcomes)? {
             let value = row.map_or(PendingValue::Removed, |row| rows.encode(|buffer| buffer.extend(row)));
@@ -120,6 +123,9 @@ impl<'w> WriteSet<'w> {
             if !(before.is_listed() && after.is_listed()) {
                 self.push_names_row(partition, after);
             }
+            if before.has_only_tombstones() != after.has_only_tombstones() {
+                self.push_unlisted_row(&mut key, partition, after);
+            }
             deleted_runs::follow(view, partition.hash, [before, after], &group.items, &mut runs)?;
         }
         for (hash, StoredPartition { partition, state }) in corrections {
@@ -130,6 +136,7 @@ impl<'w> WriteSet<'w> {
             } else {
                 self.push_index_row(&mut key, &partition, state);
                 self.push_names_row(&partition, state);
+                self.push_unlisted_row(&mut key, &partition, state);
             }
         }
         for (key, row) in runs {
@@ -164,6 +171,15 @@ impl<'w> WriteSet<'w> {
             false => PendingValue::Removed,
         };
         self.push(Keyspace::Partitions, key, value);
+    }
+
+    fn push_unlisted_row(&mut self, key: &mut Vec<u8>, partition: &Partition, state: PartitionState) {
+        partitions::write_key(key, partition);
+        let value = match state.has_only_tombstones() {
+            true => self.encode(|buffer| buffer.extend(partition.hash.0)),
+            false => PendingValue::Removed,
+        };
+        self.push(Keyspace::Unlisted, key, value);
     }
 
     /// Writes the partition's names if it has rows, and removes them otherwise.

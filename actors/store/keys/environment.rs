@@ -28,7 +28,7 @@ pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
 
 /// The only format that this version reads and writes.
-pub(crate) const FORMAT: u32 = 8;
+pub(crate) const FORMAT: u32 = 9;
 
 /// The row under [`LANE_KEY`].
 pub(crate) const ONLY_LANE: &[u8] = &[0, 0, 0, 1];
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FORMAT), [0, 0, 0, 8]);
+        assert_eq!(encode_format(FORMAT), [0, 0, 0, 9]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
     }

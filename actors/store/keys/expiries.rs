@@ -2,19 +2,38 @@
 //!
 //! ```text
 //! Unix milliseconds u64 BE ‖ hash[16] ‖ sort key  →  entries ‖ conflicts ‖ values ‖ bytes      (zigzag varints)
+//! hash[16] ‖ Unix milliseconds u64 BE ‖ sort key  →  the same, in a second keyspace
 //! ```
 //!
 //! The row holds the change of the partition's counters at that moment.
 
 use crate::counters::CountersDelta;
+use crate::rows::RowBounds;
+use std::ops::Bound;
+use troupe_base::clock::WallMs;
 use troupe_base::ids::PartitionHash;
 use troupe_causality::Expiry;
 
 pub(crate) const NAME: &str = "expiries";
 
+/// The keyspace that orders the same rows by partition.
+pub(crate) const BY_PARTITION: &str = "partition-expiries";
+
 /// The key of a row.
 pub(crate) fn key(at: Expiry, partition: PartitionHash, sort_key: &str) -> Vec<u8> {
     [&at.unix_ms().to_be_bytes()[..], &partition.0, sort_key.as_bytes()].concat()
+}
+
+/// Turns the result of [`key`] into the key of the same row in [`BY_PARTITION`].
+pub(crate) fn by_partition(mut key: Vec<u8>) -> Vec<u8> {
+    key[..size_of::<u64>() + size_of::<PartitionHash>()].rotate_left(size_of::<u64>());
+    key
+}
+
+/// The rows of a partition in [`BY_PARTITION`] that are due at `now`.
+pub(crate) fn due_bounds(partition: PartitionHash, now: WallMs) -> RowBounds {
+    let high = [&partition.0[..], &now.0.saturating_add(1).to_be_bytes()].concat();
+    (Bound::Included(partition.0.to_vec()), Bound::Excluded(high))
 }
 
 /// The parts of a key; `None` if it is damaged.
@@ -45,6 +64,10 @@ mod tests {
     #[test]
     fn the_bytes_of_a_row_never_change() {
         let key = key(Expiry::at_ms(300).unwrap(), PartitionHash([7; 16]), "sk");
+        assert_eq!(
+            hex::encode(by_partition(key.clone())),
+            "07070707070707070707070707070707000000000000012c736b"
+        );
         assert_eq!(hex::encode(key), "000000000000012c07070707070707070707070707070707736b");
         let delta = CountersDelta { entries: -1, conflicts: 0, values: -1, bytes: -100 };
         assert_eq!(hex::encode(encode(delta)), "010001c701");

@@ -13,6 +13,7 @@ pub(crate) mod outcomes;
 pub(crate) mod partitions;
 pub(crate) mod shards;
 pub(crate) mod summary;
+pub(crate) mod unlisted;
 pub(crate) mod values;
 
 use super::range::{KeyRange, successor_of_prefix};

@@ -2,7 +2,8 @@
 
 use super::error::OpenAbort;
 use crate::keys::{
-    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards, values,
+    buckets, deleted_runs, environment, expiries, items, names, outcomes, partitions, shards, unlisted,
+    values,
 };
 use crate::rows::{Keyspace, RowChange};
 use heed::types::Bytes;
@@ -66,5 +67,7 @@ pub(super) fn name_of(keyspace: Keyspace) -> &'static str {
         Keyspace::Expiries => expiries::NAME,
         Keyspace::Buckets => buckets::NAME,
         Keyspace::Outcomes => outcomes::NAME,
+        Keyspace::Unlisted => unlisted::NAME,
+        Keyspace::PartitionExpiries => expiries::BY_PARTITION,
     }
 }
