@@ -1,14 +1,15 @@
 //! Lists the partitions in one node's store, page by page.
 
 use crate::range_read::cursor::ResultLimit;
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::ControlFlow;
+use std::collections::{BTreeSet, VecDeque};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, PartitionHash};
+use troupe_base::limits::EXPIRY_INDEX_LOOKUPS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_store::partition::PartitionState;
 use troupe_store::range::KeyRange;
-use troupe_store::{Snapshot, StoreError};
+use troupe_store::rows::RowView;
+use troupe_store::{StoreError, schedule};
 
 /// A store's partitions of a range, up to some key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,27 +22,30 @@ pub struct IndexPage {
 
 impl IndexPage {
     /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot` is the one that the
-    /// page was read from. This reads the due rows of the schedule, of which there are usually none, and no item.
+    /// page was read from. This reads no item, and no more due rows of other partitions than the page has rows.
     ///
     /// # Errors
     /// [`StoreError`].
     pub fn expire(
         &mut self,
-        snapshot: &impl Snapshot,
+        snapshot: &impl RowView,
         bucket: BucketId,
         now: WallMs,
     ) -> Result<(), StoreError> {
-        let mut places: Option<BTreeMap<PartitionHash, usize>> = None;
-        snapshot.scan_due(None, now, &mut |due| {
-            let hash = |key: &str| PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
-            let places =
-                places.get_or_insert_with(|| self.rows.iter().map(|(key, _)| hash(key)).zip(0..).collect());
-            if let Some(&at) = places.get(&due.partition).filter(|_| !is_on(Mutation::DueValuesCounted)) {
-                let counters = &mut self.rows[at].1.counters;
-                *counters = counters.checked_add(due.delta).unwrap_or(*counters);
+        let due = match self.rows.len() {
+            ..=EXPIRY_INDEX_LOOKUPS_MAX => None,
+            rows => schedule::due_partitions(snapshot, now, rows)?,
+        };
+        if due.as_ref().is_some_and(BTreeSet::is_empty) || is_on(Mutation::DueValuesCounted) {
+            return Ok(());
+        }
+        for (key, state) in &mut self.rows {
+            let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
+            if due.as_ref().is_none_or(|due| due.contains(&hash)) {
+                state.counters = schedule::without_due(snapshot, hash, state.counters, now)?;
             }
-            ControlFlow::Continue(())
-        })
+        }
+        Ok(())
     }
 }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::{ItemKey, ShardIndex, SortKey};
-use troupe_base::limits::{EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS};
+use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
+use troupe_base::limits::{EXPIRY_OVERTAKING_DIVISOR, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS};
 use troupe_causality::Expiry;
+use troupe_store::counters::CountersDelta;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::totals::ExpiredTotals;
 use troupe_store::{Snapshot, StoreError};
@@ -19,6 +20,15 @@ pub struct DuePage {
     pub rows: BTreeMap<ShardIndex, Vec<ScheduleKey>>,
     /// What their values count in the totals of their buckets.
     pub totals: ExpiredTotals,
+    /// Whether the step reached its limit, so that more rows may be due.
+    pub is_full: bool,
+}
+
+struct DueRow {
+    key: ScheduleKey,
+    delta: CountersDelta,
+    /// `None` if the partition's row is damaged. The shard reports that, and other partitions must not wait for it.
+    partition: Option<Partition>,
 }
 
 /// A pass over the schedule of one store. A row that cannot be handled now is left to the next pass, and holds up no other.
@@ -44,28 +54,80 @@ impl ExpiryPass {
     /// # Errors
     /// [`StoreError`].
     pub fn next_page(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
-        let (mut keys, mut bytes) = (Vec::new(), 0_u64);
+        self.step(snapshot, |_| {})
+    }
+
+    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefix of partition keys that fills it. The
+    /// store knows no users, but the partitions of one user have a common prefix.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
+        let name = |partition: &Partition| [&partition.bucket.0, partition.key.as_str().as_bytes()].concat();
+        self.step(snapshot, |rows| {
+            keep_outliers(rows, |row| row.partition.as_ref().map(name).unwrap_or_default())
+        })
+    }
+
+    fn step(
+        &mut self,
+        snapshot: &impl Snapshot,
+        if_full: impl FnOnce(&mut Vec<DueRow>),
+    ) -> Result<Option<DuePage>, StoreError> {
+        let (mut rows, mut bytes, mut is_full) = (Vec::new(), 0_u64, false);
         snapshot.scan_due(self.after.as_ref(), self.upto, &mut |row| {
             let item =
                 SortKey::new(row.sort_key).map(|sort_key| ItemKey { partition: row.partition, sort_key });
-            keys.extend(item.map(|item| (ScheduleKey { at: row.at, item }, row.delta)));
+            let key = item.map(|item| ScheduleKey { at: row.at, item });
+            rows.extend(key.map(|key| DueRow { key, delta: row.delta, partition: None }));
             bytes = bytes.saturating_add(row.delta.bytes.unsigned_abs());
-            let is_full = keys.len() >= EXPIRY_STEP_ROWS || bytes >= EXPIRY_STEP_BYTES;
+            is_full = rows.len() >= EXPIRY_STEP_ROWS || bytes >= EXPIRY_STEP_BYTES;
             if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        let Some((first, _)) = keys.first() else { return Ok(None) };
-        let mut page = DuePage { oldest: first.at, rows: BTreeMap::new(), totals: ExpiredTotals::new() };
-        self.after = keys.last().map(|(key, _)| key.clone());
-        for of_partition in keys.chunk_by(|(a, _), (b, _)| a.item.partition == b.item.partition) {
-            let hash = of_partition[0].0.item.partition;
-            // If the partition's row is damaged, the shard reports that, and other partitions must not wait for it.
-            let Ok(Some(stored)) = snapshot.partition(hash) else { continue };
-            let sum = page.totals.entry((stored.partition.bucket, hash.shard())).or_default();
-            *sum = of_partition.iter().fold(*sum, |sum, (_, delta)| sum.checked_add(*delta).unwrap_or(sum));
+        let Some(oldest) = rows.first().map(|row| row.key.at) else { return Ok(None) };
+        self.after = rows.last().map(|row| row.key.clone());
+        for same in rows.chunk_by_mut(|a, b| a.key.item.partition == b.key.item.partition) {
+            let Ok(Some(stored)) = snapshot.partition(same[0].key.item.partition) else { continue };
+            same.iter_mut().for_each(|row| row.partition = Some(stored.partition.clone()));
         }
-        for (key, _) in keys {
-            page.rows.entry(key.item.partition.shard()).or_default().push(key);
+        if is_full {
+            if_full(&mut rows);
+        }
+        let mut page = DuePage { oldest, rows: BTreeMap::new(), totals: ExpiredTotals::new(), is_full };
+        for DueRow { key, delta, partition } in rows {
+            let shard = key.item.partition.shard();
+            if let Some(partition) = partition {
+                let sum = page.totals.entry((partition.bucket, shard)).or_default();
+                *sum = sum.checked_add(delta).unwrap_or(*sum);
+            }
+            page.rows.entry(shard).or_default().push(key);
         }
         Ok(Some(page))
+    }
+}
+
+/// Keeps the rows whose names lack the prefix that nearly all have. In the order of names, they are at the two ends.
+fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
+    let mut names: Vec<_> = rows.iter().map(&name).collect();
+    names.sort_unstable();
+    let end = names.len().div_ceil(EXPIRY_OVERTAKING_DIVISOR);
+    let middle = names.get(end..names.len() - end).unwrap_or_default();
+    let Some((low, high)) = middle.first().zip(middle.last()) else { return };
+    let common = &low[..low.iter().zip(high).take_while(|(low, high)| low == high).count()];
+    rows.retain(|row| !name(row).starts_with(common));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_users_overtake_one_that_fills_a_page_with_any_number_of_partitions() {
+        for partitions in [1, 7, 500] {
+            let mut rows: Vec<_> = (0..500).map(|n| format!("u/eve/{}", n % partitions)).collect();
+            rows.splice(250..250, ["u/zoe/x", "u/eva/x", "u/ann/x"].map(String::from));
+            keep_outliers(&mut rows, |row| row.clone().into_bytes());
+            assert_eq!(rows, ["u/zoe/x", "u/eva/x", "u/ann/x"]);
+        }
     }
 }

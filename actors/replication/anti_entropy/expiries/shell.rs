@@ -11,7 +11,7 @@ use troupe_base::job::{self, Progress};
 use troupe_base::limits::{EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
-use troupe_store::Store;
+use troupe_store::{Store, StoreError, StoreSnapshot};
 
 /// Counters of the deletion of expired values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -82,38 +82,65 @@ async fn pass(
     counting: &mut ExpiryPass,
     progress: &Progress<ExpiryProgress>,
 ) -> Result<(), String> {
-    let (mut pass, mut outcome) = (ExpiryPass::new(upto), Ok(()));
+    let (mut pass, mut ahead, mut outcome) = (ExpiryPass::new(upto), None, Ok(()));
     let store = &**shards.store();
-    let totals = store.digests().buckets();
     loop {
+        let latest = shards.time().read().deletes_upto;
         // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
-        counting.extend_to(shards.time().now().hides_upto.max(upto));
-        while let Some(due) = next_page(counting, store)? {
-            totals.hide(&due.totals);
+        counting.extend_to(shards.time().now().hides_upto.max(upto).max(latest));
+        while let Some(due) = read(store, |snapshot| counting.next_page(snapshot))? {
+            store.digests().buckets().hide(&due.totals);
             tokio::task::yield_now().await;
         }
-        let Some(page) = next_page(&mut pass, store)? else { return outcome };
-        totals.unhide(&page.totals);
-        let began = monotonic_now();
-        let lag_ms = shards.time().read().deletes_upto.0.saturating_sub(page.oldest.moment().0);
-        progress.lock().lag_ms = lag_ms;
-        let steps = page
-            .rows
-            .into_iter()
-            .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
-        for (rows, stored) in join_all(steps).await {
-            match stored {
-                Ok(()) => progress.lock().expired += rows,
-                Err(error) => {
-                    progress.lock().failures += rows;
-                    outcome = Err(error.with_source());
-                }
+        let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else { return outcome };
+        progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
+        let has_backlog = page.is_full;
+        outcome = delete(shards, upto, page, progress).await.and(outcome);
+        if has_backlog {
+            let ahead = ahead.get_or_insert_with(|| pass.clone());
+            ahead.extend_to(latest);
+            while let Some(mut page) = read(store, |snapshot| ahead.next_overtaking(snapshot))? {
+                // The time may have gone back since the cursor was extended.
+                page.rows.retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
+                outcome = delete(shards, latest, page, progress).await.and(outcome);
             }
         }
-        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
     }
 }
 
-fn next_page(pass: &mut ExpiryPass, store: &dyn Store) -> Result<Option<DuePage>, String> {
-    store.snapshot().and_then(|snapshot| pass.next_page(&snapshot)).map_err(|error| error.to_string())
+/// Deletes the values of one step, and pauses.
+async fn delete(
+    shards: &Shards,
+    upto: WallMs,
+    page: DuePage,
+    progress: &Progress<ExpiryProgress>,
+) -> Result<(), String> {
+    if page.rows.is_empty() {
+        tokio::task::yield_now().await;
+        return Ok(());
+    }
+    shards.store().digests().buckets().unhide(&page.totals);
+    let (began, mut outcome) = (monotonic_now(), Ok(()));
+    let steps = page
+        .rows
+        .into_iter()
+        .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
+    for (rows, stored) in join_all(steps).await {
+        match stored {
+            Ok(()) => progress.lock().expired += rows,
+            Err(error) => {
+                progress.lock().failures += rows;
+                outcome = Err(error.with_source());
+            }
+        }
+    }
+    job::rest(began, EXPIRY_PAUSE_FACTOR).await;
+    outcome
+}
+
+fn read<T>(
+    store: &dyn Store,
+    step: impl FnOnce(&StoreSnapshot<'_>) -> Result<T, StoreError>,
+) -> Result<T, String> {
+    store.snapshot().and_then(|snapshot| step(&snapshot)).map_err(|error| error.to_string())
 }
