@@ -27,6 +27,8 @@ pub enum Call {
     Transact,
     /// The changes of partitions or of a bucket, as a stream of events.
     Watch,
+    /// The end of the temporary credentials for one prefix.
+    Revoke,
 }
 
 /// What a key must be allowed to do.
@@ -39,7 +41,7 @@ pub enum Access {
 }
 
 impl Call {
-    /// The permission that the call takes. A Transact without writes takes only that to read.
+    /// The permission that the call takes. That to read is enough for Revoke, and for a Transact without writes.
     pub(crate) fn access(self) -> Access {
         match self {
             Call::ReadItem
@@ -53,6 +55,7 @@ impl Call {
             | Call::InsertBatch
             | Call::DeleteBatch
             | Call::Take
+            | Call::Revoke
             | Call::Transact => Access::Write,
         }
     }

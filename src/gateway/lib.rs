@@ -9,6 +9,7 @@
 //! | [`http`] | routing, signatures, permissions, the calls, and the one table from errors to HTTP |
 //! | [`edge`] | sockets, TLS, HTTP/2, deadlines and connection limits; the admin API listens through it too |
 //! | [`budget`] | accounts for the memory that is held for clients |
+//! | [`rate`] | requests and bytes a second, for keys and their users |
 //! | [`metrics`] | counts of requests, for Prometheus and `troupe top` |
 //! | [`call`] | the names of the calls, which `http` serves and `metrics` counts |
 //! | [`watchdog`] | notices threads that make no progress |
@@ -20,4 +21,5 @@ pub mod call;
 pub mod edge;
 pub mod http;
 pub mod metrics;
+pub mod rate;
 pub mod watchdog;

@@ -7,6 +7,7 @@ a schema cannot say which tokens were issued.
 import json
 import os
 import sys
+import time
 from pathlib import Path
 
 import schemathesis
@@ -57,6 +58,9 @@ def before_call(context, case, kwargs):
     kwargs["auth"] = authenticate
     if "{bucket}" in case.path:
         case.path_parameters["bucket"] = os.environ["K2V_BUCKET"]
+    if case.path.endswith("?revoke"):
+        # Its rate is limited, and a 429 would hide the answer to the body.
+        time.sleep(0.1)
     wait = case.body.get("wait") if isinstance(case.body, dict) else None
     if type(wait) in (int, float) and 0 < wait <= 600:
         case.body["wait"] = 0.01

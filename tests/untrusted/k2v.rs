@@ -10,7 +10,7 @@ use troupe_control::ControlSnapshot;
 use troupe_gateway::call::Access;
 use troupe_gateway::http::k2v::{
     Accept, BucketEventId, WatchQuery, parse_delete_batch, parse_insert_batch, parse_poll_range,
-    parse_read_batch, parse_read_index, parse_take, parse_transact,
+    parse_read_batch, parse_read_index, parse_revoke, parse_take, parse_transact,
 };
 use troupe_gateway::http::sigv4::{Authenticated, PayloadCheck};
 use troupe_gateway::http::{ApiError, Grant, Query, Requester, Target, check_head, route};
@@ -22,6 +22,7 @@ pub(crate) fn parse_bodies(body: &[u8], tokens: &TokenKey) {
         .map_err(|e| e.to_string());
     let _ = parse_read_batch(body, grant).map_err(|e| e.to_string());
     let _ = parse_delete_batch(body, grant).map_err(|e| e.to_string());
+    let _ = parse_revoke(body, Default::default()).map_err(|e| e.to_string());
     check_watch(WatchQuery::from_body(body));
     if let Ok(partition) = grant.partition("pk") {
         let _ = parse_poll_range(body, &partition, tokens).map_err(|e| e.to_string());

@@ -8,6 +8,7 @@
 //! A token is parsed only after a signature has proved it. A policy only takes rights away from its key. It names
 //! either a prefix or `"allPartitions":true`, so that a backend's unset variable does not open the whole bucket.
 
+use super::limits::ISSUED_AHEAD_MS_MAX;
 use super::sigv4::SESSION_TOKEN_BYTES_MAX;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
-use troupe_control::Limits;
+use troupe_control::{AccessKey, ControlSnapshot, Limits};
 
 /// What temporary credentials may do at most. An unknown field is refused, because it may be meant as a restriction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +68,8 @@ pub enum PolicyError {
         "the policy in the session token needs either a \"prefix\" that is not empty or \"allPartitions\": true"
     )]
     Scope,
+    #[error("\"issued\" in the session token is far ahead of the node's clock: it counts Unix milliseconds")]
+    IssuedAhead,
 }
 
 impl Policy {
@@ -102,6 +105,16 @@ impl Policy {
     /// The prefix; empty for the whole bucket.
     pub(crate) fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn is_issued_ahead(&self, now: WallMs) -> bool {
+        self.issued > Some(now.0 + ISSUED_AHEAD_MS_MAX)
+    }
+
+    pub(crate) fn is_revoked(&self, control: &ControlSnapshot, key: &AccessKey) -> bool {
+        let bucket = || control.resolve_bucket(&self.bucket, key).map(|bucket| bucket.id);
+        !key.revocations.as_slice().is_empty()
+            && key.revocations.covers(&self.bucket, bucket(), self.prefix(), self.issued.unwrap_or(0))
     }
 
     pub(crate) fn is_expired(&self, now: WallMs) -> bool {

@@ -65,6 +65,8 @@ pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str 
         ApiError::Mismatch(Mismatch::EmptyBody) => "empty_body_signed",
         ApiError::Mismatch(Mismatch::StraySessionToken) => "stray_session_token",
         ApiError::ExpiredToken => "expired_token",
+        ApiError::RevokedToken => "revoked_token",
+        ApiError::MayNotRevoke => "may_not_revoke",
         ApiError::OutsidePrefix { .. } => "outside_prefix",
         ApiError::Element { cause, .. } => reason(cause, key),
         ApiError::Forbidden { needed: Access::Read } => "no_read_permission",

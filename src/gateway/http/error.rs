@@ -11,9 +11,10 @@ use super::route::RouteError;
 use super::sigv4::{Mismatch, SigV4Error};
 use crate::call::{Access, Call};
 use crate::edge::NOT_APPLIED;
+use crate::rate::RateExceeded;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::KeyError;
@@ -49,6 +50,18 @@ pub enum ApiError {
     /// The policy of the session token has expired.
     #[error("the temporary credentials have expired: get new ones")]
     ExpiredToken,
+    /// A revocation covers the session token.
+    #[error("the temporary credentials were revoked: get new ones, whose policy has a later \"issued\"")]
+    RevokedToken,
+    /// Revoke with temporary credentials, or with a URL whose holder chose the body.
+    #[error("a revocation and its body must be signed with the access key's own secret")]
+    MayNotRevoke,
+    /// The control plane did not confirm a revocation.
+    #[error("the cluster did not confirm the revocation, which may or may not take effect: send it again")]
+    RevocationUnknown,
+    /// A rate of the key or of its user is used up.
+    #[error(transparent)]
+    SlowDown(#[from] RateExceeded),
     /// Nothing has this name for this access key.
     #[error("there is no bucket of this name")]
     NoSuchBucket,
@@ -252,11 +265,15 @@ impl ApiError {
         match self {
             E::Signature(error) => signature_status(error),
             E::Mismatch(Mismatch::Host { .. }) => (StatusCode::FORBIDDEN, "HostRewritten"),
-            E::Mismatch(_) | E::Forbidden { .. } | E::OutsidePrefix { .. } | E::CorsForbidden => {
-                (StatusCode::FORBIDDEN, "AccessDenied")
-            }
+            E::Mismatch(_)
+            | E::Forbidden { .. }
+            | E::OutsidePrefix { .. }
+            | E::CorsForbidden
+            | E::MayNotRevoke => (StatusCode::FORBIDDEN, "AccessDenied"),
             E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
             E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
+            E::RevokedToken => (StatusCode::FORBIDDEN, "RevokedToken"),
+            E::SlowDown(_) => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
@@ -317,6 +334,7 @@ impl ApiError {
             | E::TransactionUnknown(_)
             | E::PartlyWritten
             | E::BatchCutOff
+            | E::RevocationUnknown
             | E::PartlyDeleted => UNAVAILABLE,
         }
     }
@@ -391,6 +409,9 @@ impl ApiError {
         let mut response = HttpResponse::build(status);
         if let ApiError::NoSuchKey(version) | ApiError::PreconditionFailed(version) = self {
             response = version.response(status);
+        }
+        if let ApiError::SlowDown(exceeded) = self {
+            response.insert_header((RETRY_AFTER, exceeded.retry_after_s()));
         }
         if self.is_safe_to_repeat() {
             response.insert_header(NOT_APPLIED);

@@ -19,8 +19,8 @@ use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
 use super::k2v::{self, Admitted, Outcome, Service};
 use super::limits::{
-    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, UNUSED_BODY_BYTES_MAX,
-    WATCH_BODY_BYTES_MAX,
+    BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, THROTTLE_PAUSE_MIN,
+    UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
 };
 use super::preconditions;
 use super::query::Query;
@@ -31,12 +31,14 @@ use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, VerifierConfig,
     authenticate, diagnose,
 };
+use super::throttle;
 use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Owner, Share};
 use crate::call::{Access, Call};
 use crate::edge::{self, Principal, Purpose, ShareUsedUp};
 use crate::metrics::{Activity, CallKind, Denials, Top};
+use crate::rate::RateLimiter;
 use actix_http::{Request, Response};
 use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
@@ -66,6 +68,8 @@ pub(crate) struct Gateway {
     pub(crate) leaving: Stop,
     /// Where operations are counted for `troupe top`.
     pub(crate) top: Arc<Top>,
+    /// The debts of callers that have rates.
+    pub(crate) rates: Arc<RateLimiter>,
     /// Where 403s are counted.
     pub(crate) denials: Arc<Denials>,
     /// Where refusals are kept for `troupe activity`.
@@ -137,6 +141,9 @@ impl Gateway {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
             let mut body = UnreadBody::new(payload, request.headers(), &self.service.requests);
             let begun = self.begin(request.request(), &mut body, &mut trail).await;
+            if let Err(ApiError::SlowDown(_)) = begun {
+                Box::pin(tokio::time::sleep(THROTTLE_PAUSE_MIN)).await;
+            }
             body.drain().await;
             begun
         };
@@ -169,6 +176,9 @@ impl Gateway {
         }
         if let Some(echo) = echo {
             response.headers_mut().insert(ECHO_HEADER, echo);
+        }
+        if let Some(grant) = trail.grant.as_ref().filter(|_| request.method() != Method::HEAD) {
+            response = throttle::send(&self.rates, grant, &self.service.control, response);
         }
         if let Some(share) = trail.share {
             response = hold(response, share);
@@ -238,6 +248,7 @@ impl Gateway {
         let control = self.service.control.snapshot();
         let grant = routed.grant(&control, &requester)?;
         let Routed { target, query, call } = routed;
+        throttle::received(&self.rates, &grant, request.headers(), &body.bytes);
         words::check_body(call, head.method, &body.bytes)?;
         (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
         let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
@@ -271,9 +282,10 @@ impl Gateway {
         signed: &Authenticated<KeyId>,
     ) -> Result<Requester, ApiError> {
         let requester = Requester::new(signed)?;
-        routed.grant(&self.service.control.snapshot(), &requester)?;
+        let grant = routed.grant(&self.service.control.snapshot(), &requester)?;
         routed.claim_place(request, requester.principal())?;
         set_current_account(requester.account());
+        throttle::admit(&self.rates, &grant, routed.call, 1, || self.announced_bytes(routed.call, request))?;
         Ok(requester)
     }
 
@@ -305,7 +317,8 @@ impl Gateway {
             Authentication::Proven(signed) => {
                 let routed = routed?;
                 let requester = Requester::new(&signed)?;
-                routed.grant(&self.service.control.snapshot(), &requester)?;
+                let grant = routed.grant(&self.service.control.snapshot(), &requester)?;
+                throttle::admit(&self.rates, &grant, routed.call, 0, || 0)?;
                 Some(routed.call)
             }
             Authentication::Unproven(_) => routed.ok().map(|routed| routed.call),
@@ -363,6 +376,13 @@ impl Gateway {
         body.read(bytes_max, owner, too_large).await
     }
 
+    /// 0 for a body that is too large to be read.
+    fn announced_bytes(&self, call: Call, request: &HttpRequest) -> u64 {
+        announced_length(request.headers())
+            .filter(|bytes| *bytes <= self.body_cap(Some(call)).0 as u64)
+            .unwrap_or(0)
+    }
+
     /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is
     /// returned.
     fn body_cap(&self, call: Option<Call>) -> (usize, ApiError) {
@@ -381,7 +401,12 @@ impl Gateway {
                 let bytes_max = WATCH_BODY_BYTES_MAX.min(body);
                 (bytes_max, ApiError::BodyTooLarge { bytes_max })
             }
-            Call::Take | Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => {
+            Call::Take
+            | Call::Revoke
+            | Call::ReadItem
+            | Call::PollItem
+            | Call::DeleteItem
+            | Call::ReadIndex => {
                 let unused = UNUSED_BODY_BYTES_MAX.min(body);
                 (unused, ApiError::BodyTooLarge { bytes_max: unused })
             }
@@ -435,7 +460,7 @@ fn bytes_when_parsed(call: Call, body: &[u8]) -> usize {
             let bounds = (2 * body.len()).min(queries * 2 * SORT_KEY_BYTES_MAX);
             body.len() + bounds + queries * ELEMENT_BYTES
         }
-        Call::InsertItem | Call::PollRange | Call::Take | Call::Watch => body.len(),
+        Call::InsertItem | Call::PollRange | Call::Take | Call::Revoke | Call::Watch => body.len(),
         Call::ReadItem | Call::PollItem | Call::DeleteItem | Call::ReadIndex => 0,
     }
 }
@@ -472,8 +497,10 @@ impl<'a> Routed<'a> {
             Ok(grant)
         };
         match grant(self.call.access()) {
-            // Its body may turn out to hold only reads.
-            Err(error) if self.call == Call::Transact => grant(Access::Read).or(Err(error)),
+            // A transaction may turn out to hold only reads, and a key that only reads has users too.
+            Err(error) if matches!(self.call, Call::Transact | Call::Revoke) => {
+                grant(Access::Read).or(Err(error))
+            }
             granted => granted,
         }
     }

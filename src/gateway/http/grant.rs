@@ -4,13 +4,15 @@
 //! Calls get partitions and ranges of partition keys only from a [`Grant`], so none can omit the check of the prefix.
 //! The grant remembers what it handed out, and a later check fails if the permission no longer covers all of that.
 
-use super::delegation::Policy;
+use super::delegation::{Policy, PolicyError};
 use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
+use super::limits::GRANT_CHECK_PAUSE;
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::call::Access;
 use crate::edge::Principal;
+use crate::rate::Allowance;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
@@ -25,7 +27,7 @@ use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
-use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId};
+use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits};
 use troupe_store::range::KeyRange;
 
 /// Who signed a request.
@@ -59,7 +61,7 @@ impl Requester {
         Principal::Delegate(self.key, user)
     }
 
-    /// The access key, unless it, the temporary credentials or the presigned URL have expired.
+    /// The access key, unless it, the temporary credentials or the presigned URL have expired or are revoked.
     fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
         let now = wall_now();
         let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
@@ -68,6 +70,8 @@ impl Requester {
         }
         match &self.policy {
             Some(policy) if policy.is_expired(now) => Err(ApiError::ExpiredToken),
+            Some(policy) if policy.is_issued_ahead(now) => Err(PolicyError::IssuedAhead.into()),
+            Some(policy) if policy.is_revoked(control, key) => Err(ApiError::RevokedToken),
             Some(_) | None => Ok(key),
         }
     }
@@ -114,6 +118,8 @@ pub struct Grant {
 #[derive(Debug)]
 struct GrantTerms {
     requester: Requester,
+    /// The limits of the key at admission.
+    key_limits: Limits,
     bucket: BucketId,
     access: Access,
     /// The prefix for `access` at admission; empty for the whole bucket.
@@ -165,18 +171,19 @@ impl Grant {
             Access::Read => Some(prefix.clone()),
             Access::Write => requester.prefix(key, bucket, Access::Read),
         };
-        Ok(Grant::of(requester.clone(), bucket, access, prefix, read_prefix))
+        Ok(Grant::of(requester.clone(), key.limits, bucket, access, prefix, read_prefix))
     }
 
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
     #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
         let requester = Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None };
-        Grant::of(requester, bucket, Access::Write, String::new(), Some(String::new()))
+        Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
     }
 
     fn of(
         requester: Requester,
+        key_limits: Limits,
         bucket: BucketId,
         access: Access,
         prefix: String,
@@ -185,13 +192,48 @@ impl Grant {
         let (key, also_reads, used) = (requester.key, AtomicBool::new(false), Mutex::new(None));
         Grant {
             key,
-            terms: Arc::new(GrantTerms { requester, bucket, access, prefix, read_prefix, also_reads, used }),
+            terms: Arc::new(GrantTerms {
+                requester,
+                key_limits,
+                bucket,
+                access,
+                prefix,
+                read_prefix,
+                also_reads,
+                used,
+            }),
         }
     }
 
     /// The bucket that the request's name resolved to.
     pub(crate) fn bucket(&self) -> BucketId {
         self.terms.bucket
+    }
+
+    /// Whether the key or the temporary credentials have a limit on requests or bytes a second.
+    pub(super) fn has_rates(&self) -> bool {
+        let has_rates = |limits: Limits| limits.requests_per_second.or(limits.bytes_per_second).is_some();
+        has_rates(self.terms.key_limits)
+            || self.terms.requester.policy.as_deref().map(Policy::limits).is_some_and(has_rates)
+    }
+
+    pub(super) fn allowance(&self) -> Allowance {
+        let GrantTerms { requester, key_limits, .. } = &*self.terms;
+        let user = requester.policy.as_deref().map(Policy::limits).unwrap_or_default();
+        Allowance { account: requester.account(), key: *key_limits, user }
+    }
+
+    /// Waits until a change of the control plane makes [`Grant::check`] fail.
+    pub(super) async fn ended(&self, control: &Control) -> ApiError {
+        let mut changes = control.changes();
+        loop {
+            if let Err(error) = self.check(control) {
+                return error;
+            }
+            // It cannot fail, because `control` holds the sender.
+            let _ = changes.changed().await;
+            tokio::time::sleep(GRANT_CHECK_PAUSE).await;
+        }
     }
 
     /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.

@@ -112,6 +112,23 @@ pub(crate) const LEAVE: Duration = Duration::from_millis(500);
 /// Requests in progress have this long to finish after a stop was asked for, in seconds.
 pub(crate) const DRAIN_S: u64 = 10;
 
+/// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock. Credentials from the future
+/// would escape revocations, and a revocation from the future would lock its user out. Beyond it: 400.
+pub(crate) const ISSUED_AHEAD_MS_MAX: u64 = 15 * 60_000;
+
+/// The shortest time between two checks of a waiting request's permission, however often the control plane changes.
+pub(crate) const GRANT_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a 429 is held back, and the shortest pause of a throttled stream. A client that ignores `Retry-After` thus
+/// causes ten refusals a second on each connection.
+pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// A throttled stream looks at its rate and its permission at least so often.
+pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The most bytes that a stream with a rate sends at once. Other requests of its account wait while they are paid off.
+pub(crate) const THROTTLED_SLICE_BYTES_MAX: u64 = 16 << 10;
+
 #[cfg(test)]
 mod tests {
     use super::*;

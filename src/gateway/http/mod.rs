@@ -20,6 +20,7 @@ mod response_budget;
 mod route;
 pub mod server;
 pub mod sigv4;
+mod throttle;
 mod words;
 
 pub use error::ApiError;

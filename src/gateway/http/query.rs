@@ -25,6 +25,7 @@ pub struct Query<'a> {
     pub(crate) has_poll_range: bool,
     pub(crate) has_take: bool,
     pub(crate) has_transact: bool,
+    pub(crate) has_revoke: bool,
     pub(crate) id: Option<Cow<'a, str>>,
     pub(crate) has_tokens: bool,
     /// The names that are none of the above.
@@ -71,6 +72,7 @@ impl<'a> Query<'a> {
                 "poll_range" => raise(&mut query.has_poll_range, "poll_range", value)?,
                 "take" => raise(&mut query.has_take, "take", value)?,
                 "transact" => raise(&mut query.has_transact, "transact", value)?,
+                "revoke" => raise(&mut query.has_revoke, "revoke", value)?,
                 "id" => fill(&mut query.id, value)?,
                 "tokens" => raise(&mut query.has_tokens, "tokens", value)?,
                 _ => !query.others.insert(name.clone()),
@@ -103,6 +105,7 @@ impl<'a> Query<'a> {
             ("poll_range", self.has_poll_range),
             ("take", self.has_take),
             ("transact", self.has_transact),
+            ("revoke", self.has_revoke),
             ("id", self.id.is_some()),
             ("tokens", self.has_tokens),
         ];

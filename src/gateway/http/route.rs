@@ -70,6 +70,7 @@ pub fn route(method: &str, target: &Target<'_>, query: &Query<'_>) -> Result<Cal
     };
     let has_other_keyword = query.has_poll_range || query.has_search || query.has_delete;
     match (method, has_partition) {
+        ("POST", false) if query.has_revoke => Ok(Call::Revoke),
         ("POST", true) if query.has_transact && !query.has_take && !query.has_watch && !has_other_keyword => {
             Ok(Call::Transact)
         }
@@ -123,6 +124,7 @@ mod tests {
         check("GET /b?watch=&prefix=x", Ok(Call::Watch));
         check("POST /b?watch", Ok(Call::Watch));
         check("POST /b/pk?transact", Ok(Call::Transact));
+        check("POST /b?revoke", Ok(Call::Revoke));
         check("POST /b", Ok(Call::InsertBatch));
         check("SEARCH /b", Ok(Call::ReadBatch));
         check("POST /b?search", Ok(Call::ReadBatch));

@@ -8,6 +8,7 @@ use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
 use crate::edge::{self, AcceptGate, BoundSocket, Capacity, Certificate, Listener};
 use crate::metrics::{CallMetrics, Top};
+use crate::rate::RateLimiter;
 use crate::watchdog::Beats;
 use actix_http::{ConnectionType, Request};
 use actix_web::App;
@@ -109,6 +110,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         },
         leaving: leaving.clone(),
         top: parts.top,
+        rates: Arc::new(RateLimiter::new()),
         denials: Arc::clone(&parts.metrics.denials),
         activity: Arc::clone(&parts.metrics.activity),
         verifier: VerifierConfig {

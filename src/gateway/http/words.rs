@@ -16,8 +16,9 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 pub(crate) const NON_MONOTONIC_HEADER: HeaderName = HeaderName::from_static("x-garage-non-monotonic-read");
 
 /// The names of all query parameters and JSON fields, and of the conditions, in lower case and without separators.
-const NAMES: [&str; 47] = [
+const NAMES: [&str; 50] = [
     "add",
+    "allpartitions",
     "causalitytoken",
     "conflictsonly",
     "ct",
@@ -39,6 +40,7 @@ const NAMES: [&str; 47] = [
     "limit",
     "max",
     "min",
+    "now",
     "ops",
     "partitionkey",
     "partitions",
@@ -47,6 +49,7 @@ const NAMES: [&str; 47] = [
     "prefix",
     "requeue",
     "reverse",
+    "revoke",
     "search",
     "seenmarker",
     "set",
@@ -125,6 +128,7 @@ fn parameters(call: Call, method: &str) -> &'static [&'static str] {
         Call::DeleteBatch => &["delete"],
         Call::PollRange => &["poll_range"],
         Call::Take => &["take"],
+        Call::Revoke => &["revoke"],
         Call::Transact => &["transact"],
         Call::Watch if method == "POST" => &["watch"],
         Call::Watch => &["watch", "partitions", "prefix", "last_event_id"],
@@ -144,6 +148,7 @@ fn takes_header(call: Call, name: &HeaderName) -> bool {
         | Call::DeleteBatch
         | Call::PollRange
         | Call::Take
+        | Call::Revoke
         | Call::Transact => false,
     }
 }

@@ -18,7 +18,7 @@ pub enum CallKind {
 }
 
 /// By [`CallKind::index`], as Garage names them.
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 15] = [
     "ReadItem",
     "PollItem",
     "InsertItem",
@@ -33,6 +33,7 @@ const NAMES: [&str; 14] = [
     "Take",
     "Watch",
     "Transact",
+    "Revoke",
 ];
 
 impl CallKind {
@@ -57,6 +58,7 @@ impl CallKind {
             CallKind::Unknown => 10,
             CallKind::Call(Call::Watch) => 12,
             CallKind::Call(Call::Transact) => 13,
+            CallKind::Call(Call::Revoke) => 14,
         }
     }
 }

@@ -23,6 +23,7 @@ mod read_index;
 mod read_item;
 mod request;
 mod request_id;
+mod revoke;
 pub mod rules;
 mod seconds;
 mod service;
@@ -41,6 +42,7 @@ pub use listing::Listing;
 pub use poll_range::parse_poll_range;
 pub use read_batch::parse_read_batch;
 pub use read_index::parse_read_index;
+pub use revoke::parse_revoke;
 pub use seconds::Seconds;
 pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
@@ -63,6 +65,7 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Call::InsertBatch => insert_batch::serve(service, request).await,
         Call::ReadBatch => read_batch::serve(service, request).await,
         Call::DeleteBatch => delete_batch::serve(service, request).await,
+        Call::Revoke => revoke::serve(service, request),
         Call::Take => take::serve(service, request),
         Call::Transact => transact::serve(service, request).await,
         Call::Watch => watch::serve(service, request),

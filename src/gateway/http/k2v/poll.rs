@@ -93,6 +93,7 @@ pub(super) async fn wait_for_changes(
                 event = subscribed.next_event(&terms.replicas, &terms.watched, &readers) => event,
                 () = &mut deadline => Event::TimeIsUp,
                 () = until(expiry, &terms.replicas) => Event::Signalled,
+                error = terms.grant.ended(&terms.control) => return Err(error),
                 () = terms.stopping.wait() => Event::TimeIsUp,
             },
             (Effect::AnswerChanges | Effect::AnswerNotModified, _) => {

@@ -1,7 +1,7 @@
 use crate::call::Access;
 use crate::http::item_limits;
 use crate::http::k2v::request::parse;
-use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, take, transact, watch};
+use crate::http::k2v::{delete_batch, insert_batch, poll_range, read_batch, revoke, take, transact, watch};
 use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
@@ -115,6 +115,7 @@ fn request_bodies_are_described_with_the_fields_that_are_parsed() {
         ("ReadQuery", fields_of::<read_batch::RawQuery>()),
         ("DeleteQuery", fields_of::<delete_batch::RawQuery>()),
         ("PollQuery", fields_of::<poll_range::RawPoll>()),
+        ("RevokeQuery", fields_of::<revoke::RawRevoke>()),
         ("TakeQuery", fields_of::<take::RawTake>()),
         ("TransactQuery", fields_of::<transact::RawTransaction<'_>>()),
         ("OperationQuery", fields_of::<transact::RawOperation<'_>>()),

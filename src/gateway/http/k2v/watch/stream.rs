@@ -129,7 +129,11 @@ impl<R: Render> EventStream<R> {
         loop {
             if self.state == State::CaughtUp {
                 // The source is also asked at a timeout, so that it can renew the client's position.
-                let _ = timeout_at(keep_alive_at, self.source.feed.changed()).await;
+                tokio::select! {
+                    biased;
+                    _ = timeout_at(keep_alive_at, self.source.feed.changed()) => {}
+                    error = self.grant.ended(&self.control) => return Err(error),
+                }
             } else {
                 tokio::task::yield_now().await;
             }

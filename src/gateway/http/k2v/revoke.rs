@@ -1,0 +1,108 @@
+//! Revoke: an access key ends the temporary credentials that it has issued for one prefix.
+
+use super::request::{null_is_false, parse};
+use super::service::{Admitted, Outcome, Service};
+use crate::edge;
+use crate::http::error::ApiError;
+use crate::http::limits::ISSUED_AHEAD_MS_MAX;
+use actix_web::HttpResponse;
+use serde::Deserialize;
+use serde_json::json;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use troupe_audit::Initiator;
+use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::ids::PartitionKey;
+use troupe_base::limits::CONTROL_CONFIRM_S;
+use troupe_control::{Command, Control, ControlError, Revocation};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct RawRevoke {
+    prefix: Option<String>,
+    #[serde(default, deserialize_with = "null_is_false")]
+    all_partitions: bool,
+    /// The time by the clock that sets `issued`, in milliseconds since 1970.
+    now: Option<u64>,
+}
+
+/// The prefix, or `None` for all partitions, and the latest time of issue to refuse. That is the later of the two clocks,
+/// so a skew may refuse credentials that are newer than the call, but spares none that are older.
+pub fn parse_revoke(body: &[u8], now: WallMs) -> Result<(Option<PartitionKey>, u64), ApiError> {
+    let asked: RawRevoke = parse(body)?;
+    if asked.prefix.is_some() == asked.all_partitions {
+        return Err(ApiError::Field {
+            name: "prefix",
+            rule: "or \"allPartitions\": true is needed, but not both",
+        });
+    }
+    let up_to_ms = asked.now.unwrap_or(0).max(now.0);
+    if up_to_ms - now.0 > ISSUED_AHEAD_MS_MAX {
+        return Err(ApiError::Field {
+            name: "now",
+            rule: "is far ahead of the node's clock: it counts Unix milliseconds",
+        });
+    }
+    Ok((asked.prefix.as_deref().map(PartitionKey::new).transpose()?, up_to_ms))
+}
+
+pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    if request.grant.allowance().account.is_user() || request.is_body_open {
+        return Err(ApiError::MayNotRevoke);
+    }
+    let (prefix, up_to_ms) = parse_revoke(request.body, wall_now())?;
+    let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
+    let (key, control) = (request.grant.key, service.control.clone());
+    let revocation = Revocation::new(key, bucket, prefix, up_to_ms);
+    let initiator = Initiator { who: "key".to_owned(), via: "k2v", from: edge::client_address(request.head) };
+    let line = initiator.begin("RevokeCredentials");
+    line.note_fields(json!({
+        "accessKeyId": key.as_str(),
+        "bucketId": bucket.id.to_string(),
+        "prefix": revocation.prefix.as_ref().map(PartitionKey::as_str),
+        "allPartitions": revocation.prefix.is_none(),
+    }));
+    // A task of its own, so that a caller who hangs up does not free the turn early.
+    let decided = actix_rt::spawn(async move {
+        let result = change_in_turn(&control, Command::Revoke { key, revocations: vec![revocation] }).await;
+        line.finish(if result.is_ok() { "ok" } else { "failed" });
+        result
+    });
+    Outcome::later(async move {
+        decided.await.unwrap_or(Err(ControlError::Stopped)).map_err(|_| ApiError::RevocationUnknown)?;
+        // Credentials that are issued after the answer must not fall into the revoked millisecond.
+        sleep(Duration::from_millis(1)).await;
+        Ok(HttpResponse::NoContent().finish())
+    })
+}
+
+/// Keys take one place in the control plane's queue together, so that operators do not wait behind them.
+async fn change_in_turn(control: &Control, command: Command) -> Result<(), ControlError> {
+    static TURN: Semaphore = Semaphore::const_new(1);
+    let _turn = timeout(Duration::from_secs(CONTROL_CONFIRM_S), TURN.acquire())
+        .await
+        .map_err(|_| ControlError::Busy)?;
+    control.change(command).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_names_one_scope_and_reaches_up_to_the_later_clock() {
+        let up_to = |body: &str| parse_revoke(body.as_bytes(), WallMs(50)).ok().map(|(_, ms)| ms);
+        assert_eq!(up_to(r#"{"allPartitions":true}"#), Some(50));
+        assert_eq!(up_to(r#"{"prefix":"u/","now":40}"#), Some(50));
+        assert_eq!(up_to(r#"{"prefix":"u/","now":60}"#), Some(60));
+        for body in [
+            "{}",
+            r#"{"prefix":""}"#,
+            r#"{"prefix":"u/","allPartitions":true}"#,
+            r#"{"prefix":"u/","now":900051}"#,
+        ] {
+            assert_eq!(up_to(body), None, "{body}");
+        }
+    }
+}

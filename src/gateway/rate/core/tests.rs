@@ -1,0 +1,94 @@
+use super::*;
+
+const KEY: Account = Account::of_key([1; 12]);
+
+/// Requests and bytes a second; 0 for no limit.
+type Rates = (u64, u64);
+
+/// User 0 stands for the key's own credentials.
+fn caller(user: u64, of_key: Rates, of_user: Rates) -> Allowance {
+    let limits = |(requests, bytes)| Limits {
+        requests_per_second: NonZeroU64::new(requests),
+        bytes_per_second: NonZeroU64::new(bytes),
+        stored_bytes: None,
+    };
+    let account = if user == 0 { KEY } else { KEY.user("app", &user.to_string()) };
+    Allowance { account, key: limits(of_key), user: limits(of_user) }
+}
+
+/// The error is the value of `Retry-After`.
+fn send(core: &mut RateCore, ms: u64, caller: &Allowance, bytes: u64) -> Result<(), u64> {
+    let costs = [(Measure::Requests, 1), (Measure::Bytes, bytes)];
+    core.admit(Duration::from_millis(ms), caller, &costs).map_err(|exceeded| exceeded.retry_after_s())
+}
+
+#[test]
+fn a_caller_that_ignores_refusals_gets_one_burst_and_then_exactly_its_rate() {
+    for caller in [caller(0, (5, 0), (0, 0)), caller(1, (5, 0), (9, 0)), caller(1, (9, 0), (5, 0))] {
+        let core = &mut RateCore::default();
+        assert_eq!((0..=10_000).filter(|ms| send(core, *ms, &caller, 0).is_ok()).count(), 5 + 50);
+        assert_eq!((0..100).filter(|_| send(core, 3_600_000, &caller, 0).is_ok()).count(), 5);
+    }
+}
+
+#[test]
+fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
+    let (core, [own, ann, bob]) =
+        (&mut RateCore::default(), [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0))));
+    assert_eq!(send(core, 0, &ann, 60_000), Ok(()));
+    assert_eq!([ann, own, bob].map(|caller| send(core, 0, &caller, 10)), [Err(60), Ok(()), Ok(())]);
+    assert_eq!([59_000, 60_000].map(|ms| send(core, ms, &ann, 0)), [Err(1), Ok(())]);
+}
+
+#[test]
+fn a_debt_outlasts_a_change_of_the_limit_and_is_paid_at_the_new_rate() {
+    let core = &mut RateCore::default();
+    let answers = [1, 1, 100_000].map(|rate| send(core, 0, &caller(1, (0, 0), (0, rate)), 1_000_000));
+    assert_eq!(answers, [Ok(()), Err(1_000_000), Err(10)]);
+}
+
+#[test]
+fn greedy_users_divide_what_the_key_and_a_modest_user_leave() {
+    let (core, [own, modest, greedy @ ..]) =
+        (&mut RateCore::default(), [0, 1, 2, 3].map(|user| caller(user, (100, 0), (0, 0))));
+    let mut served = [0; 2];
+    for ms in 0..20_000 {
+        for (count, greedy) in served.iter_mut().zip(&greedy) {
+            *count += u32::from(send(core, ms, greedy, 0).is_ok() && ms >= 10_000);
+        }
+        assert!(ms % 25 != 0 || send(core, ms, &own, 0).is_ok(), "{ms}");
+        assert!(ms % 100 != 0 || send(core, ms, &modest, 0).is_ok(), "{ms}");
+    }
+    assert!(served.iter().all(|count| (249..=251).contains(count)), "{served:?}");
+}
+
+#[test]
+fn ever_new_users_neither_exceed_the_keys_rate_nor_take_its_own_half() {
+    let (core, mut served) = (&mut RateCore::default(), 0);
+    for ms in 1..=10_000 {
+        served += u32::from(send(core, ms, &caller(ms, (10, 0), (0, 0)), 0).is_ok());
+        assert!(ms % 200 != 1 || send(core, ms, &caller(0, (10, 0), (0, 0)), 0).is_ok(), "{ms}");
+    }
+    assert!((50..=60).contains(&served), "{served}");
+}
+
+#[test]
+fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() {
+    for (of_key, of_user) in [((0, 1000), (0, 0)), ((0, 0), (0, 1000))] {
+        let core = &mut RateCore::default();
+        for user in 1..1000 {
+            let bytes = if user == 1 { 5000 } else { 1000 };
+            assert_eq!(send(core, 0, &caller(user, of_key, of_user), bytes), Ok(()));
+        }
+        let backlog_ns: u128 = core.buckets.values().map(LeakyBucket::backlog_ns).sum();
+        assert!(backlog_ns / 1_000_000_000 <= DEBTORS_MAX as u128 + 4 && core.buckets.len() <= DEBTORS_MAX);
+        assert!(send(core, 0, &caller(1, of_key, of_user), 0).is_err());
+    }
+}
+
+#[test]
+fn a_key_has_a_rate_of_revocations_without_any_setting() {
+    let (mut core, key) = (RateCore::default(), caller(0, (0, 0), (0, 0)));
+    let revoked = (0..50).filter(|_| core.admit(Duration::ZERO, &key, &[(Measure::Revocations, 1)]).is_ok());
+    assert_eq!(revoked.count(), 10);
+}
