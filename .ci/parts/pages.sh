@@ -37,6 +37,7 @@ first_command() {
         export TROUPE_METADATA_DIR=$folder/troupe-dev
         try_examples docs/reference/admin-api.md
         try_examples docs/how-to/keys.md
+        try_examples docs/how-to/many-users.md
         try_examples docs/reference/metrics.md
     )
     stop_node

@@ -43,5 +43,6 @@ mod stalled_disk;
 mod threads;
 mod top;
 mod trust;
+mod users;
 mod watch;
 mod workers;

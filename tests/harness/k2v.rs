@@ -71,6 +71,10 @@ impl Client {
         }
     }
 
+    pub fn revoke(&self, body: &Value) -> Response {
+        self.call(self.request("POST", None, &[("revoke", "")]).with_body(body.to_string()))
+    }
+
     /// The usual way to sign, with the session token if there is one.
     pub fn signing(&self) -> Signing {
         Signing { session_token: self.session_token.clone(), ..Signing::default() }

@@ -152,3 +152,22 @@ fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() 
     assert_eq!(repository.run(cli, "restore --bucket archive --dry-run")["buckets"][0]["unchanged"], 3);
     repository.refuses(cli, "restore --bucket archive --partition typo --yes", "check the key");
 }
+
+#[test]
+fn a_key_that_was_imported_by_hand_gets_its_limits_and_revocations_back() {
+    let ([old, new], repository) =
+        ([(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[])), Repository::folder());
+    let key = old.admin(0).create_key("app", "garage");
+    old.admin(0).allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
+    old.command(0, &["key", "set", "app", "--requests-per-second", "50"]);
+    old.command(0, &["key", "revoke", "app", "--prefix", "u/ann/"]);
+    repository.run(&old.members[0].cli, "create");
+    new.command(0, &["key", "import", "--yes", &key.key_id, &key.secret]);
+    repository.run(&new.members[0].cli, "restore --yes");
+    let info = new.admin(0).get("/v2/GetKeyInfo", &[("id", &key.key_id)]).json();
+    assert_eq!(info["limits"]["requestsPerSecond"], 50);
+    for (prefix, status) in [("u/ann/", 403), ("u/bob/", 200)] {
+        let policy = json!({ "expires": now_s() + 3600, "bucket": "mail", "prefix": prefix, "read": true });
+        new.client(0).with_key(&key).in_bucket("mail").delegated(&policy).index(&[]).expect(status);
+    }
+}

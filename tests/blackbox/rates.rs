@@ -1,0 +1,96 @@
+//! Requests and bytes a second. Each node counts by itself, so these tests use one. Debts last for minutes.
+
+use crate::prefixes::{ANN, Tenants};
+use crate::temporary_credentials::delegate;
+use serde_json::{Value, json};
+use troupe_harness::{Client, Connection, Node, Response, check_error, wait_for_status};
+
+const OWN: &str = "u/ann/a";
+
+fn limit_key(tenants: &Tenants<'_>, limits: &Value) -> Response {
+    let id = &tenants.master.credentials.key_id;
+    tenants.node.admin().post("/v2/UpdateKey", &[("id", id)], &json!({ "limits": limits }))
+}
+
+/// A request that costs no bytes.
+fn probe(client: &Client, pk: &str) -> Response {
+    client.call(client.request("HEAD", Some(pk), &[("sort_key", "sk")]))
+}
+
+#[test]
+fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let ann = |issued: u64| {
+        delegate(&tenants.master, &json!({ "prefix": ANN, "bytesPerSecond": 10, "issued": issued }))
+    };
+    ann(1).put(OWN, "large", None, [0; 10_000]).expect(204);
+    let put = ann(2).sign(ann(2).put_request(OWN, "refused", None, "x"));
+    for bytes in [put.to_bytes(), put.head(), put.with("expect", "100-continue").head()] {
+        let mut connection = Connection::open(node.addr).unwrap();
+        connection.send(&bytes).unwrap();
+        let answer = connection.receive().unwrap();
+        assert!(check_error(&answer, 429, "SlowDown").contains("10 bytes a second"));
+        assert!((2..=1000).contains(&answer.header("retry-after").unwrap().parse::<u64>().unwrap()));
+    }
+    tenants.master.get(OWN, "refused").expect(404);
+}
+
+#[test]
+fn answers_and_chunked_bodies_use_up_only_their_senders_part_of_the_keys_bytes() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let master = &tenants.master;
+    master.put(OWN, "large", None, [0; 10_000]).expect(204);
+    limit_key(&tenants, &json!({ "bytesPerSecond": 10 })).expect(200);
+    let [ann, bob] = [ANN, "u/bob/"].map(|prefix| delegate(master, &json!({ "prefix": prefix })));
+    ann.get(OWN, "large").expect(200);
+    probe(&ann, OWN).expect(429);
+
+    let value = "x".repeat(0x2000);
+    let put =
+        bob.sign(bob.put_request("u/bob/a", "large", None, &value).with("transfer-encoding", "chunked"));
+    let mut connection = Connection::open(node.addr).unwrap();
+    connection.send(&[put.head(), format!("2000\r\n{value}\r\n0\r\n\r\n").into()].concat()).unwrap();
+    connection.receive().unwrap().expect(204);
+    probe(&bob, "u/bob/a").expect(429);
+
+    master.get(OWN, "large").expect(200);
+    probe(master, OWN).expect(429);
+    master.revoke(&json!({ "prefix": "u/bob/" })).expect(204);
+    limit_key(&tenants, &json!({})).expect(200);
+    probe(&ann, OWN).expect(200);
+}
+
+#[test]
+fn a_rate_of_requests_recovers_while_its_refusals_are_ignored() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    for invalid in [json!({ "requestsPerSecond": 0 }), json!({ "requests": 1 })] {
+        limit_key(&tenants, &invalid).expect(400);
+    }
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN, "requestsPerSecond": 1 }));
+    let refusal = wait_for_status("the rate is used up", 429, || probe(&ann, OWN));
+    assert_eq!(refusal.header("retry-after"), Some("1"));
+    wait_for_status("the rate recovers", 200, || probe(&ann, OWN));
+}
+
+#[test]
+fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let (master, ann) = (&tenants.master, delegate(&tenants.master, &json!({ "prefix": ANN })));
+    let mut follower = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
+    follower.until("ready");
+    limit_key(&tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
+    master.put(OWN, "large", None, vec![1; 300_000]).expect(204);
+    wait_for_status("the watch uses the rate", 429, || probe(&ann, OWN));
+    limit_key(&tenants, &json!({})).expect(200);
+    follower.until("item u/ann/a/large");
+
+    let slow = delegate(master, &json!({ "prefix": ANN, "bytesPerSecond": 300_000 }));
+    let query = json!([{ "partitionKey": OWN }]);
+    let listing = slow.search(&query).expect(200);
+    assert_eq!(listing.header("transfer-encoding"), Some("chunked"));
+    assert!(listing.json() == master.search(&query).json());
+}

@@ -1,0 +1,62 @@
+//! Revoke: the end of one prefix's temporary credentials.
+
+use crate::prefixes::{ANN, Tenants};
+use crate::temporary_credentials::delegate;
+use serde_json::json;
+use std::time::{Duration, SystemTime};
+use troupe_harness::admin::{READ, wait_for_pollers};
+use troupe_harness::{Client, Node, Signing, check_error, wait_for_text};
+
+const OWN: &str = "u/ann/a";
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
+}
+
+fn presigning(client: &Client) -> Signing {
+    Signing { presigned_for: Some(Duration::from_secs(600)), states_payload: false, ..client.signing() }
+}
+
+#[test]
+fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let master = &tenants.master;
+    let user = |parent, prefix: &str| delegate(parent, &json!({ "prefix": prefix, "issued": now_ms() }));
+    let other_key = tenants.restricted(&[READ], "u/");
+    let (ann, spared) = (user(master, ANN), [user(master, "u/"), user(master, OWN), user(&other_key, ANN)]);
+    let url = ann.credentials.sign_as(ann.request("GET", None, &[]), &presigning(&ann));
+    let polls = tenants.polls(&ann, OWN);
+    wait_for_pollers(&node, 2);
+    let mut follower = ann.watch(&[]);
+    follower.until("ready");
+
+    master.revoke(&json!({ "prefix": ANN })).expect(204);
+    for client in spared.iter().chain([&user(master, ANN)]) {
+        client.get(OWN, "sk").expect(200);
+    }
+    let undated = delegate(master, &json!({ "prefix": ANN, "bucket": tenants.id }));
+    let answers = [ann.put(OWN, "sk", None, "x"), ann.exchange(&url), undated.get(OWN, "sk")];
+    for answer in answers.into_iter().chain(polls.map(|mut poll| poll.receive().unwrap())) {
+        check_error(&answer, 403, "RevokedToken");
+    }
+    follower.until("error RevokedToken");
+    wait_for_text("action=RevokeCredentials result=ok", || node.log());
+}
+
+#[test]
+fn only_the_key_revokes_and_a_backend_whose_clock_is_ahead_spares_nobody() {
+    let node = Node::dev();
+    let reader = Tenants::new(&node).restricted(&[READ], "u/");
+    let ann = |issued: u64| delegate(&reader, &json!({ "prefix": ANN, "issued": issued }));
+    let ahead = now_ms() + 600_000;
+    let body = json!({ "prefix": ANN, "now": ahead });
+    check_error(&delegate(&reader, &json!({})).revoke(&body), 403, "AccessDenied");
+    ann(ahead).get(OWN, "sk").expect(200);
+
+    reader.revoke(&body).expect(204);
+    reader.revoke(&json!({ "prefix": ANN })).expect(204);
+    check_error(&ann(ahead).get(OWN, "sk"), 403, "RevokedToken");
+    ann(ahead + 1).get(OWN, "sk").expect(200);
+    check_error(&ann(now_ms() * 1000).get(OWN, "sk"), 400, "InvalidToken");
+}

@@ -1,0 +1,39 @@
+//! Limits and revocations, given at one node and met at the others.
+
+use serde_json::{Value, json};
+use troupe_harness::{BUCKET, Cluster, check_error, now_s, wait_for_status};
+
+#[test]
+fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_itself() {
+    let mut cluster = Cluster::start(3);
+    cluster.kill(2);
+    let key = cluster.credentials.key_id.clone();
+    cluster.command(0, &["key", "set", &key, "--bytes-per-second", "10"]);
+    cluster.command(0, &["key", "set", &key, "--requests-per-second", "500"]);
+    cluster.command(0, &["key", "revoke", &key, "--prefix", "u/ann/"]);
+    cluster.client(1).revoke(&json!({ "prefix": "u/bob/" })).expect(204);
+    cluster.start_node(2);
+
+    for at in 0..3 {
+        let put = |prefix: &str| {
+            let policy =
+                json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "write": true });
+            cluster.client(at).delegated(&policy).put(prefix, "sk", None, [0; 10_000])
+        };
+        for prefix in ["u/ann/", "u/bob/"] {
+            check_error(
+                &wait_for_status("the node knows the revocation", 403, || put(prefix)),
+                403,
+                "RevokedToken",
+            );
+        }
+        assert_ne!(put("u/eve/").status, 429);
+        check_error(&put("u/eve/"), 429, "SlowDown");
+    }
+    let shown = cluster.command(2, &["key", "info", &key]);
+    assert!(shown.contains(r#""u/ann/""#) && shown.contains(r#""u/bob/""#), "{shown}");
+    let line = format!("key delegate {key} --expires-in 1h --prefix u/ann/ --stored-bytes 1KiB -o json");
+    let made: Value = cluster.command(2, &line.split(' ').collect::<Vec<_>>()).parse().unwrap();
+    assert_eq!(made["policy"]["storedBytes"], 1024);
+    cluster.client(0).delegated(&made["policy"]).index(&[]).expect(200);
+}
