@@ -826,7 +826,17 @@ pub const PIECE_BYTES_MAX: usize = 64 << 10;
 
 /// Longest frame between nodes, in bytes: a piece or the largest hello, and the frame's head. A peer that announces a
 /// longer one is disconnected before anything is allocated.
-pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + (1 << 10);
+pub const FRAME_BYTES_MAX: usize = PIECE_BYTES_MAX + MESSAGE_HEAD_BYTES_MAX;
+
+/// Bytes of the head of a message between nodes, in addition to its body.
+pub const MESSAGE_HEAD_BYTES_MAX: usize = (1 << 10) + 8 * CORRELATION_IDS_MAX;
+
+/// Clients' requests that one message between nodes names: one for each merge of a full message. The receiver's log
+/// lacks the ids of further ones.
+pub const CORRELATION_IDS_MAX: usize = MERGES_PER_MESSAGE_MAX;
+
+/// A node that works longer than this for another node's client logs it, in milliseconds. No such work waits on purpose.
+pub const PEER_REQUEST_SLOW_MS: u64 = 1000;
 
 /// Bytes of frames that are encoded ahead of a link's socket. More would only delay later, shorter messages.
 pub const LINK_WRITE_BYTES: usize = 4 * PIECE_BYTES_MAX;

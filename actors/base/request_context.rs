@@ -1,36 +1,63 @@
-//! Records where a request spends its time, for the log of slow requests.
+//! The client's request that a task works for: its id, its account, and where it spends its time.
 //!
-//! [`RequestContext::scope`] runs a request with its [`RequestContext`] in a task-local variable. Code that makes the
-//! request wait adds the time there. The variable also names the request's access key, for queues that keys share.
+//! [`RequestContext::scope`] puts the context into a task-local variable. The log takes the id from there, fair queues
+//! take the account, and code that makes the request wait adds the time. The transport sends a [`RequestOrigin`] with
+//! each request to a peer, which serves it in a context of its own. A spawned task has no context unless it is given one.
 
 use crate::account::Account;
 use crate::clock::monotonic_now;
+use crate::correlation::{CorrelationId, CorrelationIds};
 use crate::ids::NodeId;
+use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
+
+/// The target of the log lines that follow a request through the cluster.
+pub const REQUEST_LOG_TARGET: &str = "troupe::request";
 
 tokio::task_local! {
     static CURRENT_REQUEST: RequestContext;
 }
 
-/// Names the account of the current request.
+/// Names the account of the current request. Only the first call counts.
 pub fn set_current_account(account: Account) {
-    let _ = CURRENT_REQUEST.try_with(|timing| timing.0.account.set(account));
+    let _ = CURRENT_REQUEST.try_with(|context| context.0.account.set(account));
 }
 
 /// The account of the current request; `None` outside a client's request.
 pub fn current_account() -> Option<Account> {
-    CURRENT_REQUEST.try_with(|timing| timing.0.account.get().copied()).ok().flatten()
+    CURRENT_REQUEST.try_with(|context| context.0.account.get().copied()).ok().flatten()
 }
 
-/// The time that one request waited for queues, the disk, the journal and peers. Cheap to clone.
+/// The id of the current request; of a batch, the first one.
+pub fn current_correlation_id() -> Option<CorrelationId> {
+    CURRENT_REQUEST.try_with(|context| context.ids().iter().next()).ok().flatten()
+}
+
+/// Names the client's W3C `traceparent` for the current request. Only the first call counts.
+pub fn set_current_traceparent(traceparent: &str) {
+    let _ = CURRENT_REQUEST.try_with(|context| context.0.traceparent.set(traceparent.into()));
+}
+
+/// The part of a context that travels with a request to a peer. The default stands for a node's own work.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RequestOrigin {
+    /// The account that the work is charged to.
+    pub account: Option<Account>,
+    /// The clients' requests that it is done for.
+    pub ids: CorrelationIds,
+}
+
+/// One request at one node, or a batch of them. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct RequestContext(Arc<Times>);
+pub struct RequestContext(Arc<SharedContext>);
 
 #[derive(Debug, Default)]
-struct Times {
+struct SharedContext {
+    ids: CorrelationIds,
     account: OnceLock<Account>,
+    traceparent: OnceLock<Box<str>>,
     queue_us: AtomicU64,
     disk_us: AtomicU64,
     journal_us: AtomicU64,
@@ -50,20 +77,60 @@ struct PeerWaits {
 /// Times one write on its way to the disk.
 #[derive(Clone, Debug)]
 pub struct TimedWrite {
-    timing: RequestContext,
+    context: RequestContext,
     sent: Instant,
 }
 
 /// Times one request to a peer, until it is dropped.
 #[derive(Debug)]
 pub struct TimedPeerRequest {
-    timing: RequestContext,
+    context: RequestContext,
     peer: NodeId,
     sent: Instant,
 }
 
+impl RequestOrigin {
+    /// That of the current request.
+    pub fn current() -> RequestOrigin {
+        let ids = CURRENT_REQUEST.try_with(|context| context.ids().clone()).unwrap_or_default();
+        RequestOrigin { account: current_account(), ids }
+    }
+}
+
+impl From<RequestOrigin> for RequestContext {
+    fn from(RequestOrigin { account, ids }: RequestOrigin) -> RequestContext {
+        let account = account.map_or_else(OnceLock::new, OnceLock::from);
+        RequestContext(Arc::new(SharedContext { ids, account, ..SharedContext::default() }))
+    }
+}
+
 impl RequestContext {
-    /// Runs `request` and records its waiting times here.
+    /// The context of these requests, without an account so far.
+    pub fn new(ids: impl Into<CorrelationIds>) -> RequestContext {
+        RequestOrigin { account: None, ids: ids.into() }.into()
+    }
+
+    /// The context that this task runs in, if any.
+    pub fn current() -> Option<RequestContext> {
+        CURRENT_REQUEST.try_with(RequestContext::clone).ok()
+    }
+
+    /// The ids that log lines in this context carry.
+    pub fn ids(&self) -> &CorrelationIds {
+        &self.0.ids
+    }
+
+    /// The client's W3C `traceparent`. Only the node that the client called knows it.
+    pub fn traceparent(&self) -> Option<&str> {
+        self.0.traceparent.get().map(|text| &**text)
+    }
+
+    /// Calls `work` in this context.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        CURRENT_REQUEST.sync_scope(self.clone(), work)
+    }
+
+    /// Runs `request` in this context.
     pub fn scope<F: Future>(&self, request: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT_REQUEST.scope(self.clone(), request)
     }
@@ -86,7 +153,7 @@ impl RequestContext {
     /// Adds to [`RequestContext::disk`] of the current request, if there is one.
     pub fn waited_for_disk(time: Duration) {
         let us = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        let _ = CURRENT_REQUEST.try_with(|timing| timing.0.disk_us.fetch_add(us, Ordering::Relaxed));
+        let _ = CURRENT_REQUEST.try_with(|context| context.0.disk_us.fetch_add(us, Ordering::Relaxed));
     }
 
     /// The time spent waiting for peers.
@@ -105,10 +172,15 @@ impl RequestContext {
 }
 
 impl TimedWrite {
-    /// Starts timing a write of the current request. Returns `None` outside a timed request.
+    /// Starts timing a write of the current request. Returns `None` outside a request.
     pub fn begin() -> Option<TimedWrite> {
-        let timing = CURRENT_REQUEST.try_with(RequestContext::clone).ok()?;
-        Some(TimedWrite { timing, sent: monotonic_now() })
+        let context = RequestContext::current()?;
+        Some(TimedWrite { context, sent: monotonic_now() })
+    }
+
+    /// The request that the write belongs to.
+    pub fn context(&self) -> &RequestContext {
+        &self.context
     }
 
     /// Records when the write's transaction began and ended.
@@ -117,41 +189,41 @@ impl TimedWrite {
             let us = u64::try_from(to.saturating_duration_since(from).as_micros()).unwrap_or(u64::MAX);
             time.fetch_max(us, Ordering::Relaxed);
         };
-        longest(&self.timing.0.queue_us, self.sent, began);
-        longest(&self.timing.0.journal_us, began, ended);
+        longest(&self.context.0.queue_us, self.sent, began);
+        longest(&self.context.0.journal_us, began, ended);
     }
 
     /// Records that the reply of `peer` was the last thing that the write waited for.
     pub fn decided_by(&self, peer: NodeId) {
-        let mut peers = self.timing.peers_now();
+        let mut peers = self.context.peers_now();
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), peer)));
     }
 
     /// Records that the write was answered. Time not spent on the local queue or journal counts as waiting for peers.
     pub fn answered(&self) {
-        let here = self.timing.queue() + self.timing.journal();
+        let here = self.context.queue() + self.context.journal();
         let peers = self.sent.elapsed().saturating_sub(here);
-        let mut noted = self.timing.peers_now();
+        let mut noted = self.context.peers_now();
         noted.waited = noted.waited.max(peers);
     }
 }
 
 impl TimedPeerRequest {
-    /// Starts timing a request to `peer`. Returns `None` outside a timed request.
+    /// Starts timing a request to `peer`. Returns `None` outside a request.
     pub fn begin(peer: NodeId) -> Option<TimedPeerRequest> {
-        let timing = CURRENT_REQUEST.try_with(RequestContext::clone).ok()?;
-        let mut peers = timing.peers_now();
+        let context = RequestContext::current()?;
+        let mut peers = context.peers_now();
         peers.open += 1;
         let sent = monotonic_now();
         peers.since.get_or_insert(sent);
         drop(peers);
-        Some(TimedPeerRequest { timing, peer, sent })
+        Some(TimedPeerRequest { context, peer, sent })
     }
 }
 
 impl Drop for TimedPeerRequest {
     fn drop(&mut self) {
-        let mut peers = self.timing.peers_now();
+        let mut peers = self.context.peers_now();
         peers.slowest = peers.slowest.max(Some((self.sent.elapsed(), self.peer)));
         peers.open -= 1;
         if peers.open == 0
@@ -168,26 +240,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_records_its_longest_queue_and_journal_times() {
-        let timing = RequestContext::default();
-        let write = timing.scope(async { TimedWrite::begin() }).await.unwrap();
+        let context = RequestContext::default();
+        let write = context.scope(async { TimedWrite::begin() }).await.unwrap();
         let ms = Duration::from_millis;
         write.committed(write.sent + ms(3), write.sent + ms(10));
         write.committed(write.sent + ms(5), write.sent + ms(6));
-        assert_eq!((timing.queue(), timing.journal()), (ms(5), ms(7)));
-        assert!(TimedWrite::begin().is_none(), "this one is outside a timed request");
+        assert_eq!((context.queue(), context.journal()), (ms(5), ms(7)));
+        assert!(TimedWrite::begin().is_none(), "this one is outside a request");
     }
 
     #[tokio::test]
     async fn concurrent_peer_requests_count_as_one_wait() {
-        let timing = RequestContext::default();
+        let context = RequestContext::default();
         let begin = |number| TimedPeerRequest::begin(NodeId([number; 32]));
-        let (second, first) = timing.scope(async { (begin(2), begin(1)) }).await;
+        let (second, first) = context.scope(async { (begin(2), begin(1)) }).await;
         drop(first);
-        assert_eq!(timing.peers(), Duration::ZERO, "one is not answered yet");
-        let open_since = timing.peers_now().since.unwrap();
+        assert_eq!(context.peers(), Duration::ZERO, "one is not answered yet");
+        let open_since = context.peers_now().since.unwrap();
         drop(second);
-        assert!(timing.peers() <= open_since.elapsed());
-        assert!(timing.peers_now().since.is_none());
-        assert_eq!(timing.slowest_peer(), Some(NodeId([2; 32])));
+        assert!(context.peers() <= open_since.elapsed());
+        assert!(context.peers_now().since.is_none());
+        assert_eq!(context.slowest_peer(), Some(NodeId([2; 32])));
     }
 }

@@ -301,10 +301,10 @@ impl ShardActor {
                 let staged = self.with_rows(items, |core, read| core.stage_merge(wall_now(), &states, read));
                 self.submit(staged, answer, None);
             }
-            ShardRequest::Decided { states, layout, answer } => {
+            ShardRequest::Decided { states, layout, timing, answer } => {
                 let staged =
                     self.with_rows(0, |core, read| core.stage_decided(wall_now(), &states, layout, read));
-                self.submit(staged, answer, None);
+                self.submit(staged, answer, timing);
             }
             ShardRequest::Register { request, is_sole, reply, answer } => {
                 let staged = self.stage_register(&request, is_sole);
@@ -397,19 +397,22 @@ impl ShardActor {
 
     fn step(&mut self, event: Event) {
         let answered_by = if let Event::PeerAnswered { peer, .. } = event { Some(peer) } else { None };
+        let submitted = if let Event::Submit { request, .. } = event { Some(request) } else { None };
         let effects = self.core.step(event);
         self.publisher.publish(&self.core);
         for effect in effects {
-            self.run(effect, answered_by);
+            self.run(effect, submitted, answered_by);
         }
     }
 
-    /// `answered_by` is the replica whose answer caused the effect.
-    fn run(&mut self, effect: Effect, answered_by: Option<NodeId>) {
+    /// The cause of the effect may be a request that was `submitted`, or the answer of the replica `answered_by`.
+    fn run(&mut self, effect: Effect, submitted: Option<RequestId>, answered_by: Option<NodeId>) {
         match effect {
             Effect::Persist { batch, fence, writes } => self.persist(batch, fence, writes),
             Effect::SendMerge { batch, peers, states } => {
-                self.sender.send(self.shard, states, batch, peers, &self.peer_answers);
+                let timing = submitted.and_then(|request| self.requests.get(&request)?.timing.as_ref());
+                let ids = timing.map(|timing| timing.context().ids().clone()).unwrap_or_default();
+                self.sender.send(self.shard, states, batch, peers, &ids, &self.peer_answers);
             }
             Effect::Answer { request, outcome } => {
                 if let Some(PendingReply { answer, timing, receipts }) = self.requests.remove(&request) {

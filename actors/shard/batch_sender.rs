@@ -16,11 +16,13 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use troupe_base::correlation::CorrelationIds;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::{
     MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
     WRITE_TIMEOUT_S,
 };
+use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
 use troupe_store::lane::{Batch, LaneHandle};
 use troupe_transport::{Link, OnOutcome, Peers, Subsystem};
@@ -55,6 +57,8 @@ struct PeerBatch {
 struct PendingMerge {
     batch: BatchId,
     peer: NodeId,
+    /// The clients' requests that it belongs to, for the peer's log.
+    ids: CorrelationIds,
     is_durable: bool,
     shard: Arc<Recipient<PeerAnswered>>,
     /// What to send again if the peer cannot restore a shortened clock.
@@ -133,6 +137,7 @@ impl BatchSender {
         states: States,
         batch: BatchId,
         to: Vec<NodeId>,
+        ids: &CorrelationIds,
         address: &Arc<Recipient<PeerAnswered>>,
     ) {
         self.schedule_flush();
@@ -146,7 +151,14 @@ impl BatchSender {
                 body = MergeRequest::encode_short(shard, &states, short.clone()).into();
                 encoded = Some(short);
             }
-            let merge = PendingMerge { batch, peer, is_durable: false, shard: Arc::clone(address), whole };
+            let merge = PendingMerge {
+                batch,
+                peer,
+                ids: ids.clone(),
+                is_durable: false,
+                shard: Arc::clone(address),
+                whole,
+            };
             if body.len() > PIECE_BYTES_MAX {
                 self.send_now(peer, body.clone(), vec![merge]);
             } else {
@@ -213,6 +225,7 @@ impl MergeSender {
         let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
         let (sender, runtime) = (Arc::clone(self), Handle::current());
+        let ids: CorrelationIds = merges.iter().flat_map(|merge| merge.ids.iter()).collect();
         let on_outcome: OnOutcome = Box::new(move |outcome| {
             let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
             for (mut merge, answer) in merges.into_iter().zip(answers.unwrap_or_default()) {
@@ -224,7 +237,8 @@ impl MergeSender {
             }
         });
         // Merges that cannot be sent are dropped, which reports them to their shards as not durable.
-        let _ = self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome);
+        let _ = RequestContext::new(ids)
+            .enter(|| self.peers.ask(peer, link, Subsystem::Merge, body, deadline, on_outcome));
     }
 
     /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.

@@ -505,7 +505,8 @@ impl Shards {
         layout: Layout,
     ) -> Result<(), WriteError> {
         in_memory(self.fetch_states(shard, &states)).await?;
-        self.commit(shard, |answer| ShardRequest::Decided { states, layout, answer }).await.map(drop)
+        let timing = TimedWrite::begin();
+        self.commit(shard, |answer| ShardRequest::Decided { states, layout, timing, answer }).await.map(drop)
     }
 
     /// Whether the lane has not answered for [`STALLED_AFTER_MS`].

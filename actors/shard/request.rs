@@ -30,7 +30,7 @@ pub(super) enum ShardRequest {
     /// Merge what another replica sent, and answer once it is durable.
     Merge { states: States, answer: ReplyTo },
     /// Merge what this node has decided as a leader, and answer once a majority has it.
-    Decided { states: Arc<States>, layout: Layout, answer: ReplyTo },
+    Decided { states: Arc<States>, layout: Layout, timing: Option<TimedWrite>, answer: ReplyTo },
     /// A leader's request to the register. `reply` is valid once `answer` reports success.
     Register {
         request: Box<RegisterRequest>,

@@ -15,19 +15,17 @@ use std::time::{Duration, Instant};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, LINK_SUSPECT_MS,
-    MESSAGE_BYTES_MAX, PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
-    PING_TIMEOUT_MS,
+    MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX, PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS,
+    PING_INTERVAL_MS, PING_TIMEOUT_MS,
 };
-
-/// Bytes of a message's head, in addition to its body.
-const HEAD_BYTES_MAX: usize = 64;
+use troupe_base::request_context::RequestOrigin;
 
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Effect<A> {
     /// Serve a request, then call `LinkProtocol::served` with its size. The peer waits at most `deadline`.
-    Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration },
+    Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration, origin: RequestOrigin },
     /// Deliver a one-way message.
     Tell { subsystem: Subsystem, body: Bytes },
     /// Deliver the outcome of a request.
@@ -147,7 +145,7 @@ impl<A> LinkProtocol<A> {
         let Head::Piece { is_last } = frame.head else {
             return self.message(now, frame.head, frame.body, answer_bytes);
         };
-        if self.assembly.len() + frame.body.len() > MESSAGE_BYTES_MAX + HEAD_BYTES_MAX {
+        if self.assembly.len() + frame.body.len() > MESSAGE_BYTES_MAX + MESSAGE_HEAD_BYTES_MAX {
             return Err(LinkError::MessageTooLong);
         }
         self.assembly.extend_from_slice(frame.body);
@@ -175,8 +173,8 @@ impl<A> LinkProtocol<A> {
         // Bodies are copied, so that keeping a small one does not pin the whole read buffer.
         let body = || Bytes::copy_from_slice(body);
         match head {
-            Head::Request { id, deadline_ms, subsystem } => {
-                Ok(Some(self.request(id, deadline_ms, subsystem, body(), answer_bytes)))
+            Head::Request { id, deadline_ms, subsystem, origin } => {
+                Ok(Some(self.request(id, deadline_ms, subsystem, origin, body(), answer_bytes)))
             }
             Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
@@ -214,6 +212,7 @@ impl<A> LinkProtocol<A> {
         id: u64,
         deadline_ms: u32,
         subsystem: u8,
+        origin: RequestOrigin,
         body: Bytes,
         answer_bytes: usize,
     ) -> Effect<A> {
@@ -227,7 +226,7 @@ impl<A> LinkProtocol<A> {
         }
         let Some(subsystem) = Subsystem::from_number(subsystem) else { return refuse(Refusal::NotServed) };
         *held_bytes += body.len();
-        Effect::Serve { id, subsystem, body, deadline: Duration::from_millis(deadline_ms.into()) }
+        Effect::Serve { id, subsystem, body, deadline: Duration::from_millis(deadline_ms.into()), origin }
     }
 
     /// Records that a request of `body_bytes` was answered or timed out.

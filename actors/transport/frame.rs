@@ -13,6 +13,7 @@ use super::{Environment, NodeCondition, Refusal};
 use serde::{Deserialize, Serialize};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::FRAME_BYTES_MAX;
+use troupe_base::request_context::RequestOrigin;
 
 /// Bytes of a frame's length and wire version.
 const PREFIX_BYTES: usize = 5;
@@ -25,8 +26,8 @@ pub enum Head {
     Hello(Box<Hello>),
     /// The last frame of a side that rejects the other.
     Goodbye(Goodbye),
-    /// A request, with a body. The sender waits `deadline_ms` for the answer.
-    Request { id: u64, deadline_ms: u32, subsystem: u8 },
+    /// A request, with a body. The sender waits `deadline_ms` for the answer, on behalf of `origin`.
+    Request { id: u64, deadline_ms: u32, subsystem: u8, origin: RequestOrigin },
     /// The answer to the request with this id, with its body.
     Answer { id: u64 },
     /// The request with this id was refused.

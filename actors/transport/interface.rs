@@ -60,7 +60,8 @@ pub trait Transport: Send + Sync + 'static {
     /// fails, `on_outcome` is dropped instead.
     ///
     /// After `deadline` the outcome is unknown, and the peer stops working on the answer. Messages on one link may be
-    /// reordered.
+    /// reordered. The peer serves the request with the account and the ids of the caller's
+    /// [`RequestContext`](troupe_base::request_context::RequestContext).
     ///
     /// # Errors
     /// [`NotSent`]; `on_outcome` is not called.

@@ -13,6 +13,7 @@
 //! - Nothing from an old link is processed once a newer one is up.
 //! - Every queue is bounded in messages and bytes, and refuses when it is full.
 
+mod answer;
 mod condition;
 pub mod connection;
 pub mod frame;
@@ -27,6 +28,7 @@ mod round_trip;
 mod service;
 pub mod tcp;
 
+pub use answer::PendingAnswer;
 pub use condition::{DiskState, Duplicate, NodeCondition};
 pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret};
 pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};

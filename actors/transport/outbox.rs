@@ -15,6 +15,7 @@ use std::time::Instant;
 use troupe_base::limits::{
     LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MESSAGES_MAX, LINK_WRITE_BYTES, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX,
 };
+use troupe_base::request_context::RequestOrigin;
 
 /// The memory that a message costs in addition to its body.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
@@ -23,7 +24,7 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 #[derive(PartialEq, Eq, Debug)]
 pub enum OutgoingMessage<A> {
     /// A request, which is not sent after `until`.
-    Request { subsystem: u8, body: Bytes, until: Instant, recipient: A },
+    Request { subsystem: u8, body: Bytes, until: Instant, recipient: A, origin: RequestOrigin },
     /// An answer to a request.
     Answer { id: u64, answer: Result<Bytes, Refusal> },
     /// A message without an answer.
@@ -204,11 +205,11 @@ impl<A> Outbox<A> {
                 encoded.late.push(recipient);
                 None
             }
-            OutgoingMessage::Request { subsystem, body, until, recipient } => {
+            OutgoingMessage::Request { subsystem, body, until, recipient, origin } => {
                 let left_ms = until.duration_since(now).as_millis();
                 let deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
                 let id = pending.ask(now, until, recipient);
-                Some((Head::Request { id, deadline_ms, subsystem }, body))
+                Some((Head::Request { id, deadline_ms, subsystem, origin }, body))
             }
             OutgoingMessage::Answer { id, answer } => {
                 self.answer_bytes -= cost_bytes;

@@ -1,9 +1,11 @@
+use super::PendingAnswer;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
+use troupe_base::request_context::RequestOrigin;
 
 /// The recipient of a message within a node. The number is the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -116,12 +118,19 @@ impl Services {
         }
     }
 
-    /// The service for a request from `from` to `subsystem`, or the reason to refuse it.
-    pub fn get(&self, from: NodeId, subsystem: Subsystem) -> Result<&Arc<dyn PeerService>, Refusal> {
+    /// Starts serving a request of `from` on behalf of `origin`, or refuses it.
+    pub fn serve(
+        &self,
+        from: NodeId,
+        subsystem: Subsystem,
+        origin: RequestOrigin,
+        body: Bytes,
+    ) -> Result<PendingAnswer, Refusal> {
         if !self.trusts(from) {
             return Err(Refusal::NoRole);
         }
-        self.subsystems.get(&subsystem).ok_or(Refusal::NotServed)
+        let service = self.subsystems.get(&subsystem).ok_or(Refusal::NotServed)?;
+        Ok(PendingAnswer::start(from, subsystem, origin, || service.serve(from, body)))
     }
 
     /// Notifies every subsystem that the request link to `peer` came up or went down.

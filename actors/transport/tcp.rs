@@ -42,6 +42,7 @@ use tokio::sync::{mpsc, watch};
 use troupe_base::clock;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONNECT_MS_MAX, REQUEST_DEADLINE_MS_MAX};
+use troupe_base::request_context::RequestOrigin;
 
 /// The identity and initial peers of a node's transport.
 pub struct TcpOptions {
@@ -303,7 +304,8 @@ impl Transport for Tcp {
         recipient: OnOutcome,
     ) -> Result<(), NotSent> {
         let until = clock::monotonic_now() + deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
-        let request = OutgoingMessage::Request { subsystem: subsystem as u8, body, until, recipient };
+        let (subsystem, origin) = (subsystem as u8, RequestOrigin::current());
+        let request = OutgoingMessage::Request { subsystem, body, until, recipient, origin };
         self.hub.route(to, link)?.send(request)
     }
 

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::MESSAGE_BYTES_MAX;
+use troupe_base::request_context::RequestOrigin;
 use troupe_transport::{
     Environment, Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services,
     Subsystem, Transport, UnknownOutcome,
@@ -200,12 +201,13 @@ impl MemoryNetwork {
         from: NodeId,
         to: NodeId,
         subsystem: Subsystem,
+        origin: RequestOrigin,
         body: Bytes,
     ) -> Option<DeliveryResult> {
         self.travel(from, to, subsystem, body.len()).await?;
         let services = self.services(to)?;
-        let answer = match services.get(from, subsystem) {
-            Ok(serve) => serve.serve(from, body).await,
+        let answer = match services.serve(from, subsystem, origin, body) {
+            Ok(answer) => answer.await,
             Err(refusal) => Err(refusal),
         };
         self.travel(to, from, subsystem, answer.as_ref().map_or(0, Bytes::len)).await?;
@@ -285,11 +287,11 @@ impl Transport for MemoryNode {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent> {
         let went_down = self.link_to(to, &body)?.notified_owned();
-        let (network, from) = (self.network.clone(), self.id);
+        let (network, from, origin) = (self.network.clone(), self.id, RequestOrigin::current());
         // A separate task: the peer keeps working even if the link or the caller goes away.
         let carried = self.network.runtime.spawn(async move {
             let delivered = async {
-                match network.deliver(from, to, subsystem, body).await {
+                match network.deliver(from, to, subsystem, origin, body).await {
                     Some(answer) => answer,
                     None => std::future::pending().await,
                 }

@@ -20,7 +20,12 @@ impl Linked {
     }
 
     fn request(&mut self, subsystem: u8, body: &[u8]) -> Effect<&'static str> {
-        self.receive(Head::Request { id: 7, deadline_ms: 50, subsystem }, body).unwrap().unwrap()
+        self.receive(
+            Head::Request { id: 7, deadline_ms: 50, subsystem, origin: RequestOrigin::default() },
+            body,
+        )
+        .unwrap()
+        .unwrap()
     }
 
     /// Ticks for `time_ms`, with a peer that answers pings or does not. The error is the time until the link was lost.
@@ -51,7 +56,13 @@ fn a_request_is_served_and_an_answer_ends_one() {
     let mut linked = Linked::new();
     let deadline = Duration::from_millis(50);
     let body = Bytes::from_static(b"hi");
-    let expected = Effect::Serve { id: 7, subsystem: Subsystem::Merge, body: body.clone(), deadline };
+    let expected = Effect::Serve {
+        id: 7,
+        subsystem: Subsystem::Merge,
+        body: body.clone(),
+        deadline,
+        origin: RequestOrigin::default(),
+    };
     assert_eq!(linked.request(3, b"hi"), expected);
     let id = linked.connection.pending().ask(linked.now, linked.now + deadline, "asker");
     let ended = Effect::Ended { recipient: "asker", outcome: Ok(body) };
@@ -93,7 +104,7 @@ fn the_bytes_that_a_peer_has_served_are_bounded_and_a_long_request_is_taken_alon
     assert!(matches!(linked.request(3, &long), Effect::Serve { .. }));
     let frame = Frame {
         version: 1,
-        head: Head::Request { id: 7, deadline_ms: 1, subsystem: 3 },
+        head: Head::Request { id: 7, deadline_ms: 1, subsystem: 3, origin: RequestOrigin::default() },
         body: b"x",
         bytes: 0,
     };
@@ -108,7 +119,13 @@ fn pieces_make_up_a_message_between_others() {
     let mut outbox = Outbox::new();
     let until = sender.now + Duration::from_secs(1);
     outbox
-        .push(OutgoingMessage::Request { subsystem: 5, body: body.clone(), until, recipient: "x" })
+        .push(OutgoingMessage::Request {
+            subsystem: 5,
+            body: body.clone(),
+            until,
+            recipient: "x",
+            origin: RequestOrigin::default(),
+        })
         .unwrap();
     outbox.push(OutgoingMessage::Tell { subsystem: 2, body: Bytes::from_static(b"told") }).unwrap();
     let mut bytes = Vec::new();
@@ -122,7 +139,13 @@ fn pieces_make_up_a_message_between_others() {
     }
     let deadline = Duration::from_secs(1);
     let tell = Effect::Tell { subsystem: Subsystem::Membership, body: Bytes::from_static(b"told") };
-    let serve = Effect::Serve { id: 1, subsystem: Subsystem::AntiEntropy, body, deadline };
+    let serve = Effect::Serve {
+        id: 1,
+        subsystem: Subsystem::AntiEntropy,
+        body,
+        deadline,
+        origin: RequestOrigin::default(),
+    };
     assert_eq!(effects, [tell, serve]);
 }
 

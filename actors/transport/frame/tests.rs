@@ -1,6 +1,9 @@
 use super::*;
 use crate::Link;
 use proptest::prelude::*;
+use troupe_base::account::Account;
+use troupe_base::correlation::CorrelationId;
+use troupe_base::limits::PIECE_BYTES_MAX;
 
 fn hello() -> Box<Hello> {
     Box::new(Hello {
@@ -34,7 +37,10 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
     check(Head::Hello(hello()), b"", &format!("0000003401000101{proof}00050907010103613a3101ac02020000"));
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
-    check(Head::Request { id: 300, deadline_ms: 5, subsystem: 3 }, b"hi", "000000080102ac0205036869");
+    let request = |origin| Head::Request { id: 300, deadline_ms: 5, subsystem: 3, origin };
+    check(request(RequestOrigin::default()), b"hi", "0000000b0102ac0205030000006869");
+    let origin = RequestOrigin { account: Some(Account::of_key([7; 12])), ids: CorrelationId([7; 8]).into() };
+    check(request(origin), b"", &format!("0000001e0102ac02050301{}0001{}00", &proof[..24], &proof[..16]));
     check(Head::Answer { id: 1 }, b"hi", "000000050103016869");
     check(Head::Refused { id: 1, refusal: Refusal::Busy }, b"", "0000000401040100");
     check(Head::Tell { subsystem: 2 }, b"hi", "000000050105026869");
@@ -44,6 +50,16 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(Head::Pong { sent_us: 9 }, b"", "00000003010709");
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");
+}
+
+#[test]
+fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
+    let ids = (0..10_000_u64).map(|number| CorrelationId(number.to_be_bytes())).collect();
+    let origin = RequestOrigin { account: Some(Account::of_key([7; 12]).user("app", "u/")), ids };
+    let head = Head::Request { id: u64::MAX, deadline_ms: u32::MAX, subsystem: 3, origin };
+    let (piece, mut bytes) = ([head_bytes(&head), vec![0; PIECE_BYTES_MAX]].concat(), Vec::new());
+    write(&mut bytes, 1, &Head::Piece { is_last: false }, &piece);
+    assert!(matches!(read(&bytes), Ok(Read::Frame(_))));
 }
 
 #[test]
@@ -75,7 +91,7 @@ proptest! {
     #[test]
     fn a_frame_is_read_as_it_was_written(id: u64, deadline_ms: u32, subsystem: u8, body: Vec<u8>) {
         for head in [
-            Head::Request { id, deadline_ms, subsystem },
+            Head::Request { id, deadline_ms, subsystem, origin: RequestOrigin::default() },
             Head::Answer { id },
             Head::Tell { subsystem },
             Head::Piece { is_last: subsystem % 2 == 0 },

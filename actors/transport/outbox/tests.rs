@@ -16,7 +16,13 @@ impl Sent {
 
     fn request(&self, bytes: usize, recipient: &'static str) -> OutgoingMessage<&'static str> {
         let until = self.now + Duration::from_secs(1);
-        OutgoingMessage::Request { subsystem: 3, body: vec![1; bytes].into(), until, recipient }
+        OutgoingMessage::Request {
+            subsystem: 3,
+            body: vec![1; bytes].into(),
+            until,
+            recipient,
+            origin: RequestOrigin::default(),
+        }
     }
 
     fn push(&mut self, bytes: usize, recipient: &'static str) -> Option<NotSent> {

@@ -258,16 +258,15 @@ impl LinkTask {
 
     fn run(&mut self, effect: Effect<OnOutcome>) -> Result<(), LinkEnd> {
         match effect {
-            Effect::Serve { id, subsystem, body, deadline } => {
+            Effect::Serve { id, subsystem, body, deadline, origin } => {
                 let body_bytes = body.len();
-                let started = match self.services.get(self.peer, subsystem) {
-                    _ if self.hub.is_stopping() => {
-                        Ok(FinishedRequest::refused(id, body_bytes, Refusal::Stopping))
-                    }
+                let answer = match self.hub.is_stopping() {
+                    true => Err(Refusal::Stopping),
+                    false => self.services.serve(self.peer, subsystem, origin, body),
+                };
+                let started = match answer {
+                    Ok(answer) => ServingRequest::start(id, body_bytes, deadline, answer),
                     Err(refusal) => Ok(FinishedRequest::refused(id, body_bytes, refusal)),
-                    Ok(serve) => {
-                        ServingRequest::start(id, body_bytes, deadline, serve.serve(self.peer, body))
-                    }
                 };
                 match started {
                     Ok(done) => self.answer(done),

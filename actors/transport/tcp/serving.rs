@@ -1,6 +1,6 @@
-use crate::Refusal;
+use crate::{PendingAnswer, Refusal};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl FinishedRequest {
 pub(super) struct ServingRequest {
     id: u64,
     body_bytes: usize,
-    answer: BoxFuture<'static, RequestResult>,
+    answer: PendingAnswer,
     time_is_up: Pin<Box<Sleep>>,
 }
 
@@ -37,10 +37,10 @@ impl ServingRequest {
         id: u64,
         body_bytes: usize,
         deadline: Duration,
-        mut answer: BoxFuture<'static, RequestResult>,
+        mut answer: PendingAnswer,
     ) -> Result<FinishedRequest, ServingRequest> {
         // The caller polls a pending request again with a real waker.
-        match answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        match answer.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Ok(FinishedRequest { id, body_bytes, answer: Some(answer) }),
             Poll::Pending => Err(ServingRequest {
                 id,
@@ -57,7 +57,7 @@ impl Future for ServingRequest {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<FinishedRequest> {
         let this = self.get_mut();
-        let answer = match this.answer.as_mut().poll(cx) {
+        let answer = match this.answer.poll_unpin(cx) {
             Poll::Ready(answer) => Some(answer),
             Poll::Pending if this.time_is_up.as_mut().poll(cx).is_ready() => None,
             Poll::Pending => return Poll::Pending,

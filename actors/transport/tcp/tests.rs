@@ -89,7 +89,12 @@ impl NodeUnderTest {
 }
 
 fn request() -> Head {
-    Head::Request { id: 1, deadline_ms: 1000, subsystem: Subsystem::Merge as u8 }
+    Head::Request {
+        id: 1,
+        deadline_ms: 1000,
+        subsystem: Subsystem::Merge as u8,
+        origin: RequestOrigin::default(),
+    }
 }
 
 /// A client that has completed TLS.
@@ -299,7 +304,11 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     peer.receive_until(|head| matches!(head, Head::Hello(_))).await;
     peer.send_bytes(&[0, 0, 0, 4, VERSION, 100, 1, 2]).await;
     peer.receive_until(|head| *head == Head::NotUnderstood { kind: 100 }).await;
-    peer.send(&[(Head::Request { id: 5, deadline_ms: 1000, subsystem: 77 }, b"")]).await;
+    peer.send(&[(
+        Head::Request { id: 5, deadline_ms: 1000, subsystem: 77, origin: RequestOrigin::default() },
+        b"",
+    )])
+    .await;
     peer.receive_until(|head| *head == Head::Refused { id: 5, refusal: Refusal::NotServed }).await;
 
     let mut newest = RawPeer::connect(&target, 3).await;
