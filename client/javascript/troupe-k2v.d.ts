@@ -28,7 +28,7 @@ export interface BucketOptions {
   bucket: string
   /** Nodes of one cluster, such as `http://localhost:3904`. A string may list several, with commas between them. */
   endpoints: string | readonly string[]
-  /** A function is called before the first request, and again when its credentials have expired. */
+  /** A function is called before the first request, and again when its credentials have expired or were revoked. */
   credentials: Credentials | (() => Credentials | Promise<Credentials>)
   /** `garage` unless given. */
   region?: string
@@ -37,9 +37,19 @@ export interface BucketOptions {
   /**
    * For how many milliseconds a write with a request id is repeated, beyond any `wait`: 60,000 unless given, at most 600,000.
    * The first node gets a quarter of it to answer. All writes have an id, except `insert`, `resolve`, `deleteRange`, `delete`
-   * with a token, and `write` without a condition.
+   * with a token, and `write` without a condition. It also bounds how long any call waits beyond a rate limit.
    */
   deadline?: number
+  /** Returns the W3C trace context of a call, for the nodes' logs. */
+  traceparent?: () => string | undefined
+}
+
+/** What temporary credentials may use, in positive whole numbers. Their calls wait beyond the two rates. */
+export interface Limits {
+  requestsPerSecond?: number
+  bytesPerSecond?: number
+  /** A write beyond it is `Denied`, with the code `QuotaExceeded`. */
+  storedBytes?: number
 }
 
 export interface CallOptions {
@@ -220,7 +230,9 @@ export class Bucket {
    * Derives temporary credentials for some partitions or all, for `expiresIn` seconds, at most a year. No request is made.
    * They may only read unless `write` is set, and never allow more than the access key does at the time of their use.
    */
-  delegate(policy: Scope & { expiresIn: number; read?: boolean; write?: boolean }): Promise<Credentials>
+  delegate(policy: Scope & Limits & { expiresIn: number; read?: boolean; write?: boolean }): Promise<Credentials>
+  /** Ends the temporary credentials that this key has issued so far for exactly this prefix. Later ones work. */
+  revoke(prefix: string, options?: CallOptions): Promise<void>
 }
 
 /**
@@ -402,6 +414,8 @@ export class K2VError extends Error {
   constructor(message: string, details?: { code?: string; status?: number; cause?: unknown })
   readonly code: string
   readonly status: number | undefined
+  /** The answer's `x-amz-request-id`, by which the nodes' logs name the request. */
+  readonly requestId?: string
 }
 
 /** The request is wrong. Nothing was stored, and repeating it will not help. */
@@ -409,7 +423,7 @@ export class InvalidRequest extends K2VError {
   readonly name: 'InvalidRequest'
 }
 
-/** The credentials or the bucket's quota do not allow the request. Nothing was stored. */
+/** The credentials or a quota do not allow the request. Nothing was stored. */
 export class Denied extends K2VError {
   readonly name: 'Denied'
   /** The node's time in Unix seconds, if the code is `RequestTimeTooSkewed`. */
@@ -431,7 +445,14 @@ export class PreconditionFailed extends K2VError {
 
 /** The cluster could not serve the request. Certainly nothing was stored, so it may be repeated later. */
 export class Unavailable extends K2VError {
-  readonly name: 'Unavailable'
+  readonly name: 'Unavailable' | 'SlowDown'
+}
+
+/** The credentials are beyond their rate, and the deadline leaves no time to wait for `retryAfter` seconds. */
+export class SlowDown extends Unavailable {
+  constructor(message: string, retryAfter: number)
+  readonly name: 'SlowDown'
+  readonly retryAfter: number
 }
 
 /** The write may or may not be stored, now or later. For one with a request id, see `BucketOptions.deadline`. */

@@ -24,6 +24,10 @@ const LEASE_SECONDS = 30
 const ATTEMPTS_MAX = 5
 /** The bound of the random pause between attempts doubles from `base` up to `longest`. */
 const BACKOFF = { base: 100, longest: 5_000 }
+/** The bounds of a 429's `Retry-After`. A waiting watch or worker must notice a raised limit. */
+const RETRY_AFTER_SECONDS = { shortest: 1, longest: 3600 }
+/** The bound of the random time that is added to it, so that refused calls return apart. */
+const THROTTLE_SPREAD = { base: 500, longest: 5_000 }
 /** If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe. */
 const SILENCE_MAX = 1_000
 /** A watch reconnects if it receives nothing for this long, not even the comments that keep it alive. */
@@ -86,6 +90,15 @@ export class PreconditionFailed extends K2VError {
 
 export class Unavailable extends K2VError {
   name = 'Unavailable'
+}
+
+export class SlowDown extends Unavailable {
+  name = 'SlowDown'
+
+  constructor(message, retryAfter) {
+    super(message, { code: 'SlowDown', status: 429 })
+    this.retryAfter = retryAfter
+  }
 }
 
 export class OutcomeUnknown extends K2VError {
@@ -192,16 +205,29 @@ export class Bucket {
 
   async delegate(options) {
     checkCount('delegate', arguments, 1)
-    options = checked('delegate', options, ['expiresIn', 'prefix', 'allPartitions', 'read', 'write'])
+    options = checked('delegate', options, ['expiresIn', 'prefix', 'allPartitions', 'read', 'write', ...LIMITS])
     checkScope('delegate', options, ['prefix'], 'allPartitions')
     const { expiresIn, prefix, allPartitions, read = true, write = false } = options
     const { accessKeyId, secretAccessKey, sessionToken: parentToken } = await this.#caller.credentials()
     if (parentToken) throw new InvalidRequest('temporary credentials cannot delegate: use the access key itself')
-    const expires = Math.floor(this.#caller.now() / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
-    const policy = jsonBytes({ expires, bucket: this.name, prefix, allPartitions: allPartitions || undefined, read, write })
+    const issued = this.#caller.now().getTime()
+    const expires = Math.floor(issued / 1000) + Math.ceil(lifetime(expiresIn, 'delegation'))
+    const scope = { bucket: this.name, prefix, allPartitions: allPartitions || undefined }
+    const limits = Object.fromEntries(LIMITS.map((name) => [name, options[name]]))
+    const policy = jsonBytes({ expires, ...scope, read, write, issued, ...limits })
     const sessionToken = toBase64(policy).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '')
     const secret = await hmac(utf8(secretAccessKey), `troupe-delegation-v1\n${sessionToken}`)
     return { accessKeyId, secretAccessKey: hex(secret), sessionToken }
+  }
+
+  async revoke(prefix, options) {
+    checkCount('revoke', arguments, 2)
+    const { signal } = checked('revoke', options, ['signal'])
+    if (!isName(prefix)) throw new InvalidRequest(`revoke takes a prefix that is not empty, not ${describe(prefix)}`)
+    const body = jsonBytes({ prefix, now: this.#caller.now().getTime() })
+    await this.#caller.call({ method: 'POST', safety: REPEATABLE_WRITE, query: { revoke: '' }, body, signal }, ({ status }) => {
+      if (status !== 204) throw new TypeError(`its status is ${status}`)
+    })
   }
 }
 
@@ -456,8 +482,12 @@ async function take(caller, partitionKey, selection, { until, signal }, parseEnt
     const wait = Math.ceil(clamp(until - performance.now(), 0, REQUEST_WAIT_MAX))
     const content = identified((id) => ({ body: jsonBytes({ id, ...selection, wait: wait / 1000 || undefined }) }))
     const call = { method: 'POST', partitionKey, query: { take: '' }, ...content, wait, signal }
-    const taken = await caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
-    if (taken.length || performance.now() >= until) return taken
+    try {
+      const taken = await caller.call(call, ({ text }) => JSON.parse(text).items.map(parseEntry))
+      if (taken.length || performance.now() >= until) return taken
+    } catch (error) {
+      if (!(await new Throttle(until).waitOut(error, signal))) throw error
+    }
     // A node that is stopping answers without waiting.
     await backoff(1, BACKOFF, signal)
   }
@@ -630,6 +660,7 @@ export class Lock {
         if (performance.now() < end) return new HeldLock(this.#partition, claim, { etag, fence: revision, end })
         lateAnswers++
       } catch (error) {
+        if (await new Throttle(until).waitOut(error, signal)) continue
         const holder = refusedFor('condition', error)
         if (!(await this.#awaitRelease(holder.token, until, signal))) {
           throw new LockTimeout(`the lock ${JSON.stringify(this.#name)} still has another holder after ${wait} s`)
@@ -653,6 +684,7 @@ export class Lock {
         if (item && !item.exists) return true
         token = item?.token ?? token
       } catch (error) {
+        if (await new Throttle(until).waitOut(error, signal)) return true
         if (!isTransient(error) || error.code === 'TooManyWaits') throw error
         // The next claim waits for the cluster until its deadline.
         await backoff(1, BACKOFF, signal)
@@ -939,12 +971,14 @@ const ENTRY = ['partitionKey', 'sortKey', 'value', 'token', 'condition', 'expire
 const ACTIONS = ['set', 'delete', 'add', 'touch', 'enqueue', 'requeue']
 const OPERATION = ['sortKey', 'condition', 'get', ...ACTIONS, 'min', 'max', 'delay', 'expiresIn', 'expiresAt']
 const WATCH = ['since', 'onInterruption', 'signal']
-const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline']
+const BUCKET = ['bucket', 'endpoints', 'credentials', 'region', 'timeout', 'deadline', 'traceparent']
+const LIMITS = ['requestsPerSecond', 'bytesPerSecond', 'storedBytes']
 
 const BOOLEAN = { what: 'true or false', test: (value) => typeof value === 'boolean' }
 const STRING = { what: 'a string', test: (value) => typeof value === 'string' }
 const NAME = { what: 'a string that is not empty', test: isName }
 const COUNT = { what: 'a positive whole number', test: (value) => Number.isSafeInteger(value) && value > 0 }
+const FUNCTION = { what: 'a function', test: (value) => typeof value === 'function' }
 const ACTION = { what: 'true', test: (value) => value === true, narrows: true }
 // `encodeValue` checks it.
 const VALUE = { what: 'bytes, a string or JSON data', test: () => true, narrows: true }
@@ -964,6 +998,7 @@ const OPTIONS = {
   allPartitions: BOOLEAN,
   bucket: { ...NAME, narrows: true },
   by: INTEGER,
+  bytesPerSecond: { ...COUNT, narrows: true },
   condition: { what: "'absent', 'exists' or an ETag", test: isName, narrows: true },
   conflictsOnly: BOOLEAN,
   cost: { ...COUNT, narrows: true },
@@ -1007,12 +1042,13 @@ const OPTIONS = {
   maxAttempts: COUNT,
   method: { what: 'GET, HEAD, PUT or DELETE', test: (value) => ['GET', 'HEAD', 'PUT', 'DELETE'].includes(value) },
   min: INTEGER,
-  onInterruption: { what: 'a function', test: (value) => typeof value === 'function' },
+  onInterruption: FUNCTION,
   pageSize: COUNT,
   partitionKey: NAME,
   prefix: { ...STRING, narrows: true },
   read: { ...BOOLEAN, narrows: true },
   region: NAME,
+  requestsPerSecond: { ...COUNT, narrows: true },
   requeue: ACTION,
   reverse: BOOLEAN,
   set: VALUE,
@@ -1020,9 +1056,11 @@ const OPTIONS = {
   since: STRING,
   sortKey: NAME,
   start: { ...STRING, narrows: true },
+  storedBytes: { ...COUNT, narrows: true },
   timeout: { what: 'a positive number of milliseconds, at most a day', test: (value) => isPositive(value) && value <= TIMEOUT_MAX },
   token: { ...NAME, narrows: true },
   touch: ACTION,
+  traceparent: FUNCTION,
   value: VALUE,
   wait: { what: 'a number of seconds, or Infinity', test: (value) => typeof value === 'number' && value >= 0 },
   window: { what: 'a positive number of seconds', test: isPositive },
@@ -1108,6 +1146,10 @@ function isName(value) {
   return typeof value === 'string' && value !== ''
 }
 
+function isPrintable(text) {
+  return /^[ -~]*$/.test(text)
+}
+
 function isPair(value) {
   return Array.isArray(value) && value.length === 2
 }
@@ -1158,6 +1200,12 @@ async function* follow(caller, scope, { since, signal, onInterruption }) {
       throw new Unavailable('the node ended the stream')
     } catch (error) {
       if (signal?.aborted) return
+      if (error instanceof SlowDown) {
+        onInterruption?.(error)
+        await new Throttle(Infinity).waitOut(error, signal).catch(() => {})
+        continue
+      }
+      if (exchange) inAnswer(exchange.response, error)
       // Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
       if (!isEstablished || !isTransient(error) || (exchange && error.code === 'InvalidResponse')) throw error
       if (exchange) caller.avoid(exchange.endpoint)
@@ -1222,6 +1270,9 @@ const SINGLE_WRITE = 'single write'
 /** The refusals that the cluster records for a request id. They hold for every copy of the request. */
 const RECORDED_REFUSALS = ['PreconditionFailed', 'QuotaExceeded', 'TooManyConcurrentValues', 'EntityTooLarge']
 
+/** The refusals that new temporary credentials cure. */
+const ENDED_CREDENTIALS = ['ExpiredToken', 'RevokedToken']
+
 /** Gives a call a request id. `withId` returns the `query` or the `body` that carries it. */
 function identified(withId) {
   return { safety: IDENTIFIED_WRITE, withId }
@@ -1254,12 +1305,13 @@ class Caller {
   #region
   #timeout
   #deadline
+  #traceparent
   /** How far the nodes' clocks are ahead of this machine's. */
   #clockOffset = 0
   /** Once a node has answered, a refused connection is an outage, and not a wrong address. */
   #knowsCluster = false
 
-  constructor(bucket, endpoints, credentials, { region = 'garage', timeout = TIMEOUT, deadline = DEADLINE.usual }) {
+  constructor(bucket, endpoints, credentials, { region = 'garage', timeout = TIMEOUT, deadline = DEADLINE.usual, traceparent }) {
     this.#bucket = bucket
     this.#endpoints = endpoints
     this.#current = endpoints[0]
@@ -1267,24 +1319,29 @@ class Caller {
     this.#region = region
     this.#timeout = timeout
     this.#deadline = deadline
+    this.#traceparent = traceparent
   }
 
   /** Makes a call, and parses its successful answer. */
-  async call(call, parse) {
-    const answer = await this.#repeat(call, async (endpoint, request, timeout) => {
-      const answer = await (await this.#send(endpoint, request, timeout)).answer()
-      const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
-      if (answer.ok || isMissingItem || (call.wait && answer.status === 304)) return answer
-      throw refusal(call, answer)
+  call(call, parse) {
+    return this.#repeat(call, async (endpoint, request, timeout) => {
+      const exchange = await this.#send(endpoint, request, timeout)
+      try {
+        const answer = await exchange.answer()
+        const isMissingItem = call.safety === READ && answer.status === 404 && answer.headers.has(TOKEN)
+        if (answer.ok || isMissingItem || (call.wait && answer.status === 304)) return parsing(call, () => parse(answer))
+        throw refusal(call, answer)
+      } catch (error) {
+        throw error === call.signal?.reason ? error : inAnswer(exchange.response, error)
+      }
     })
-    return parsing(call, () => parse(answer))
   }
 
   /** Makes a call, and returns its `Exchange` with the body unread. */
   openStream(call) {
-    return this.#repeat(call, async (endpoint) => {
-      const exchange = await this.#send(endpoint, call, WATCH_SILENCE_MAX)
-      if (!exchange.response.ok) throw refusal(call, await exchange.answer())
+    return this.#repeat(call, async (endpoint, request) => {
+      const exchange = await this.#send(endpoint, request, WATCH_SILENCE_MAX)
+      if (!exchange.response.ok) throw inAnswer(exchange.response, refusal(call, await exchange.answer()))
       if (exchange.response.headers.get('content-type')?.startsWith('text/event-stream')) return exchange
       exchange.close()
       throw new Unavailable(`${endpoint.origin} does not serve event streams`, { code: 'InvalidResponse' })
@@ -1327,7 +1384,9 @@ class Caller {
 
   async #repeat(call, attempt) {
     const attempts = new Attempts(call, this.#timeout, call.deadline ?? this.#deadline)
-    const newRequest = () => ({ ...call, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
+    // Before the first `await`, after which a browser has lost the caller's context.
+    const traceparent = this.#traceparent?.()
+    const newRequest = () => ({ ...call, traceparent, ...call.withId?.(`${this.now().getTime()}-${randomName()}`) })
     for (let request = newRequest(); ; ) {
       const endpoint = this.#current
       try {
@@ -1335,8 +1394,9 @@ class Caller {
         return await attempt(endpoint, request, attempts.timeout())
       } catch (error) {
         if (!(error instanceof K2VError) || error === call.signal?.reason) throw error
+        if (await attempts.throttle.waitOut(error, call.signal)) continue
         if (isTransient(error)) this.avoid(endpoint)
-        const isRenewable = error.code === 'ExpiredToken' && typeof this.#source === 'function'
+        const isRenewable = ENDED_CREDENTIALS.includes(error.code) && typeof this.#source === 'function'
         if (isRenewable) this.#credentials = undefined
         const isSkewed = error.serverTime !== undefined
         if (isSkewed) this.#clockOffset = error.serverTime * 1000 - Date.now()
@@ -1356,7 +1416,7 @@ class Caller {
     if (this.#endpoints.length === 1 || performance.now() - endpoint.answeredAt <= SILENCE_MAX) return
     const probe = search([], signal)
     const answer = await (await this.#send(endpoint, probe, Math.min(this.#timeout, PROBE_TIMEOUT))).answer()
-    if (answer.status >= 500) throw refusal(probe, answer)
+    if (answer.status >= 500) throw inAnswer(answer, refusal(probe, answer))
   }
 
   async #send(endpoint, call, timeout) {
@@ -1367,9 +1427,11 @@ class Caller {
     const unsigned = { ...call.headers, host: endpoint.host, 'x-amz-content-sha256': bodyHash }
     // `fetch` sets the host itself.
     const { host: _, ...headers } = await signer.headers(call.method, path, query, unsigned, bodyHash)
-    if (!Object.values(headers).every((value) => /^[ -~]*$/.test(value))) {
+    if (!Object.values(headers).every(isPrintable)) {
       throw new InvalidRequest('the region, the access key id and the session token must be printable ASCII')
     }
+    // Not signed, because proxies that take part in a trace rewrite it.
+    if (isName(call.traceparent) && isPrintable(call.traceparent)) headers.traceparent = call.traceparent
     const exchange = new Exchange(endpoint, call, timeout)
     await exchange.send(`${endpoint.origin}${path}${query.length ? '?' : ''}${canonicalQuery(query)}`, headers)
     endpoint.answeredAt = performance.now()
@@ -1385,6 +1447,25 @@ class Caller {
       throw new InvalidRequest(`${why}: use the bucket's \`read\` and \`write\``)
     }
     return `/${percentEncode(this.#bucket)}${partitionKey === undefined ? '' : `/${percentEncode(partitionKey)}`}`
+  }
+}
+
+/** The pauses after 429s. None ends after `until`, a time of `performance.now`. */
+class Throttle {
+  #until
+  #refusals = 0
+
+  constructor(until) {
+    this.#until = until
+  }
+
+  /** False at once if `error` is no 429, or asks for more time than is left. */
+  async waitOut(error, signal) {
+    if (!(error instanceof SlowDown) || after(error.retryAfter) > this.#until) return false
+    await pause(error.retryAfter * 1000, signal)
+    const longest = Math.min(THROTTLE_SPREAD.longest, this.#until - performance.now())
+    await backoff(++this.#refusals, { ...THROTTLE_SPREAD, longest }, signal)
+    return true
   }
 }
 
@@ -1406,6 +1487,8 @@ class Attempts {
       this.#share = Math.max(deadline * ATTEMPT_TIME.share, ATTEMPT_TIME.shortest)
       this.#end = performance.now() + Math.min(deadline + (call.wait ?? 0), DEADLINE.longest)
     }
+    // The last attempt needs its share too: a write that is cut short has an unknown outcome.
+    this.throttle = new Throttle(performance.now() + deadline * (1 - ATTEMPT_TIME.share))
     this.#call = call
     this.#timeout = timeout
   }
@@ -1440,7 +1523,8 @@ class Attempts {
   checkDeadline(error) {
     if (performance.now() < this.#end) return
     // "Not applied" speaks of one copy, and a proxy or a browser may have sent another.
-    throw this.unknown ?? (this.#isPending ? lost(this.#call, error.message, { cause: error }) : error)
+    if (this.unknown || !this.#isPending) throw this.unknown ?? error
+    throw Object.assign(lost(this.#call, error.message, { cause: error }), { requestId: error.requestId })
   }
 }
 
@@ -1546,16 +1630,24 @@ function wasNotSent(error) {
   return causes.every(isConnecting) || `${error.message} ${error.cause?.message}`.includes('client error (Connect)')
 }
 
-/** Whether another attempt may succeed. A full store and a response that is too large stay as they are. */
+/** Whether another node may succeed. A rate limit, a full store and a response that is too large are no outage. */
 function isTransient(error) {
   const isFailure = error instanceof Unavailable || error instanceof OutcomeUnknown
-  return isFailure && error.status !== 507 && error.code !== 'ResponseTooLarge'
+  return isFailure && ![429, 507].includes(error.status) && error.code !== 'ResponseTooLarge'
 }
 
 /** The error of a call that the server may have carried out. */
 function lost(call, message, details) {
   if (call.safety === READ) return new Unavailable(message, details)
   return new OutcomeUnknown(`the write may or may not be stored: ${message}`, details)
+}
+
+/** Gives an error the request id of the answer that caused it. */
+function inAnswer({ headers }, error) {
+  const requestId = headers.get('x-amz-request-id')
+  if (!requestId || !(error instanceof K2VError)) return error
+  const message = `${error.message} [request ${requestId}]`
+  return Object.assign(error, { requestId, stack: error.stack?.replace(error.message, () => message), message })
 }
 
 /** Turns the exceptions of parsing a malformed answer into an error of the right class. */
@@ -1579,9 +1671,13 @@ function refusal(call, { status, headers, text }) {
     // A proxy's error page: the status is enough.
   }
   if (status === 412) return new PreconditionFailed(message, failed)
+  if (status === 429) {
+    const seconds = clamp(Number(headers.get('retry-after')) || 0, RETRY_AFTER_SECONDS.shortest, RETRY_AFTER_SECONDS.longest)
+    return new SlowDown(`over the rate limit: try again in ${seconds} s (${message})`, seconds)
+  }
   const details = { code, status }
   if (status === 401 || status === 403) return Object.assign(new Denied(message, details), serverTime && { serverTime })
-  if ([408, 429, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
+  if ([408, 507].includes(status) || headers.get('x-troupe-applied') === 'no') return new Unavailable(message, details)
   if (status >= 500 && status !== 501) return lost(call, message, details)
   return new InvalidRequest(message, details)
 }

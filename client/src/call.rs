@@ -279,6 +279,16 @@ impl Call {
         call.with_json(watch)
     }
 
+    /// Revokes temporary credentials. A repetition at worst revokes those that were issued during the call.
+    pub(crate) fn revoke(bucket: &str, prefix: &str, now_ms: u64) -> Result<Self, InvalidArgument> {
+        if prefix.is_empty() {
+            return Err(InvalidArgument::EmptySetting { what: "prefix to revoke" });
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::CoveredWrite);
+        call.query = query([("revoke", "")]);
+        call.with_json(&json!({ "prefix": prefix, "now": now_ms }))
+    }
+
     /// Makes an InsertBatch answer with the token and ETag of each write.
     pub(crate) fn asking_for_tokens(self) -> Self {
         Self { query: query([("tokens", "")]), ..self }

@@ -6,13 +6,16 @@
 //! ```
 
 use std::fmt;
-use std::time::Duration;
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
 use crate::bucket::Bucket;
+use crate::call::Call;
+use crate::client::CallResponse;
 use crate::error::{Error, InvalidArgument};
 use crate::expiry::unix_seconds;
 use crate::expiry::whole_seconds;
@@ -28,6 +31,12 @@ pub struct Delegation {
     pub read: bool,
     /// Whether they allow writes.
     pub write: bool,
+    /// The requests a second that they may make. Calls beyond it [wait](Error::SlowDown).
+    pub requests_per_second: Option<NonZeroU64>,
+    /// The bytes a second that they may send and receive. Calls beyond it wait too.
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// How much may be stored within the scope. Writes beyond it fail with [`Error::InsufficientStorage`].
+    pub stored_bytes: Option<NonZeroU64>,
 }
 
 /// The partitions that temporary credentials open.
@@ -43,7 +52,15 @@ impl Delegation {
     /// Reads within `scope`.
     #[must_use]
     pub fn read(scope: Scope, expires_in: Duration) -> Self {
-        Self { expires_in, scope, read: true, write: false }
+        Self {
+            expires_in,
+            scope,
+            read: true,
+            write: false,
+            requests_per_second: None,
+            bytes_per_second: None,
+            stored_bytes: None,
+        }
     }
 
     /// Reads and writes within `scope`.
@@ -85,11 +102,19 @@ struct Policy<'a> {
     all_partitions: bool,
     read: bool,
     write: bool,
+    /// Milliseconds since 1970.
+    issued: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    requests_per_second: Option<NonZeroU64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes_per_second: Option<NonZeroU64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stored_bytes: Option<NonZeroU64>,
 }
 
 impl Bucket {
-    /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They cannot be revoked one
-    /// by one: they end at their time, or with the key's permission. Their time is counted from
+    /// Derives temporary credentials for this bucket from the client's key. Nothing is sent. They end at their time,
+    /// with the key's permission, or when they are [revoked](Self::revoke). Their time is counted from
     /// [`K2vClient::now`](crate::K2vClient::now).
     ///
     /// # Errors
@@ -115,13 +140,18 @@ impl Bucket {
             Scope::Prefix(prefix) => Some(prefix.as_str()),
             Scope::AllPartitions => None,
         };
+        let now = self.client.now();
         let policy = Policy {
-            expires: unix_seconds(self.client.now()).saturating_add(whole_seconds(delegation.expires_in)),
+            expires: unix_seconds(now).saturating_add(whole_seconds(delegation.expires_in)),
             bucket: &self.name,
             prefix,
             all_partitions: prefix.is_none(),
             read: delegation.read,
             write: delegation.write,
+            issued: unix_millis(now),
+            requests_per_second: delegation.requests_per_second,
+            bytes_per_second: delegation.bytes_per_second,
+            stored_bytes: delegation.stored_bytes,
         };
         let session_token =
             URL_SAFE_NO_PAD.encode(serde_json::to_vec(&policy).map_err(InvalidArgument::Json)?);
@@ -133,4 +163,19 @@ impl Bucket {
             session_token,
         })
     }
+
+    /// Ends the temporary credentials that the client's key has issued so far for this bucket and exactly this prefix.
+    /// Later ones work.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the prefix is empty. [`Error::AccessDenied`] if the client's own credentials are
+    /// temporary.
+    pub async fn revoke(&self, prefix: impl AsRef<str>) -> Result<(), Error> {
+        let call = Call::revoke(&self.name, prefix.as_ref(), unix_millis(self.client.now()))?;
+        self.client.write(&call, CallResponse::nothing).await
+    }
+}
+
+fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }

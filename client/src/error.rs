@@ -7,6 +7,7 @@ mod response;
 use std::time::Duration;
 
 use crate::retry::Failure;
+use crate::trace::suffix;
 
 pub use argument::InvalidArgument;
 pub use remote::{FailedCondition, FailureReason, RemoteError};
@@ -27,7 +28,7 @@ pub enum Error {
     #[error("there is no such bucket ({0})")]
     NoSuchBucket(Box<RemoteError>),
     /// The access key is unknown, the secret is wrong, the key lacks the permission, or temporary credentials have
-    /// expired.
+    /// expired or were revoked (the codes `ExpiredToken` and `RevokedToken`: get new ones).
     #[error("access denied ({0})")]
     AccessDenied(Box<RemoteError>),
     /// The client's clock and the server's are too far apart. If the server names its time, as Troupe does, the client
@@ -59,7 +60,11 @@ pub enum Error {
     /// The server is temporarily unavailable.
     #[error("the server is not available now ({0})")]
     Unavailable(Box<RemoteError>),
-    /// The server has no space left, or the bucket has reached its quota. The write was not applied.
+    /// The credentials are beyond their rate, and the [pause](Self::retry_after) that the server asks for does not fit
+    /// into the call's [deadline](crate::RetryPolicy::deadline).
+    #[error("over the rate limit: try again in {} s ({})", .0.pause().as_secs(), .0)]
+    SlowDown(Box<RemoteError>),
+    /// The server has no space left, or a quota is reached. The write was not applied.
     #[error("there is no space left ({0})")]
     InsufficientStorage(Box<RemoteError>),
     /// The server failed, or answered with a status that has no meaning here.
@@ -90,23 +95,23 @@ pub enum Error {
         #[source]
         source: Source,
     },
-    /// The connection broke before the response was complete.
-    #[error("the connection broke before the answer was complete")]
-    Disconnected(#[source] Source),
+    /// The connection broke before the response was complete. Has the [request id](Self::request_id), if that arrived.
+    #[error("the connection broke before the answer was complete{}", suffix(.1.as_deref()))]
+    Disconnected(#[source] Source, Option<String>),
     /// The response exceeds the client's size limit.
     #[error("the answer is longer than {bytes_max} bytes: ask for less, or raise `response_bytes_max`")]
     ResponseTooLarge {
         /// The limit, set by [`ClientBuilder::response_bytes_max`](crate::ClientBuilder::response_bytes_max).
         bytes_max: usize,
     },
-    /// The response is not a valid K2V response.
-    #[error("this is not the answer of a K2V server")]
-    InvalidResponse(#[source] InvalidResponse),
+    /// The response is not a valid K2V response. Has its [request id](Self::request_id), if any.
+    #[error("this is not the answer of a K2V server{}", suffix(.1.as_deref()))]
+    InvalidResponse(#[source] InvalidResponse, Option<String>),
     /// The arguments are invalid. Nothing was sent.
     #[error(transparent)]
     InvalidArgument(#[from] InvalidArgument),
     /// The write may or may not have been applied, and may still be applied later. The cause is inside.
-    #[error("the outcome of the write is unknown")]
+    #[error("the outcome of the write is unknown{}", suffix(.0.request_id()))]
     OutcomeUnknown(#[source] Box<Error>),
     /// Other writers were faster in every round of an update, or kept adding values while siblings were resolved.
     #[error("other writers changed the item in each of {rounds} rounds")]
@@ -149,6 +154,12 @@ pub enum ErrorClass {
 /// The underlying cause of a connection failure.
 pub type Source = Box<dyn std::error::Error + Send + Sync>;
 
+impl From<InvalidResponse> for Error {
+    fn from(cause: InvalidResponse) -> Self {
+        Self::InvalidResponse(cause, None)
+    }
+}
+
 impl Error {
     /// The server's error, if the server refused the call.
     #[must_use]
@@ -165,6 +176,7 @@ impl Error {
             | Self::TooLarge(remote)
             | Self::InvalidRequest(remote)
             | Self::Unavailable(remote)
+            | Self::SlowDown(remote)
             | Self::InsufficientStorage(remote)
             | Self::PreconditionFailed(remote)
             | Self::Server(remote) => Some(remote),
@@ -172,9 +184,9 @@ impl Error {
             Self::Timeout { .. }
             | Self::Connect { .. }
             | Self::Tls { .. }
-            | Self::Disconnected(_)
+            | Self::Disconnected(..)
             | Self::ResponseTooLarge { .. }
-            | Self::InvalidResponse(_)
+            | Self::InvalidResponse(..)
             | Self::InvalidArgument(_)
             | Self::StillConflicting { .. }
             | Self::LockLost
@@ -182,6 +194,23 @@ impl Error {
             | Self::Json(_)
             | Self::Unsupported => None,
         }
+    }
+
+    /// The `x-amz-request-id` of the answer that caused the error. The servers' logs name the request by it.
+    #[must_use]
+    pub fn request_id(&self) -> Option<&str> {
+        match self {
+            Self::Disconnected(_, id) | Self::InvalidResponse(_, id) => id.as_deref(),
+            Self::OutcomeUnknown(cause) => cause.request_id(),
+            _ => self.remote()?.request_id.as_deref(),
+        }
+    }
+
+    /// How long to wait after [`SlowDown`](Self::SlowDown). `None` for every other error.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        let Self::SlowDown(remote) = self else { return None };
+        Some(remote.pause())
     }
 
     /// The class of the error.
@@ -205,22 +234,34 @@ impl Error {
                 ErrorClass::PreconditionFailed
             }
             Self::Unavailable(_)
+            | Self::SlowDown(_)
             | Self::InsufficientStorage(_)
             | Self::Server(_)
             | Self::Timeout { .. }
             | Self::Connect { .. }
             | Self::Tls { .. }
-            | Self::Disconnected(_)
-            | Self::InvalidResponse(_) => ErrorClass::Unavailable,
+            | Self::Disconnected(..)
+            | Self::InvalidResponse(..) => ErrorClass::Unavailable,
             Self::OutcomeUnknown(_) => ErrorClass::OutcomeUnknown,
         }
+    }
+
+    /// Names the answer whose body could not be read or parsed.
+    pub(crate) fn in_answer(mut self, request_id: Option<String>) -> Self {
+        if let Self::Disconnected(_, id @ None) | Self::InvalidResponse(_, id @ None) = &mut self {
+            *id = request_id;
+        }
+        self
     }
 
     /// Whether the server may have executed an attempt that ended with this error.
     pub(crate) fn leaves_outcome_open(&self) -> bool {
         match self {
             Self::Unavailable(remote) | Self::Server(remote) => !remote.is_unapplied,
-            Self::Timeout { .. } | Self::Disconnected(_) | Self::ResponseTooLarge { .. } => true,
+            Self::Timeout { .. }
+            | Self::Disconnected(..)
+            | Self::ResponseTooLarge { .. }
+            | Self::InvalidResponse(..) => true,
             _ => false,
         }
     }
@@ -231,7 +272,7 @@ impl Error {
             Self::Connect { .. } => Failure::NotSent,
             Self::Unavailable(remote) if remote.is_unapplied => Failure::NotSent,
             Self::Tls { .. } => Failure::Untrusted,
-            Self::Unavailable(_) | Self::Disconnected(_) => Failure::OutcomeUnknown,
+            Self::Unavailable(_) | Self::Disconnected(..) => Failure::OutcomeUnknown,
             Self::Timeout { .. } => Failure::TimedOut,
             _ => Failure::Final,
         }
@@ -248,7 +289,8 @@ impl Error {
             self,
             Self::Connect { .. }
                 | Self::Unavailable(_)
-                | Self::Disconnected(_)
+                | Self::SlowDown(_)
+                | Self::Disconnected(..)
                 | Self::Timeout { .. }
                 | Self::Server(_)
         )

@@ -1,5 +1,7 @@
 //! Follows several partitions, or a whole bucket, on one connection of server-sent events.
 
+use std::time::Duration;
+
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::BodyExt;
@@ -14,6 +16,8 @@ use crate::event_parser::{EventParser, RawEvent};
 use crate::http_client::HttpClient;
 use crate::item::{Entry, WireEntry};
 use crate::limits;
+use crate::throttle::Throttle;
+use crate::trace;
 
 /// What [`Bucket::watch_partitions`] and its variants report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +101,7 @@ struct Follower {
 
 /// An open stream of events.
 struct EventConnection {
+    request_id: Option<String>,
     body: Incoming,
     parser: EventParser,
     /// Keeps the stream counted in its pool.
@@ -107,7 +112,12 @@ impl EventConnection {
     async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
         let pool = bucket.client.http_client().for_waiting_call();
         match bucket.client.open_events(&pool, &Call::watch(&bucket.name, request)?).await {
-            Ok(body) => Ok(Self { body, parser: EventParser::default(), _pool: pool }),
+            Ok(response) => Ok(Self {
+                request_id: trace::request_id(response.headers()),
+                body: response.into_body(),
+                parser: EventParser::default(),
+                _pool: pool,
+            }),
             // A server without events takes the request for a malformed InsertBatch.
             Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await {
                 Err(Error::Unsupported) => Err(Error::Unsupported),
@@ -120,13 +130,15 @@ impl EventConnection {
 
 impl Follower {
     async fn next(&mut self) -> Result<Event, Error> {
+        let mut throttle = Throttle::within(Duration::MAX);
         loop {
             let error = match self.receive().await {
                 Ok(Some(event)) => return Ok(event),
                 Ok(None) => continue,
                 Err(error) => error,
             };
-            self.connection = None;
+            let error = error.in_answer(self.connection.take().and_then(|lost| lost.request_id));
+            let Err(error) = throttle.wait_out(error, Duration::ZERO).await else { continue };
             self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
             let policy = self.bucket.client.retry_policy();
             if !error.is_transient()
@@ -154,8 +166,9 @@ impl Follower {
         }
         let after = limits::EVENTS_SILENCE_MAX;
         let frame = timeout(after, body.frame()).await.map_err(|_| Error::Timeout { after })?;
-        let frame = frame.ok_or_else(|| Error::Disconnected("the server has ended the stream".into()))?;
-        if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into()))?.data_ref() {
+        let frame =
+            frame.ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?;
+        if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into(), None))?.data_ref() {
             parser.push(chunk);
         }
         Ok(None)
@@ -164,9 +177,9 @@ impl Follower {
     fn on_event(&mut self, raw: RawEvent) -> Result<Option<Event>, Error> {
         // The event has no status. If its cause is permanent, the next connection is refused with one.
         if raw.name == "error" {
-            return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into()));
+            return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into(), None));
         }
-        let event = parse(&raw).map_err(Error::InvalidResponse)?;
+        let event = parse(&raw)?;
         self.is_established = true;
         if event == Some(Event::Ready) {
             self.failures_in_a_row = 0;

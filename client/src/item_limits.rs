@@ -27,6 +27,7 @@ impl K2vClient {
     pub async fn item_limits(&self) -> Result<Option<ItemLimits>, Error> {
         match self.send(&Call::item_limits()).await {
             Ok(answer) => answer.json(|body| Ok(Some(serde_json::from_slice(body)?))),
+            Err(error @ Error::SlowDown(_)) => Err(error),
             Err(error) if error.remote().is_some_and(|remote| remote.status.is_client_error()) => Ok(None),
             Err(error) => Err(error),
         }

@@ -99,6 +99,10 @@
 //! a token: at worst a retry stores the same value twice, readers see it once, and the next write replaces both. Other
 //! writes are retried only if they certainly had no effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
 //!
+//! Beyond the rate that its credentials allow, every call waits as the server asks, within its deadline, and otherwise
+//! fails with [`Error::SlowDown`]. [`Error::request_id`] and [`ClientBuilder::traceparent`] find a call in the servers'
+//! logs.
+//!
 //! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the first healthy one, and
 //! calls that may be retried fail over to the next one at once.
 //!
@@ -149,7 +153,9 @@ mod session_store;
 mod setting;
 mod sign;
 mod take;
+mod throttle;
 mod token;
+mod trace;
 mod transact;
 mod update;
 mod value;

@@ -55,6 +55,16 @@ pub const BACKOFF_BASE: Duration = Duration::from_millis(100);
 /// No pause between two attempts is longer than this.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
+/// The pause after a 429 whose `Retry-After` is missing, malformed or shorter.
+pub const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
+
+/// A longer `Retry-After` is cut to this, so that a waiting watch or worker notices a raised limit.
+pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+
+/// A random time up to this is added to `Retry-After`, so that refused calls return apart. The bound doubles with each
+/// refusal, up to [`BACKOFF_MAX`].
+pub const THROTTLE_SPREAD_BASE: Duration = Duration::from_millis(500);
+
 /// How long one of several endpoints may be silent. After that, a waiting read fails over to an endpoint that responds,
 /// and a plain write is sent only after a successful probe. Clients that write less than once a second pay one extra round
 /// trip for this.

@@ -11,6 +11,7 @@ use crate::limits;
 use crate::nonce::nonce;
 use crate::op::{Op, OpResult};
 use crate::partition::Partition;
+use crate::throttle::Throttle;
 use crate::token::ETag;
 use crate::transact::written;
 
@@ -61,13 +62,13 @@ impl Lock {
         if self.lease.is_zero() {
             return Err(InvalidArgument::ZeroDuration { name: "lease" }.into());
         }
-        let started = Instant::now();
+        let (started, mut throttle) = (Instant::now(), Throttle::within(wait));
         loop {
             let claim = Op::set(&self.name, nonce()).if_absent().expiry(Expiry::In(self.lease));
             let since = Instant::now();
             match self.partition.transact(&[claim]).await {
                 Ok(results) => {
-                    let mut held = self.held(&results[0], since).map_err(Error::InvalidResponse)?;
+                    let mut held = self.held(&results[0], since)?;
                     // A late answer may have used up the lease.
                     if !held.until_renewal().is_zero() || held.renew().await? {
                         return Ok(Some(held));
@@ -84,7 +85,10 @@ impl Lock {
                         return Err(error);
                     }
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    throttle.wait_out(error, started.elapsed()).await?;
+                    continue;
+                }
             }
             if started.elapsed() >= wait {
                 return Ok(None);
@@ -165,8 +169,8 @@ impl HeldLock {
         let mut pause = self.until_renewal();
         // `done` does not interrupt a renewal, because the release needs its ETag.
         while timeout(pause, &mut done).await.is_err() {
-            if let Ok(Err(_)) = timeout(self.time_left(), self.renew()).await {
-                sleep(limits::RENEWAL_PAUSE.min(self.time_left())).await;
+            if let Ok(Err(error)) = timeout(self.time_left(), self.renew()).await {
+                sleep(error.retry_after().unwrap_or(limits::RENEWAL_PAUSE).min(self.time_left())).await;
             }
             if !self.is_held() {
                 return false;

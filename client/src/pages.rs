@@ -57,7 +57,7 @@ impl<T> Pages<T> {
             Ok(page) => {
                 let advanced = self.cursor.advance(page.items.len(), page.next_start);
                 self.ready = page.items.into();
-                advanced.map_err(Error::InvalidResponse)
+                advanced.map_err(Error::from)
             }
             Err(Error::ResponseTooLarge { .. }) if self.cursor.shrink() => Ok(()),
             Err(error) => Err(error),
@@ -171,7 +171,7 @@ impl Items {
                 let pages = bucket.read_batch(&[query]).await?;
                 let received = pages.len();
                 let mut pages = pages.into_iter();
-                pages.next().ok_or(Error::InvalidResponse(InvalidResponse::ResultCount { sent: 1, received }))
+                pages.next().ok_or(Error::from(InvalidResponse::ResultCount { sent: 1, received }))
             })
         });
         Pages::new(self.query.range.clone(), self.page_size, fetch)

@@ -14,6 +14,7 @@ use crate::limits;
 use crate::pages::Items;
 use crate::range::{KeyRange, check_bounds};
 use crate::take::{self, Taken, WireTake};
+use crate::throttle::Throttle;
 use crate::token::CausalityToken;
 use crate::value::IntoData;
 use crate::watch::Watch;
@@ -168,7 +169,7 @@ impl Partition {
         wait: Duration,
         parse: impl Fn(&[u8]) -> Result<Vec<T>, InvalidResponse>,
     ) -> Result<Vec<T>, Error> {
-        let started = Instant::now();
+        let (started, mut throttle) = (Instant::now(), Throttle::within(wait));
         loop {
             let part = wait.saturating_sub(started.elapsed()).min(limits::TAKE_WAIT_MAX);
             let take = WireTake {
@@ -177,10 +178,12 @@ impl Partition {
                 wait: (!part.is_zero()).then(|| part.into()),
             };
             let call = Call::take(&self.bucket.name, &self.key, &take)?;
-            let taken = self.bucket.client.write(&call, |answer| answer.json(&parse)).await?;
-            if !taken.is_empty() || started.elapsed() >= wait {
-                return Ok(taken);
-            }
+            let error = match self.bucket.client.write(&call, |answer| answer.json(&parse)).await {
+                Ok(taken) if taken.is_empty() && started.elapsed() < wait => continue,
+                Ok(taken) => return Ok(taken),
+                Err(error) => error,
+            };
+            throttle.wait_out(error, started.elapsed()).await?;
         }
     }
 

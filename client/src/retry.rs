@@ -7,7 +7,8 @@
 //! count against the server's limit of concurrent values, so by default it is not retried.
 //!
 //! Every call is retried if it certainly had no effect: it was not sent, or the server's 503 has the header
-//! `x-troupe-applied: no`. Writes with a request id have their own rules, in `client/once.rs`.
+//! `x-troupe-applied: no`. Writes with a request id have their own rules, in `client/once.rs`, and so has
+//! a 429, in `throttle.rs`.
 //!
 //! A retry is visible in one case: if another client read the first copy and overwrote it in between, the late copy
 //! reappears beside the newer value. Nothing is lost, but there is a conflict to resolve. [`RepeatWrites::Never`]
@@ -41,6 +42,8 @@ pub struct RetryPolicy {
     /// How long a transaction, take or conditional write may last, besides the time that it was asked to wait: by
     /// default a minute, and at most ten. These carry a request id. They are repeated until this deadline, beyond
     /// `attempts_max`, unless no copy can be sent and the client has never had an answer.
+    ///
+    /// It also bounds how long any call waits when it is told to [slow down](crate::Error::SlowDown).
     pub deadline: Duration,
     /// The longest pause before the first retry.
     pub backoff_base: Duration,

@@ -61,9 +61,12 @@ impl WatchCore {
                 self.seen = None;
                 WatchStep::PollAgain
             }
-            Err(error) if self.is_established && error.is_transient() => {
+            Err(error)
+                if (self.is_established && error.is_transient()) || matches!(error, Error::SlowDown(_)) =>
+            {
                 self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
-                WatchStep::PauseThenPoll(error, policy.pause(self.failures_in_a_row, jitter))
+                let asked = error.retry_after().unwrap_or_default();
+                WatchStep::PauseThenPoll(error, asked + policy.pause(self.failures_in_a_row, jitter))
             }
             Err(error) => WatchStep::End(error),
         }
@@ -262,6 +265,17 @@ mod tests {
     #[test]
     fn a_failure_of_the_very_first_poll_ends_the_watch() {
         assert!(matches!(step(&mut WatchCore::new(None), Err(timeout())), WatchStep::End(_)));
+    }
+
+    #[test]
+    fn a_rate_limit_pauses_even_the_first_poll() {
+        let retry_after = Some(Duration::from_secs(90));
+        let refused = Error::SlowDown(Box::new(RemoteError { retry_after, ..RemoteError::default() }));
+        let next = step(&mut WatchCore::new(None), Err(refused));
+        assert!(
+            matches!(next, WatchStep::PauseThenPoll(_, pause) if pause.as_millis() == 90_100),
+            "{next:?}"
+        );
     }
 
     #[test]

@@ -13,6 +13,11 @@ A suite finds the cluster in the variables of `from_env`, and a control server i
         bad-gateway  passes the first write on, and answers 502
         lose-all     does what `lose` does, to every write
         lose-deny    does what `lose` does, and answers every later write with 403
+        deny         answers every write with 403
+        slow         answers the first write with 429, for a second
+        lose-stop    does what `bad-gateway` does, and answers every later write with 429, for an hour
+        garble       passes the first write on, and answers 200 with HTML
+        trace        answers 400 to a write without `traceparent`, and rewrites that header in the others
         repeat       sends every write to the node twice, and passes the second answer on
         compress     compresses JSON answers if the request accepts gzip, and turns every `ETag: "x"` into `W/"x-gzip"`
         limit        answers 414 to a URL, and 431 to a header, of more than 2,048 bytes
@@ -138,7 +143,8 @@ class Handler(BaseHTTPRequestHandler):
 
 
 OPEN_TO_PAGES = [("access-control-allow-origin", "*"), ("access-control-expose-headers", "*")]
-NEXT_FAULT = {"lose-all": "lose-all", "lose-deny": "deny", "deny": "deny", "repeat": "repeat"}
+LASTING_FAULTS = ("lose-all", "deny", "stop", "repeat", "trace")
+NEXT_FAULT = {"lose-deny": "deny", "lose-stop": "stop", **{fault: fault for fault in LASTING_FAULTS}}
 
 
 class FaultyProxy(Handler):
@@ -148,6 +154,12 @@ class FaultyProxy(Handler):
             return self.answer(503, [*OPEN_TO_PAGES, ("x-troupe-applied", "no")])
         if fault == "deny":
             return self.answer(403, OPEN_TO_PAGES)
+        if fault in ("slow", "stop"):
+            return self.answer(429, [*OPEN_TO_PAGES, ("retry-after", "1" if fault == "slow" else "3600")])
+        if fault == "trace":
+            if "traceparent" not in self.headers:
+                return self.answer(400, OPEN_TO_PAGES)
+            self.headers.replace_header("traceparent", f"{self.headers['traceparent'][:36]}{secrets.token_hex(8)}-01")
         if fault == "limit" and len(self.path) > LINE_BYTES_MAX:
             return self.answer(414, OPEN_TO_PAGES)
         if fault == "limit" and any(len(value) > LINE_BYTES_MAX for value in self.headers.values()):
@@ -162,7 +174,9 @@ class FaultyProxy(Handler):
                 content = response.read()
         if fault in ("lose", "lose-all", "lose-deny"):
             self.close_connection = True
-        elif fault == "bad-gateway":
+        elif fault == "garble":
+            self.answer(200, OPEN_TO_PAGES, b"<html>")
+        elif fault in ("bad-gateway", "lose-stop"):
             self.answer(502, OPEN_TO_PAGES, b"<h1>Bad Gateway</h1>")
         elif fault == "compress":
             self.answer_compressed(response, content)

@@ -8,12 +8,13 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full};
 use k2v_client::{
-    BatchDelete, BatchInsert, BatchRead, Bucket, Delegation, Error, ErrorClass, Event, Expiry, FailureReason,
-    Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy, Scope, Union, Value,
-    to_json,
+    BatchDelete, BatchInsert, BatchRead, Bucket, Call, Delegation, Error, ErrorClass, Event, Expiry,
+    FailureReason, Items, K2vClient, KeyRange, Lock, Op, Partition, Queue, RateLimit, RetryPolicy, Scope,
+    Union, Value, to_json,
 };
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 use troupe_harness::wait::TIMEOUT;
@@ -67,24 +68,14 @@ async fn the_library_has_the_behaviours_of_every_client() {
         wrong_clock_is_corrected(&cluster);
         watches_do_not_block_other_calls(&bucket);
         cancelled_calls_leave_the_client_usable();
+        slow_down_is_awaited_at_the_same_node(&cluster);
+        slow_down_beyond_the_deadline_is_an_error(&cluster);
+        garbled_answer_is_applied_once(&cluster);
+        request_can_be_followed(&cluster);
+        delegated_limits_apply(&bucket, &endpoints[0]);
+        revoked_credentials_are_denied(&bucket, &endpoints[0]);
     }
-    let (kill, is_time) = tokio::sync::mpsc::channel(2);
-    let (calls, watched) = (bucket.partition("calls"), bucket.partition("watched"));
-    let (killed, is_killed) = tokio::sync::watch::channel(false);
-    let half_way = HalfWay { kill, is_killed };
-    let both = async {
-        tokio::join!(
-            calls_survive_a_killed_node(&calls, half_way.clone()),
-            watch_survives_a_killed_node(&watched, &bucket, half_way.clone()),
-            async {
-                let mut is_time = is_time;
-                is_time.recv().await.and(is_time.recv().await).unwrap();
-                cluster.kill(0);
-                killed.send_replace(true);
-            },
-        )
-    };
-    tokio::time::timeout(TIMEOUT * 2, both).await.unwrap();
+    kill_the_first_node_under_load(&mut cluster, &bucket).await;
     check! {
         replace_needs_the_current_etag();
         update_counts_every_increment();
@@ -104,6 +95,26 @@ async fn the_library_has_the_behaviours_of_every_client() {
         lost_answer_is_repeated_only_if_safe(&cluster);
         update_stops_at_an_unknown_outcome(&cluster);
     }
+}
+
+async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) {
+    let (kill, is_time) = tokio::sync::mpsc::channel(2);
+    let (calls, watched) = (bucket.partition("calls"), bucket.partition("watched"));
+    let (killed, is_killed) = tokio::sync::watch::channel(false);
+    let half_way = HalfWay { kill, is_killed };
+    let both = async {
+        tokio::join!(
+            calls_survive_a_killed_node(&calls, half_way.clone()),
+            watch_survives_a_killed_node(&watched, bucket, half_way.clone()),
+            async {
+                let mut is_time = is_time;
+                is_time.recv().await.and(is_time.recv().await).unwrap();
+                cluster.kill(0);
+                killed.send_replace(true);
+            },
+        )
+    };
+    tokio::time::timeout(TIMEOUT * 2, both).await.unwrap();
 }
 
 /// The cluster's bucket, for a new client of these endpoints.
@@ -583,6 +594,87 @@ async fn delegated_credentials_are_confined(partition: &Partition, bucket: &Buck
     assert_eq!(class(writer.partition("elsewhere").get("s").await), ErrorClass::Denied);
     assert_eq!(class(writer.delegate(&Delegation::read(scope(), HOUR))), ErrorClass::InvalidRequest);
     presigned_urls_need_no_credentials(&writer.partition(partition.key()), &writer).await;
+}
+
+async fn delegated_limits_apply(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+    let limited =
+        |name: &str, [requests_per_second, bytes_per_second, stored_bytes]: [Option<NonZeroU64>; 3]| {
+            let prefix = format!("{}/{name}", partition.key());
+            let rights = Delegation::read_write(Scope::Prefix(prefix.clone()), HOUR);
+            let limits = Delegation { requests_per_second, bytes_per_second, stored_bytes, ..rights };
+            delegated(bucket, &limits, endpoint).partition(prefix)
+        };
+    let slow = limited("requests", [NonZeroU64::new(4), None, None]);
+    let sums = try_join_all((0..8).map(|_| slow.incr("n", 1).into_future())).await.unwrap();
+    assert_eq!(sums.into_iter().max(), Some(8));
+    for (user, code) in [
+        (limited("bytes", [None, NonZeroU64::new(10), None]), "SlowDown"),
+        (limited("stored", [None, None, NonZeroU64::new(1_000)]), "QuotaExceeded"),
+    ] {
+        for number in 0..u32::MAX {
+            if let Err(error) = user.set(number.to_string(), "v".repeat(10_000)).await {
+                assert_eq!(error.remote().unwrap().code, code);
+                break;
+            }
+            tokio::time::sleep(MOMENT).await;
+        }
+    }
+}
+
+async fn revoked_credentials_are_denied(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+    let rights = Delegation::read(Scope::Prefix(partition.key().into()), HOUR);
+    let user = delegated(bucket, &rights, endpoint);
+    assert_eq!(class(user.revoke(partition.key()).await), ErrorClass::Denied);
+    assert_eq!(class(bucket.revoke("").await), ErrorClass::InvalidRequest);
+    let mut events = user.watch_partitions([partition.key()]);
+    events.try_next().await.unwrap();
+    bucket.revoke(partition.key()).await.unwrap();
+    let ended = events.try_collect::<Vec<_>>().await.unwrap_err();
+    assert_eq!((ended.class(), ended.remote().unwrap().code.as_str()), (ErrorClass::Denied, "RevokedToken"));
+    delegated(bucket, &rights, endpoint).partition(partition.key()).get("s").await.unwrap();
+}
+
+async fn slow_down_is_awaited_at_the_same_node(partition: &Partition, cluster: &Cluster) {
+    let fate = |number: usize| {
+        [Fate::SlowDown, Fate::Pass, Fate::SlowDown, Fate::Pass, Fate::SlowDownForLong][number]
+    };
+    let (_, proxy) = behind_proxy(partition, cluster, fate).await;
+    // It never answers, so it cannot win a probe against a slow first endpoint.
+    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("{},http://{}", proxy.endpoint, other.local_addr().unwrap());
+    let slowed = bucket_at(cluster, &endpoints).partition(partition.key());
+    slowed.insert("s", "v").await.unwrap();
+    assert_eq!((slowed.incr("n", 1).await.unwrap(), proxy.writes()), (1, 4));
+    slowed.incr("n", 1).await.unwrap_err();
+    assert!(slowed.presign_get("s", HOUR).unwrap().starts_with(&proxy.endpoint), "it is still preferred");
+}
+
+async fn slow_down_beyond_the_deadline_is_an_error(partition: &Partition, cluster: &Cluster) {
+    let lost_then_slowed = |number| if number == 0 { Fate::LoseAnswer } else { Fate::SlowDownForLong };
+    let (slowed, proxy) = behind_proxy(partition, cluster, lost_then_slowed).await;
+    assert_eq!(class(slowed.incr("n", 1).await), ErrorClass::OutcomeUnknown);
+    for error in [slowed.incr("n", 1).await.unwrap_err(), slowed.insert("s", "v").await.unwrap_err()] {
+        assert_eq!((error.class(), error.retry_after()), (ErrorClass::Unavailable, Some(HOUR)));
+    }
+    assert_eq!(proxy.writes(), 4);
+}
+
+async fn garbled_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {
+    let first = |number| if number == 0 { Fate::GarbleAnswer } else { Fate::Pass };
+    let (lossy, proxy) = behind_proxy(partition, cluster, first).await;
+    assert_eq!((lossy.incr("n", 1).await.unwrap(), proxy.writes()), (1, 2));
+}
+
+async fn request_can_be_followed(partition: &Partition, cluster: &Cluster) {
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let (key, endpoint) = (&cluster.credentials, format!("http://{}", cluster.members[1].k2v_addr));
+    let builder = K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret);
+    let client = builder.traceparent(|| Some(PARENT.into())).build().unwrap();
+    let request = client.signed_request(&Call::read_item(BUCKET, "p", "s").unwrap()).unwrap();
+    assert_eq!(request.headers()["traceparent"], PARENT);
+    assert!(!request.headers()["authorization"].to_str().unwrap().contains("traceparent"));
+    let error = client.bucket(BUCKET).read_item(partition.key(), "s").await.unwrap_err();
+    assert!(error.to_string().contains(error.request_id().unwrap()), "{error}");
 }
 
 async fn errors_have_classes(partition: &Partition, cluster: &Cluster) {

@@ -24,6 +24,12 @@ pub(crate) enum Fate {
     RefuseForItsTime,
     /// The node does not get the write, and the client gets a 403.
     Deny,
+    /// The node does not get the write, and the client is told to wait for a second.
+    SlowDown,
+    /// The same for an hour.
+    SlowDownForLong,
+    /// The node gets the write, and the client gets a 200 that is not JSON.
+    GarbleAnswer,
 }
 
 /// Changes a line of the head of an answer, or drops it.
@@ -35,11 +41,13 @@ impl Fate {
         let (head, body) = match self {
             Self::RefuseUnapplied => ("503 Service Unavailable\r\nx-troupe-applied: no", String::new()),
             Self::Deny => ("403 Forbidden", String::new()),
+            Self::SlowDown => ("429 Too Many Requests\r\nretry-after: 1", String::new()),
+            Self::SlowDownForLong => ("429 Too Many Requests\r\nretry-after: 3600", String::new()),
             Self::RefuseForItsTime => {
                 let time = UNIX_EPOCH.elapsed().unwrap().as_secs() - 3600;
                 ("403 Forbidden", format!(r#"{{"code":"RequestTimeTooSkewed","serverTime":{time}}}"#))
             }
-            Self::Pass | Self::LoseAnswer | Self::LoseAnswerAndRepeat => return None,
+            Self::Pass | Self::LoseAnswer | Self::LoseAnswerAndRepeat | Self::GarbleAnswer => return None,
         };
         Some(format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len()))
     }
@@ -126,6 +134,9 @@ async fn relay(
                 let chunk = &answer[..length?];
                 if chunk.is_empty() || fate == Fate::LoseAnswer {
                     return Ok(());
+                }
+                if fate == Fate::GarbleAnswer {
+                    return client.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n<html>").await;
                 }
                 if fate == Fate::LoseAnswerAndRepeat {
                     (node, fate) = (TcpStream::connect(address).await?, Fate::Pass);

@@ -30,7 +30,8 @@ Where the server is:
   AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, K2V_BUCKET); that wins over the
   default profile.
   `k2v-cli profile` keeps profiles, in ~/.config/k2v/config.toml.
-  `k2v-cli doctor` says what is used, and whether it works.";
+  `k2v-cli doctor` says what is used, and whether it works.
+  TRACEPARENT, if set, is sent with each request for the server's log.";
 
 /// Reads and writes K2V servers, from scripts or interactively
 #[derive(Debug, Parser)]

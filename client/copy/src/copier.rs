@@ -12,10 +12,15 @@ use crate::options::Options;
 use crate::side_by_side::{SideBySide, Triple};
 use crate::state::State;
 
-/// The policy that a copy's clients need. They wait out a restart, but never repeat a write that may have been applied:
-/// it would revive a value that a client has deleted in between.
+/// The policy that a copy's clients need. They wait out a restart or a rate limit, but never repeat a write that may
+/// have been applied: it would revive a value that a client has deleted in between.
 pub fn retry_policy() -> RetryPolicy {
-    RetryPolicy { repeat_writes: RepeatWrites::Never, attempts_max: ATTEMPTS_MAX, ..RetryPolicy::default() }
+    RetryPolicy {
+        repeat_writes: RepeatWrites::Never,
+        attempts_max: ATTEMPTS_MAX,
+        deadline: k2v_client::limits::DEADLINE_MAX,
+        ..RetryPolicy::default()
+    }
 }
 
 /// The name of a bucket in the records.

@@ -1,7 +1,7 @@
 // The behaviours of docs/reference/client-behaviours.md, before and after a node is killed. The same file runs in Node.js, in Deno
 // and in a browser, so it uses nothing but the web platform. TypeScript checks it against the package's declarations.
 
-import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit } from 'troupe-k2v'
+import { Bucket, DELETE, Lock, NEVER, Queue, RateLimit, SlowDown } from 'troupe-k2v'
 import { Conflict, Denied, InvalidRequest, LockLost, LockTimeout, OutcomeUnknown, PreconditionFailed, Unavailable } from 'troupe-k2v'
 
 /** @typedef {import('troupe-k2v').Item} Item */
@@ -41,7 +41,7 @@ class Fixture {
   /**
    * The test's partition, through an endpoint with a fault. A sound one follows if that never answers.
    * @param {string} fault
-   * @param {{ deadline?: number, timeout?: number }} options
+   * @param {Partial<import('troupe-k2v').BucketOptions>} options
    */
   async behind(fault, options = {}) {
     const spare = ['dead', 'silent'].includes(fault) ? [this.cluster.options.endpoints[2]] : []
@@ -408,6 +408,69 @@ const behaviours = {
     equal((await reader.partition(ann).get('a')).text(), '1')
     await fails(Denied, () => reader.partition(ann).set('a', '2'))
     await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600, prefix: key }))
+  },
+
+  async delegated_limits_apply(fixture) {
+    const limited = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
+      const prefix = `${fixture.key}/${Object.keys(limit)}`
+      const credentials = await fixture.kv.delegate({ expiresIn: 600, prefix, write: true, ...limit })
+      return fixture.open({ credentials }).partition(prefix)
+    }
+    const fill = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
+      const user = await limited(limit)
+      for (let number = 0; number < 200; number++) {
+        await user.set(`${number}`, 'v'.repeat(10_000))
+        await new Promise((resolve) => setTimeout(resolve, 250))
+      }
+    }
+    const slow = await limited({ requestsPerSecond: 2 })
+    equal(Math.max(...(await Promise.all(Array.from({ length: RACERS }, () => slow.incr('n'))))), RACERS)
+    equal((await fails(SlowDown, () => fill({ bytesPerSecond: 10 }))).retryAfter > 1, true)
+    equal((await fails(Denied, () => fill({ storedBytes: 1000 }))).code, 'QuotaExceeded')
+    for (const storedBytes of [undefined, 0, 1.5]) await fails(InvalidRequest, () => limited({ storedBytes }))
+  },
+
+  async revoked_credentials_are_denied(fixture) {
+    const { key } = fixture
+    // In a browser, a dead endpoint would make the outcome of a refused revocation unknown.
+    const endpoints = fixture.cluster.options.endpoints[1]
+    const kv = fixture.open({ endpoints })
+    const issue = () => kv.delegate({ expiresIn: 600, prefix: key })
+    const [user, renewing] = [await issue(), issue].map((credentials) => fixture.open({ endpoints, credentials }))
+    await fails(Denied, () => renewing.revoke(key))
+    await fails(InvalidRequest, () => kv.revoke(''))
+    const watch = user.watch([key])
+    await next(watch)
+    await kv.revoke(key)
+    const drain = async () => {
+      for (;;) await next(watch)
+    }
+    equal((await fails(Denied, drain)).code, 'RevokedToken')
+    await renewing.partition(key).get('a')
+  },
+
+  async slow_down_is_awaited_at_the_same_node(fixture) {
+    await (await fixture.behind('slow')).insert('a', '1')
+    const slowed = fixture.open({ endpoints: await fixture.faulty(['slow', 'deny']) })
+    equal(await slowed.partition(fixture.key).incr('a'), 2)
+  },
+
+  async slow_down_beyond_the_deadline_is_an_error(fixture) {
+    const slowed = await fixture.behind('lose-stop')
+    await fails(OutcomeUnknown, () => slowed.incr('n'))
+    await fails(SlowDown, () => slowed.incr('n'))
+    equal((await fails(SlowDown, () => slowed.insert('a', '1'))).retryAfter, 3600)
+  },
+
+  async garbled_answer_is_applied_once(fixture) {
+    equal(await (await fixture.behind('garble')).incr('n'), 1)
+  },
+
+  async request_can_be_followed(fixture) {
+    const traced = await fixture.behind('trace', { traceparent: () => `00-${'a'.repeat(32)}-b7ad6b7169203331-01` })
+    await traced.create('a', '1')
+    const { message, requestId } = await fails(PreconditionFailed, () => traced.create('a', '2'))
+    equal(message.endsWith(`[request ${requestId}]`), true)
   },
 
   async errors_have_classes(fixture) {

@@ -12,11 +12,11 @@ const KEY = { accessKeyId: 'id', secretAccessKey: 'secret' }
 const ITEM = { headers: { 'x-garage-causality-token': 't', 'x-troupe-etag': '"e"' } }
 
 /** Runs `body` with a bucket whose requests `answer` gets. */
-async function answeredBy(answer, body, credentials = KEY) {
+async function answeredBy(answer, body, options = {}) {
   const real = globalThis.fetch
   globalThis.fetch = async (url, request) => answer(new URL(url), { ...request, body: await new Response(request.body).text() })
   try {
-    await body(new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials }))
+    await body(new Bucket({ bucket: 'b', endpoints: 'http://one,http://two', credentials: KEY, ...options }))
   } finally {
     globalThis.fetch = real
   }
@@ -54,7 +54,30 @@ test('a malformed answer is an error of the right class', () =>
     await assert.rejects(kv.partition('p').get('a'), Unavailable)
     await assert.rejects(kv.partition('p').items().next(), Unavailable)
     await assert.rejects(kv.partition('p').take(), OutcomeUnknown)
-  }))
+  }, { deadline: 500 }))
+
+const slowDown = (seconds) => new Response('', { status: 429, headers: { 'retry-after': seconds } })
+
+test('a useless Retry-After causes no busy loop, and overflows no timer', async () => {
+  for (const [header, retryAfter] of [['', 1], ['0', 1], ['-5', 1], ['soon', 1], ['7', 7], ['9'.repeat(400), 3600]]) {
+    const read = (kv) => assert.rejects(kv.partition('p').get('a'), { name: 'SlowDown', retryAfter })
+    await answeredBy(() => slowDown(header), read, { deadline: 500 })
+  }
+})
+
+test('watches, takes and locks wait for longer than the deadline', async () => {
+  const headers = { 'content-type': 'text/event-stream' }
+  for (const [body, call] of [
+    ['event: ready\ndata: {}\n\n', (items) => items.watch().next()],
+    ['{"items": [{"sk": "a", "v": [""]}]}', (items) => items.take({ wait: 600 })],
+    ['{"results": [{"etag": "e", "existed": true}]}', (items) => new Lock(items, 'a').hold(() => {})],
+  ]) {
+    const hosts = []
+    const answer = ({ host }) => (hosts.push(host) === 1 ? slowDown('1') : new Response(body, { headers }))
+    await answeredBy(answer, (kv) => call(kv.partition('p')), { deadline: 500 })
+    assert.deepEqual(hosts.slice(0, 2), ['one', 'one'])
+  }
+})
 
 test('a write to the only endpoint was certainly not applied if its connection is refused', async () => {
   const server = createServer()
@@ -149,7 +172,7 @@ test('expired credentials are renewed by their function', () => {
   const expired = () => new Response('{"code": "ExpiredToken"}', { status: 403 })
   const answer = (_, { headers }) => (headers['x-amz-security-token'] === '1' ? expired() : new Response('["eA=="]', ITEM))
   const read = async (kv) => assert.deepEqual([(await kv.partition('p').get('a')).text(), issued], ['x', 2])
-  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), () => ({ ...KEY, sessionToken: `${++issued}` }))
+  return answeredBy(answer, (kv) => read(kv).then(() => read(kv)), { credentials: () => ({ ...KEY, sessionToken: `${++issued}` }) })
 })
 
 /** Expects `call` to be refused by the client itself, with this message. A stream is started. */

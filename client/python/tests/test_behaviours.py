@@ -461,6 +461,55 @@ class Behaviours(ClusterTest):
         self.assertRaises(k2v.Denied, blind.pop, "a")
         self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600, prefix=self.key)
 
+    def test_delegated_limits_apply(self) -> None:
+        def limited(**limit: Any) -> k2v.Partition:
+            prefix = f"{self.key}/{limit}"
+            return self.open(key=self.kv.delegate(expires_in=600, prefix=prefix, write=True, **limit))[prefix]
+
+        slow = limited(requests_per_second=2)
+        self.assertEqual(max(race(lambda _: slow.incr("n"))), RACERS)
+        for user, code in ((limited(bytes_per_second=10), "SlowDown"), (limited(stored_bytes=1000), "QuotaExceeded")):
+            with self.assertRaises(k2v.K2VError) as refusal:
+                for number in range(200):
+                    user.set(str(number), "v" * 10_000)
+                    time.sleep(0.25)
+            self.assertEqual(refusal.exception.code, code)
+        for slip in (None, 0, 1.5):
+            self.assertRaises(k2v.InvalidRequest, limited, stored_bytes=slip)
+
+    def test_revoked_credentials_are_denied(self) -> None:
+        user = self.open(key=self.kv.delegate(expires_in=600, prefix=self.key))
+        self.assertRaises(k2v.Denied, user.revoke, self.key)
+        self.assertRaises(k2v.InvalidRequest, self.kv.revoke, "")
+        watch = user[self.key].watch()
+        until_ready(watch)
+        self.kv.revoke(self.key)
+        self.assertRaisesRegex(k2v.Denied, "RevokedToken", list, watch)
+        self.open(key=self.kv.delegate(expires_in=600, prefix=self.key))[self.key].get("a")
+
+    def test_slow_down_is_awaited_at_the_same_node(self) -> None:
+        self.behind("slow").insert("a", "1")
+        slowed = self.open([control("/endpoint/slow"), control("/endpoint/deny")])
+        self.assertEqual(slowed[self.key].incr("a"), 2)
+
+    def test_slow_down_beyond_the_deadline_is_an_error(self) -> None:
+        slowed = self.behind("lose-stop")
+        self.assertRaises(k2v.OutcomeUnknown, slowed.incr, "n")
+        self.assertRaises(k2v.SlowDown, slowed.incr, "n")
+        with self.assertRaises(k2v.SlowDown) as refusal:
+            slowed.insert("a", "1")
+        self.assertEqual(refusal.exception.retry_after, 3600)
+
+    def test_garbled_answer_is_applied_once(self) -> None:
+        self.assertEqual(self.behind("garble").incr("n"), 1)
+
+    def test_request_can_be_followed(self) -> None:
+        traced = self.behind("trace", traceparent=lambda: f"00-{self.key}-b7ad6b7169203331-01")
+        traced.create("a", "1")
+        with self.assertRaises(k2v.PreconditionFailed) as refusal:
+            traced.create("a", "2")
+        self.assertIn(f"[request {refusal.exception.request_id}]", str(refusal.exception))
+
     def test_errors_have_classes(self) -> None:
         with self.assertRaises(k2v.InvalidRequest) as invalid:
             self.items.get("k" * 1025)

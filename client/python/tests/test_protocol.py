@@ -134,6 +134,24 @@ class Protocol(unittest.TestCase):
             lease = k2v.Lock(kv["p"], "a").acquire()
         self.assertEqual(lease and lease.fence, 7)
 
+    def test_a_useless_retry_after_causes_no_busy_loop_and_no_endless_pause(self) -> None:
+        for header, seconds in ((b"", 1), (b"0", 1), (b"-5", 1), (b"nan", 1), (b"7", 7), (b"9" * 5000, 3600)):
+            node = mock.Mock(return_value=[b"HTTP/1.1 429 Slow\r\nretry-after: %b\r\n\r\n" % header])
+            with self.assertRaises(k2v.SlowDown) as refusal:
+                self.answered_by(node).get("a")
+            self.assertEqual((refusal.exception.retry_after, node.call_count), (seconds, 1))
+
+    def test_watches_takes_and_locks_wait_for_longer_than_the_deadline(self) -> None:
+        def slowed(answer: bytes) -> k2v.Partition:
+            node = mock.Mock(side_effect=[[b"HTTP/1.1 429 Slow\r\nretry-after: 90\r\n\r\n"], [OK, answer]])
+            return self.enterContext(k2v.Bucket("b", f"http://{self.serve(node)}", KEY))["p"]
+
+        with mock.patch("time.sleep") as sleep:
+            next(slowed(b"content-type: text/event-stream\r\n\r\nevent: ready\ndata: {}\n\n").watch())
+            slowed(b'\r\n{"items": [{"sk": "a", "v": [""]}]}').take(wait=600)
+            k2v.Lock(slowed(b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}'), "a").acquire()
+        self.assertEqual([int(call.args[0]) for call in sleep.call_args_list], [90] * 3)
+
     def test_a_listing_asks_for_less_after_an_answer_that_is_too_large(self) -> None:
         def answer(body: bytes) -> Iterable[bytes]:
             if json.loads(body)[0]["limit"] > 100:

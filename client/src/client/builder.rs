@@ -15,6 +15,7 @@ use crate::limits;
 use crate::retry::RetryPolicy;
 use crate::setting::cleaned;
 use crate::sign::Signer;
+use crate::trace::TraceSource;
 
 /// The options of a [`K2vClient`]. [`K2vClient::builder`] creates a builder.
 ///
@@ -36,6 +37,7 @@ pub struct ClientBuilder {
     endpoint: String,
     signer: Signer,
     user_agent: String,
+    trace: Option<TraceSource>,
     request_timeout: Duration,
     response_bytes_max: usize,
     retry: RetryPolicy,
@@ -79,6 +81,7 @@ impl ClientBuilder {
             endpoint: endpoint.to_owned(),
             signer: Signer::new(cleaned(region), cleaned(key), cleaned(secret)),
             user_agent: concat!("k2v-client/", env!("CARGO_PKG_VERSION")).to_owned(),
+            trace: None,
             request_timeout: limits::REQUEST_TIMEOUT,
             response_bytes_max: limits::RESPONSE_BYTES_MAX,
             retry: RetryPolicy::default(),
@@ -173,6 +176,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Calls `current` for each request, in the task that makes it, and sends the result as the W3C `traceparent`. The
+    /// servers log it with the request. A text that cannot be a header is left out.
+    #[must_use]
+    pub fn traceparent(mut self, current: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        self.trace = Some(TraceSource(Box::new(current)));
+        self
+    }
+
     /// The largest response that is read into memory (default 64 MiB).
     #[must_use]
     pub fn response_bytes_max(mut self, bytes_max: usize) -> Self {
@@ -218,6 +229,7 @@ impl ClientBuilder {
                 endpoints,
                 signer: self.signer,
                 user_agent,
+                trace: self.trace,
                 http,
                 request_timeout: self.request_timeout,
                 response_bytes_max: self.response_bytes_max,

@@ -28,6 +28,7 @@ use crate::http_client::HttpClient;
 use crate::limits;
 use crate::retry::RetryPolicy;
 use crate::sign::{Signer, ToSign};
+use crate::trace::TraceSource;
 
 /// A client of one K2V server, with one access key. Clones are cheap and share their connections.
 ///
@@ -43,6 +44,7 @@ struct Inner {
     endpoints: EndpointPool,
     signer: Signer,
     user_agent: HeaderValue,
+    trace: Option<TraceSource>,
     http: HttpClient,
     request_timeout: Duration,
     response_bytes_max: usize,
@@ -153,6 +155,9 @@ impl K2vClient {
         }
         let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
         inner.signer.sign(&to_sign, &mut headers, now)?;
+        if let Some(trace) = &inner.trace {
+            trace.add_to(&mut headers);
+        }
 
         let mut request = Request::new(Full::new(call.body.clone()));
         *request.method_mut() = call.method.clone();

@@ -5,29 +5,36 @@ use std::time::{Duration, Instant};
 
 use crate::call::Call;
 use crate::client::{CallResponse, K2vClient};
-use crate::error::Error;
+use crate::error::{Error, InvalidResponse};
 use crate::limits;
 use crate::nonce::nonce;
 use crate::retry::RetryPolicy;
 use crate::seconds::Seconds;
+use crate::throttle::Throttle;
 
 impl K2vClient {
-    pub(super) async fn send_once(&self, call: &Call) -> Result<CallResponse, Error> {
+    pub(super) async fn send_once<T>(
+        &self,
+        call: &Call,
+        parse: impl Fn(CallResponse) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let (policy, wait) = (&self.inner.retry, call.held.unwrap_or_default());
         let allowed = policy.deadline.saturating_add(wait).min(limits::DEADLINE_MAX);
         let per_copy =
             self.inner.request_timeout.min(allowed.saturating_sub(wait) / limits::COPIES_MIN) + wait;
-        let deadline = Instant::now() + allowed;
-        let time_left = || deadline.saturating_duration_since(Instant::now());
+        let (started, mut throttle) = (Instant::now(), Throttle::of_call(policy));
+        let time_left = || allowed.saturating_sub(started.elapsed());
         let (mut copy, mut copies) = (call.with_id(&self.request_id()), Copies::default());
         loop {
             let chosen = self.endpoint_for(&copy).await?;
-            let error =
-                match self.attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1).await {
-                    Ok(answer) => return Ok(answer),
-                    Err(error) => error,
-                };
-            if matches!(error, Error::Server(_)) {
+            let answer =
+                self.attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1).await;
+            let error = match answer.and_then(&parse) {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            if matches!(error, Error::Server(_) | Error::InvalidResponse(..)) {
                 self.inner.endpoints.failed(&chosen, &error);
             }
             let elsewhere = self.inner.endpoints.has_other(&chosen);
@@ -92,6 +99,10 @@ impl Copies {
         let is_repeatable = match error {
             Error::Server(remote) => remote.status.is_server_error(),
             Error::Tls { .. } => elsewhere || self.was_any_sent,
+            // A proxy may have cut or replaced the body.
+            Error::InvalidResponse(InvalidResponse::Json(_), _) => true,
+            // The throttle has given up.
+            Error::SlowDown(_) => false,
             error => error.is_transient(),
         };
         if !is_repeatable {
@@ -158,7 +169,7 @@ mod tests {
         {
             assert_eq!(after(&[LOST, recorded], 60), Next::Fail, "{recorded:?}");
         }
-        for other in [(403, "AccessDenied"), (507, ""), (413, ""), (404, "NoSuchBucket")] {
+        for other in [(403, "AccessDenied"), (429, "SlowDown"), (507, ""), (413, ""), (404, "NoSuchBucket")] {
             assert_eq!([after(&[other], 60), after(&[LOST, other], 60)], [Next::Fail, Next::Unknown]);
         }
     }

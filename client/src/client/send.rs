@@ -2,7 +2,7 @@
 
 use std::error::Error as StdError;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
@@ -22,7 +22,9 @@ use crate::http_client::HttpClient;
 use crate::item::{Item, parse_values};
 use crate::limits;
 use crate::retry::{Attempts, Safety, Verdict};
+use crate::throttle::{Throttle, retry_after};
 use crate::token::{CausalityToken, ETag};
+use crate::trace::request_id;
 use crate::value::Value;
 use crate::write::Written;
 
@@ -43,25 +45,25 @@ impl K2vClient {
     pub(crate) async fn write<T>(
         &self,
         call: &Call,
-        parse: impl FnOnce(CallResponse) -> Result<T, Error>,
+        parse: impl Fn(CallResponse) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        if call.safety == Safety::ConditionalWrite {
+            return self.send_once(call, parse).await;
+        }
         parse(self.send(call).await?).map_err(|error| Error::OutcomeUnknown(Box::new(error)))
     }
 
-    /// Sends a call, with retries according to the policy.
+    /// Sends a read or a plain write, with retries according to the policy.
     pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
-        if call.safety == Safety::ConditionalWrite {
-            return self.send_once(call).await;
-        }
         let policy = &self.inner.retry;
         let timeout =
             call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
         let mut attempts = Attempts { made: 0, elsewhere: false };
         // A later attempt that fails does not undo an earlier one.
         let mut may_be_applied = false;
+        let (started, mut throttle) = (Instant::now(), Throttle::of_call(policy));
         loop {
             let may_fail_over = attempts.made + 1 < policy.attempts_max;
-            attempts.made += 1;
             let (error, failure) = match self.endpoint_for(call).await {
                 Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over).await {
                     Ok(answer) => return Ok(answer),
@@ -78,6 +80,8 @@ impl K2vClient {
                     (error, failure)
                 }
             };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            attempts.made += 1;
             match policy.verdict(attempts, call.safety, failure, rand::random()) {
                 Verdict::RepeatAfter(pause) => tokio::time::sleep(pause).await,
                 Verdict::GiveUp if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
@@ -87,15 +91,19 @@ impl K2vClient {
     }
 
     /// Makes one attempt to open a stream of events, at an endpoint that responds.
-    pub(crate) async fn open_events(&self, http: &HttpClient, call: &Call) -> Result<Incoming, Error> {
+    pub(crate) async fn open_events(
+        &self,
+        http: &HttpClient,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
         let chosen = self.answering_endpoint(call).await?;
         let after = self.inner.request_timeout;
         let opened = tokio::time::timeout(after, self.open(http, chosen, call)).await;
         let opened = opened.unwrap_or(Err(Error::Timeout { after }));
         self.record_health(chosen, opened.as_ref().err());
-        let (head, body) = opened?.into_parts();
-        match content_type(&head.headers) {
-            Some("text/event-stream") => Ok(body),
+        let response = opened?;
+        match content_type(response.headers()) {
+            Some("text/event-stream") => Ok(response),
             Some(_) | None => Err(Error::Unsupported),
         }
     }
@@ -117,7 +125,7 @@ impl K2vClient {
         let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
             tokio::select! {
                 answer = exchange => answer,
-                () = self.until_silent(chosen, call) => Err(Error::Disconnected("the server has fallen silent".into())),
+                () = self.until_silent(chosen, call) => Err(Error::Disconnected("the server has fallen silent".into(), None)),
             }
         } else {
             exchange.await
@@ -145,7 +153,8 @@ impl K2vClient {
         let (head, body) =
             self.open(waiting.as_ref().unwrap_or(&self.inner.http), chosen, call).await?.into_parts();
         let record_activity = || self.inner.endpoints.record_activity(&chosen);
-        let body = read_body(body, self.inner.response_bytes_max, record_activity).await?;
+        let body = read_body(body, self.inner.response_bytes_max, record_activity).await;
+        let body = body.map_err(|error| error.in_answer(request_id(&head.headers)))?;
         Ok(CallResponse { status: head.status, headers: head.headers, body })
     }
 
@@ -191,7 +200,9 @@ impl K2vClient {
         let (head, body) = response.into_parts();
         let body = match read_body(body, bytes_max, record_activity).await {
             // Callers act on the list of failed items, and a repetition gets the same list.
-            Err(error) if head.status == StatusCode::PRECONDITION_FAILED => return Err(error),
+            Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
+                return Err(error.in_answer(request_id(&head.headers)));
+            }
             // A proxy's error page may be of any length, or break off. The status is enough.
             body => body.unwrap_or_default(),
         };
@@ -202,7 +213,7 @@ impl K2vClient {
 fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
     let endpoint = endpoint.as_str().to_owned();
     if !error.is_connect() {
-        Error::Disconnected(error.into())
+        Error::Disconnected(error.into(), None)
     } else if is_caused_by_tls(&error) {
         Error::Tls { endpoint, source: error.into() }
     } else {
@@ -215,29 +226,30 @@ impl CallResponse {
     pub(crate) fn nothing(self) -> Result<(), Error> {
         match self.status {
             StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
-            status => Err(Error::InvalidResponse(InvalidResponse::Status(status))),
+            status => Err(self.invalid(InvalidResponse::Status(status))),
         }
     }
 
     /// Expects the token and the ETag of a write.
     pub(crate) fn written(self) -> Result<Written, Error> {
-        let (token, etag) = (token_of(&self.headers), etag_of(&self.headers));
+        let etag = etag_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoETag));
+        let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
         self.nothing()?;
-        let etag = etag.ok_or(Error::InvalidResponse(InvalidResponse::NoETag))?;
-        Ok(Written { token: token.ok_or(Error::InvalidResponse(InvalidResponse::NoToken))?, etag })
+        let etag = etag?;
+        Ok(Written { token: token?, etag })
     }
 
     /// Parses a JSON response with `parse`.
     pub(crate) fn json<T>(self, parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>) -> Result<T, Error> {
         match self.status {
-            StatusCode::OK => parse(&self.body).map_err(Error::InvalidResponse),
-            status => Err(Error::InvalidResponse(InvalidResponse::Status(status))),
+            StatusCode::OK => parse(&self.body).map_err(|cause| self.invalid(cause)),
+            status => Err(self.invalid(InvalidResponse::Status(status))),
         }
     }
 
     /// Parses an item in any of its three formats.
     pub(crate) fn item(self) -> Result<Item, Error> {
-        self.parse_item().map_err(Error::InvalidResponse)
+        self.parse_item().map_err(|cause| self.invalid(cause))
     }
 
     /// `None` if a poll timed out without changes.
@@ -245,11 +257,15 @@ impl CallResponse {
         (self.status != StatusCode::NOT_MODIFIED).then_some(self)
     }
 
-    fn parse_item(self) -> Result<Item, InvalidResponse> {
+    fn invalid(&self, cause: InvalidResponse) -> Error {
+        Error::InvalidResponse(cause, request_id(&self.headers))
+    }
+
+    fn parse_item(&self) -> Result<Item, InvalidResponse> {
         let values = match self.status {
             StatusCode::NO_CONTENT => vec![Value::Tombstone],
             StatusCode::OK => match content_type(&self.headers) {
-                Some("application/octet-stream") => vec![Value::Data(self.body)],
+                Some("application/octet-stream") => vec![Value::Data(self.body.clone())],
                 Some("application/json") => parse_values(&self.body)?,
                 Some(_) | None => return Err(InvalidResponse::ContentType),
             },
@@ -287,7 +303,7 @@ async fn read_body(mut body: Incoming, bytes_max: usize, record_activity: impl F
     }
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Error::Disconnected(error.into()))?;
+        let frame = frame.map_err(|error| Error::Disconnected(error.into(), None))?;
         record_activity();
         let Ok(data) = frame.into_data() else { continue };
         if data.len() > bytes_max - whole.len() {
@@ -326,6 +342,8 @@ fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteE
         failed,
         is_unapplied,
         server_time,
+        request_id: request_id(headers),
+        retry_after: retry_after(headers),
     }
 }
 

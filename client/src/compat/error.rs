@@ -33,13 +33,13 @@ impl From<crate::Error> for Error {
                 return Self::NotFound;
             }
             let owned = |text: &str| Cow::Owned(text.to_owned());
-            let (code, message) = (owned(&remote.code), owned(&remote.message));
-            return Self::Remote(remote.status, code, message, owned(&remote.path));
+            let message = remote.message.clone() + &crate::trace::suffix(error.request_id());
+            return Self::Remote(remote.status, owned(&remote.code), message.into(), owned(&remote.path));
         }
         match error {
             crate::Error::OutcomeUnknown(cause) => Self::from(*cause),
             crate::Error::Timeout { .. } => Self::Timeout,
-            crate::Error::InvalidResponse(source) => Self::InvalidResponse(source),
+            crate::Error::InvalidResponse(source, _) => Self::InvalidResponse(source),
             other => Self::Other(other),
         }
     }

@@ -31,7 +31,7 @@ pub enum InvalidArgument {
         /// The variable.
         name: &'static str,
     },
-    /// The region, the id or the secret of the access key is empty.
+    /// The region, the id or the secret of the access key, or a prefix to revoke, is empty.
     #[error("the {what} is empty")]
     EmptySetting {
         /// The name of the setting.

@@ -1,7 +1,7 @@
 //! Errors that the server reports, and their classification.
 
 use std::fmt;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::Error;
 use crate::seconds::Seconds;
 use crate::token::{CausalityToken, ETag};
+use crate::{limits, trace};
 
 /// An error as the server reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +32,16 @@ pub struct RemoteError {
     pub is_unapplied: bool,
     /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
     pub server_time: Option<u64>,
+    /// The header `x-amz-request-id`, by which the servers' logs name the request.
+    pub request_id: Option<String>,
+    /// The header `Retry-After`.
+    pub retry_after: Option<Duration>,
+}
+
+impl RemoteError {
+    pub(super) fn pause(&self) -> Duration {
+        self.retry_after.unwrap_or_default().clamp(limits::RETRY_AFTER_MIN, limits::RETRY_AFTER_MAX)
+    }
 }
 
 /// An item whose condition or addition failed.
@@ -91,7 +102,7 @@ impl fmt::Display for RemoteError {
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;
         }
-        Ok(())
+        f.write_str(&trace::suffix(self.request_id.as_deref()))
     }
 }
 
@@ -112,6 +123,7 @@ impl From<RemoteError> for Error {
             (413, _) | (400, "KeyTooLong") => Self::TooLarge,
             (409, "TooManyConcurrentValues") => Self::Conflict,
             (412, _) => Self::PreconditionFailed,
+            (429, _) => Self::SlowDown,
             (502..=504, _) => Self::Unavailable,
             (507, _) => Self::InsufficientStorage,
             (400..=499, _) => Self::InvalidRequest,
@@ -156,6 +168,7 @@ mod tests {
         check(409, "TooManyConcurrentValues", Error::Conflict);
         check(412, "PreconditionFailed", Error::PreconditionFailed);
         check(413, "EntityTooLarge", Error::TooLarge);
+        check(429, "", Error::SlowDown);
         check(500, "InternalError", Error::Server);
         check(502, "", Error::Unavailable);
         check(503, "ServiceUnavailable", Error::Unavailable);

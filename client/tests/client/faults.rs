@@ -53,7 +53,7 @@ async fn reads_are_given_up_in_the_end() {
     let error = check_attempts(&server, refused, bucket.read_item("p", "s"), ALL).await;
     assert!(matches!(error, Error::Unavailable(_)));
     let error = check_attempts(&server, Fault::HangUp, bucket.read_item("p", "s"), ALL).await;
-    assert!(matches!(error, Error::Disconnected(_)));
+    assert!(matches!(error, Error::Disconnected(..)));
 }
 
 #[tokio::test]
@@ -141,9 +141,9 @@ async fn a_response_that_is_not_k2v_is_reported_as_invalid() {
     server.inject(&[Fault::Nonsense, Fault::Nonsense, Fault::Proxy(404)]);
     let bucket = server.bucket();
     let read = bucket.read_item("p", "s").await;
-    assert!(matches!(read, Err(Error::InvalidResponse(InvalidResponse::ContentType))), "{read:?}");
+    assert!(matches!(read, Err(Error::InvalidResponse(InvalidResponse::ContentType, _))), "{read:?}");
     let index = bucket.read_index(&KeyRange::all()).await;
-    assert!(matches!(index, Err(Error::InvalidResponse(InvalidResponse::Json(_)))), "{index:?}");
+    assert!(matches!(index, Err(Error::InvalidResponse(InvalidResponse::Json(_), _))), "{index:?}");
     let missing = bucket.read_item("p", "s").await;
     assert!(matches!(missing, Err(Error::InvalidRequest(_))), "not K2V's 404: {missing:?}");
 }

@@ -40,7 +40,7 @@ async fn a_key_that_cannot_read_learns_from_the_answer_that_the_expiry_was_ignor
     let partition = server.bucket().partition("p");
     let error = partition.insert("s", "v").expires_in(Duration::from_secs(1)).await.unwrap_err();
     let Error::OutcomeUnknown(cause) = error else { panic!("{error:?}") };
-    assert!(matches!(*cause, Error::InvalidResponse(InvalidResponse::NoETag)), "{cause:?}");
+    assert!(matches!(*cause, Error::InvalidResponse(InvalidResponse::NoETag, _)), "{cause:?}");
 }
 
 #[tokio::test]

@@ -200,6 +200,7 @@ impl Connection {
         self.client_with(RetryPolicy {
             repeat_writes: RepeatWrites::Always,
             attempts_max: PERSISTENT_ATTEMPTS_MAX,
+            deadline: limits::DEADLINE_MAX,
             ..RetryPolicy::default()
         })
     }
@@ -227,6 +228,7 @@ impl Connection {
             self.secret.value.reveal(),
         )
         .user_agent(concat!("k2v-cli/", env!("CARGO_PKG_VERSION")))
+        .traceparent(|| environment("TRACEPARENT"))
         .retry(retry);
         if let Some(token) = &self.session_token {
             builder = builder.session_token(token.reveal());

@@ -34,8 +34,8 @@ pub(crate) struct ConnectionOptions {
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
-    /// How long one request may take, in seconds [default: 30]; a write that is applied once is repeated for four
-    /// times as long [default: 60]
+    /// How long one request may take, in seconds [default: 30]; a write that is applied once, or a call beyond a rate
+    /// limit, has four times as long [default: 60]
     #[arg(long, global = true, value_name = "SECS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) request_timeout: Option<u64>,
 }

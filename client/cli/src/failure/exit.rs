@@ -35,10 +35,11 @@ impl From<&Error> for Exit {
             Error::OutcomeUnknown(_) => Self::Unavailable,
             Error::AccessDenied(_) | Error::ClockSkew(_) | Error::WrongRegion(_) => Self::Authentication,
             Error::Unavailable(_)
+            | Error::SlowDown(_)
             | Error::InsufficientStorage(_)
             | Error::Connect { .. }
             | Error::Tls { .. }
-            | Error::Disconnected(_) => Self::Unavailable,
+            | Error::Disconnected(..) => Self::Unavailable,
             Error::Timeout { .. } => Self::Timeout,
             Error::InvalidArgument(_) | Error::InvalidToken(_) => Self::Usage,
             // Errors that later versions of the library add.

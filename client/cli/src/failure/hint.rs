@@ -13,6 +13,10 @@ const CHECK_ENDPOINT: &str = "Check the endpoint (--endpoint or K2V_ENDPOINT), a
 
 const SHORTEN_KEYS: &str = "Shorten the keys: the server's limits are in its manual.";
 
+const REVOKED: &str = "The temporary credentials were revoked: ask their issuer for new ones.";
+
+const SLOW_DOWN: &str = "Try again later, wait longer with --request-timeout, or have the limit raised.";
+
 /// The next step after an error, if there is one to name.
 pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
     Some(match (error, kind) {
@@ -30,6 +34,8 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::AccessDenied(remote), _) if remote.code == "ExpiredToken" => {
             "The temporary credentials have expired: get new ones, or unset AWS_SESSION_TOKEN and use an access key."
         }
+        (Error::AccessDenied(remote), _) if remote.code == "RevokedToken" => REVOKED,
+        (Error::SlowDown(_), _) => SLOW_DOWN,
         (Error::AccessDenied(_), CallKind::Read) => {
             "Check the key id, the secret, the bucket's name, and that the key may read this bucket \
              (on the server: `bucket allow BUCKET --read --key KEY`). `k2v-cli doctor` narrows it down."
@@ -66,14 +72,14 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::TooLarge(_), CallKind::Write) => {
             "Split the value, or ask the operator to raise the server's limit."
         }
-        (Error::Unavailable(_) | Error::Disconnected(_), CallKind::Read) => {
+        (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Read) => {
             "Try again; if it persists, check the server's log."
         }
-        (Error::Unavailable(_) | Error::Disconnected(_), CallKind::Write) => {
+        (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Write) => {
             "Nothing was written. Try again; if it persists, check the server's log."
         }
         (Error::InsufficientStorage(_), _) => {
-            "Nothing was written. Free space on the server's disk or raise the bucket's quota, then try again."
+            "Nothing was written. Free space on the server's disk or raise the quota, then try again."
         }
         (Error::Timeout { .. }, CallKind::Read) => "Try again, or allow more time with --request-timeout.",
         (Error::Timeout { .. }, CallKind::Write) => {
@@ -84,7 +90,7 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::ResponseTooLarge { .. }, CallKind::Read) => {
             "Ask for less at once: a narrower range, or fewer items."
         }
-        (Error::InvalidResponse(_), _) => {
+        (Error::InvalidResponse(..), _) => {
             "Is the endpoint that of a K2V API? The S3 and admin APIs have other ports."
         }
         _ => return None,
@@ -122,7 +128,7 @@ mod tests {
             Error::AccessDenied(remote()),
             Error::TooLarge(remote()),
             Error::Timeout { after: Duration::ZERO },
-            Error::Disconnected("reset".into()),
+            Error::Disconnected("reset".into(), None),
         ] {
             let hint = |kind| hint_of(&error, kind).unwrap().to_lowercase();
             assert!(!hint(CallKind::Read).contains("writ"), "{error}: {}", hint(CallKind::Read));

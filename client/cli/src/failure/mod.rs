@@ -72,6 +72,8 @@ pub(crate) struct FailureJson {
     pub(crate) message: String,
     pub(crate) hint: Option<String>,
     pub(crate) exit_code: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) request_id: Option<String>,
 }
 
 impl Failure {
@@ -152,16 +154,21 @@ impl Failure {
             message: self.to_string(),
             hint: self.hint(),
             exit_code: self.exit() as u8,
+            request_id: self.library_error().and_then(Error::request_id).map(str::to_owned),
         }
     }
 
     fn code(&self) -> &str {
+        match self.library_error().and_then(Error::remote) {
+            Some(remote) if !remote.code.is_empty() => &remote.code,
+            Some(_) | None => self.exit().name(),
+        }
+    }
+
+    fn library_error(&self) -> Option<&Error> {
         match self {
-            Self::K2v { error, .. } => match error.remote() {
-                Some(remote) if !remote.code.is_empty() => &remote.code,
-                Some(_) | None => self.exit().name(),
-            },
-            Self::Advised(failure, _) => failure.code(),
+            Self::K2v { error, .. } => Some(error),
+            Self::Advised(failure, _) => failure.library_error(),
             Self::Usage(_)
             | Self::Settings(_)
             | Self::NotFound(_)
@@ -171,7 +178,7 @@ impl Failure {
             | Self::Other(_)
             | Self::Refused(_)
             | Self::Command(_)
-            | Self::Explained(_) => self.exit().name(),
+            | Self::Explained(_) => None,
         }
     }
 }

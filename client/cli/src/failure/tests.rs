@@ -24,9 +24,10 @@ fn every_kind_of_error_has_the_code_that_scripts_rely_on() {
     check(Error::ClockSkew(remote()), 5);
     check(Error::WrongRegion(remote()), 5);
     check(Error::Unavailable(remote()), 6);
+    check(Error::SlowDown(remote()), 6);
     check(Error::InsufficientStorage(remote()), 6);
     check(Error::Connect { endpoint: "e".into(), source: "refused".into() }, 6);
-    check(Error::Disconnected("reset".into()), 6);
+    check(Error::Disconnected("reset".into(), None), 6);
     check(Error::Timeout { after: Duration::ZERO }, 7);
     check(Error::OutcomeUnknown(Box::new(Error::Timeout { after: Duration::ZERO })), 7);
     check(Error::OutcomeUnknown(Box::new(Error::Server(remote()))), 6);
@@ -53,4 +54,12 @@ fn a_failure_in_json_has_the_servers_code_or_the_name_of_its_exit_code() {
     assert_eq!((usage["code"].as_str(), usage["message"].as_str()), (Some("Usage"), Some("no")));
     let with_hint = json(Failure::usage("no").with_hint("yes"));
     assert_eq!((with_hint["hint"].as_str(), with_hint["exit_code"].as_u64()), (Some("yes"), Some(2)));
+}
+
+#[test]
+fn a_failure_names_its_request() {
+    let remote = RemoteError { request_id: Some("1f".into()), ..*remote() };
+    let json = Failure::from(Error::SlowDown(Box::new(remote))).with_hint("wait").to_json();
+    assert_eq!(json.message, "over the rate limit: try again in 1 s (400 C: m [request 1f])");
+    assert_eq!(json.request_id.as_deref(), Some("1f"));
 }

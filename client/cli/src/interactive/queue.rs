@@ -6,7 +6,7 @@ use std::io::{self, Seek, Write};
 use std::time::Duration;
 
 use clap::Args;
-use k2v_client::{Job, Queue};
+use k2v_client::{Error, Job, Queue};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -97,7 +97,9 @@ impl Work {
                 terminal.remark(&format!("job {} failed with exit code {code}", key(&name)));
                 job.retry(self.retry_after).await
             };
-            if !settled.map_err(Failure::write)? {
+            if let Err(error @ Error::SlowDown(_)) = &settled {
+                terminal.remark(&format!("job {} will run again: {error}", key(&name)));
+            } else if !settled.map_err(Failure::write)? {
                 terminal.remark(&format!("the lease of job {} has ended: it may run again", key(&name)));
             } else if code != 0 && is_last_attempt {
                 report_move(name);

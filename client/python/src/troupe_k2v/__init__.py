@@ -13,6 +13,7 @@ from ._errors import (
     LockTimeout,
     OutcomeUnknown,
     PreconditionFailed,
+    SlowDown,
     Unavailable,
 )
 from ._items import Change, Content, Item, ItemChanged, PartitionInfo, Ready, Reset, Value, Version, Write
@@ -57,6 +58,7 @@ __all__ = [
     "Ready",
     "Reset",
     "Result",
+    "SlowDown",
     "Unavailable",
     "Value",
     "Verdict",

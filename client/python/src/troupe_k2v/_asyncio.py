@@ -157,6 +157,7 @@ class AsyncBucket(_bucket.BaseBucket):
 
     write = as_method(_bucket.write)
     read = as_method(_bucket.read)
+    revoke = as_method(_bucket.revoke)
     partitions = as_stream(_bucket.partitions)
     watch = as_stream(_bucket.watch)
 

@@ -33,15 +33,18 @@ class BaseBucket:
         timeout: float = limits.TIMEOUT,
         deadline: Duration = limits.DEADLINE,
         tls: ssl.SSLContext | None = None,
+        traceparent: Callable[[], str | None] | None = None,
     ) -> None:
         """`timeout` is how many seconds a node may be silent. `tls` replaces the system's settings for `https`.
 
         `deadline` is how long a transaction, a conditional write or a take is repeated, at most ten minutes. The time
-        that a take is asked to wait does not count.
+        that a take is asked to wait does not count. It also bounds how long any call waits beyond a rate limit.
+
+        `traceparent` is called for each request, and returns the W3C trace context for the nodes' logs, or `None`.
         """
         self.name = name
         endpoints = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls)
+        self._caller = Caller(name, endpoints, credentials, region, timeout, deadline, tls, traceparent)
 
     @classmethod
     def from_env(
@@ -51,6 +54,7 @@ class BaseBucket:
         timeout: float = limits.TIMEOUT,
         deadline: Duration = limits.DEADLINE,
         tls: ssl.SSLContext | None = None,
+        traceparent: Callable[[], str | None] | None = None,
     ) -> Self:
         """The bucket `name`, or else `K2V_BUCKET`, with the other variables that `troupe dev` prints."""
         endpoints = _required("K2V_ENDPOINT")
@@ -58,9 +62,8 @@ class BaseBucket:
             _required("AWS_ACCESS_KEY_ID"), _required("AWS_SECRET_ACCESS_KEY"), _optional("AWS_SESSION_TOKEN")
         )
         name = _required("K2V_BUCKET") if name is OMITTED else name
-        return cls(
-            name, endpoints, key, _optional("AWS_REGION") or "garage", timeout=timeout, deadline=deadline, tls=tls
-        )
+        region = _optional("AWS_REGION") or "garage"
+        return cls(name, endpoints, key, region, timeout=timeout, deadline=deadline, tls=tls, traceparent=traceparent)
 
     def delegate(
         self,
@@ -70,11 +73,16 @@ class BaseBucket:
         all_partitions: bool = False,
         read: bool = True,
         write: bool = False,
+        requests_per_second: int | Omitted = OMITTED,
+        bytes_per_second: int | Omitted = OMITTED,
+        stored_bytes: int | Omitted = OMITTED,
     ) -> Credentials:
         """Derives temporary credentials for the partitions whose keys begin with `prefix`, or for all.
 
         They last at most a year, and never allow more than the access key does at the time of their use. No request is
         made, so a wrong clock is corrected only if the bucket has made a call before.
+
+        Their calls wait beyond the two rates. A write beyond `stored_bytes` is `Denied`, with the code `QuotaExceeded`.
         """
         if arguments.check("all_partitions", all_partitions, bool) == (prefix is not OMITTED):
             raise InvalidRequest("delegate takes either a prefix, or all_partitions=True for the whole bucket")
@@ -85,7 +93,15 @@ class BaseBucket:
             **({"allPartitions": True} if all_partitions else {"prefix": arguments.key("prefix", prefix)}),
             "read": arguments.check("read", read, bool),
             "write": arguments.check("write", write, bool),
+            "issued": self._caller.now_ms(),
         }
+        for field, name, limit in (
+            ("requestsPerSecond", "requests_per_second", requests_per_second),
+            ("bytesPerSecond", "bytes_per_second", bytes_per_second),
+            ("storedBytes", "stored_bytes", stored_bytes),
+        ):
+            if limit is not OMITTED:
+                policy[field] = arguments.count(name, limit, least=1)
         return derive(self._caller.credentials, policy)
 
     # Without this, Python would iterate by calling `__getitem__` with 0, 1, 2 and so on.
@@ -114,6 +130,17 @@ def read(self: BaseBucket, keys: Iterable[tuple[str, str]]) -> Steps[list[Item |
         return [wire.listed_item(r["partitionKey"], r["items"][0]) if r["items"] else None for r in results]
 
     return self._caller.call(Call("POST", Safety.READ, query={"search": ""}, body=wire.body(queries)), parse)
+
+
+def revoke(self: BaseBucket, prefix: str) -> Steps[None]:
+    """Ends the temporary credentials that this key has issued so far for exactly this prefix. Later ones work."""
+
+    def parse(answer: Answer) -> None:
+        if answer.status != 204:
+            raise ValueError(f"its status is {answer.status}")
+
+    body = wire.body({"prefix": arguments.key("prefix", prefix), "now": self._caller.now_ms()})
+    return self._caller.call(Call("POST", Safety.REPEATABLE_WRITE, query={"revoke": ""}, body=body), parse)
 
 
 def partitions(

@@ -17,7 +17,16 @@ from urllib.parse import urlsplit
 from . import _arguments as arguments
 from . import _limits as limits
 from ._effects import Admit, Pause, Steps
-from ._errors import Denied, FailedCondition, InvalidRequest, K2VError, OutcomeUnknown, PreconditionFailed, Unavailable
+from ._errors import (
+    Denied,
+    FailedCondition,
+    InvalidRequest,
+    K2VError,
+    OutcomeUnknown,
+    PreconditionFailed,
+    SlowDown,
+    Unavailable,
+)
 from ._http import Connection, Pool
 from ._signals import reraise_if_from_handler
 from ._signing import Credentials, Signer, canonical_query, percent_encode
@@ -25,6 +34,7 @@ from ._signing import Credentials, Signer, canonical_query, percent_encode
 T = TypeVar("T")
 
 TOKEN = "x-garage-causality-token"
+REQUEST_ID = "x-amz-request-id"
 
 
 class Safety(enum.Enum):
@@ -92,6 +102,23 @@ class Endpoint:
         self.answered_at = float("-inf")
 
 
+class Throttle:
+    """The pauses after 429s. None ends after the monotonic clock shows `until`."""
+
+    def __init__(self, until: float) -> None:
+        self._until = until
+        self._refusals = 0
+
+    def wait_out(self, error: K2VError) -> Steps[bool]:
+        """False at once if `error` is no 429, or asks for more time than is left."""
+        if not isinstance(error, SlowDown) or (spare := self._until - time.monotonic() - error.retry_after) < 0:
+            return False
+        self._refusals += 1
+        spread = backoff(self._refusals, limits.THROTTLE_SPREAD_BASE, min(spare, limits.BACKOFF_MAX))
+        yield Pause(error.retry_after + spread.seconds)
+        return True
+
+
 class Attempts:
     """The failed attempts of one call. It decides whether another follows, and which error the caller sees."""
 
@@ -105,6 +132,8 @@ class Attempts:
         self._share = deadline / limits.ATTEMPTS_PER_DEADLINE
         self._ends_at = time.monotonic() + min(deadline + call.waits, limits.DEADLINE_MAX)
         self._unknown: OutcomeUnknown | None = None
+        # The last attempt needs its share too: a write that is cut short has an unknown outcome.
+        self.throttle = Throttle(time.monotonic() + deadline - self._share)
 
     def timeout(self) -> float:
         """How long the node of the next attempt may be silent."""
@@ -155,7 +184,11 @@ class Caller:
         timeout: float,
         deadline: arguments.Duration,
         tls: ssl.SSLContext | None,
+        traceparent: Callable[[], str | None] | None,
     ) -> None:
+        if traceparent is not None:
+            arguments.function("traceparent", traceparent)
+        self._traceparent = traceparent
         if tls is not None:
             arguments.check("tls", tls, ssl.SSLContext)
         self.bucket = arguments.key("the bucket's name", bucket)
@@ -181,6 +214,9 @@ class Caller:
         """The cluster's time in Unix seconds: that of this machine, unless a node has refused it."""
         return int(time.time() + self._clock_offset)
 
+    def now_ms(self) -> int:
+        return int((time.time() + self._clock_offset) * 1000)
+
     def node_time(self) -> float:
         """Unix seconds for request ids and expiries: those of this machine, unless the last `Date` was far off."""
         return time.time() + self._date_offset
@@ -188,18 +224,17 @@ class Caller:
     def call(self, call: Call, parse: Callable[[Answer], T]) -> Steps[T]:
         """Makes a call, and parses its successful answer."""
 
-        def attempt(endpoint: Endpoint, copy: Call, timeout: float) -> Steps[Answer]:
+        def attempt(endpoint: Endpoint, copy: Call, timeout: float) -> Steps[T]:
             with (yield from self._send(endpoint, copy, timeout)) as connection:
                 answer = yield from _read(call, connection)
             is_missing_item = call.safety is Safety.READ and answer.status == 404 and TOKEN in answer.headers
             is_unchanged = call.waits and answer.status == 304
-            if answer.status < 300 or is_missing_item or is_unchanged:
-                return answer
-            raise _refusal(call, answer)
+            if not (answer.status < 300 or is_missing_item or is_unchanged):
+                raise _refusal(call, answer)
+            with parsing(call, answer.headers):
+                return parse(answer)
 
-        answer = yield from self._repeat(call, attempt)
-        with parsing(call):
-            return parse(answer)
+        return self._repeat(call, attempt)
 
     def open_stream(self, call: Call) -> Steps[tuple[Endpoint, Connection]]:
         """Makes a call, and leaves the body of its successful answer unread."""
@@ -255,6 +290,10 @@ class Caller:
                     copy = self._with_new_id(call)
                 return (yield from attempt(endpoint, copy, attempts.timeout()))
             except K2VError as error:
+                if (yield from attempts.throttle.wait_out(error)):
+                    if not call.waits:
+                        yield Admit()
+                    continue
                 if is_transient(error):
                     self.avoid(endpoint)
                 attempts.raise_if_final(error, self._knows_cluster)
@@ -291,6 +330,10 @@ class Caller:
         if not (values.isascii() and values.isprintable()):
             raise InvalidRequest("tokens, the region and the access key id must be printable ASCII")
         headers = self._signer().headers(call.method, path, call.query.items(), headers, body_hash)
+        # Not signed, because proxies that take part in a trace rewrite it.
+        parent = self._traceparent() if self._traceparent else None
+        if isinstance(parent, str) and parent.isascii() and parent.isprintable():
+            headers["traceparent"] = parent
         try:
             connection = yield from endpoint.pool.acquire(min(self._timeout, limits.CONNECT_TIMEOUT))
         except OSError as error:
@@ -337,18 +380,26 @@ def backoff(failures: int, base: float, longest: float) -> Pause:
 
 
 def is_transient(error: K2VError) -> bool:
-    """Whether another attempt may succeed. A full store and a response that is too large stay as they are."""
-    return isinstance(error, Unavailable | OutcomeUnknown) and error.status != 507 and error.code != "ResponseTooLarge"
+    """Whether another node may succeed. A rate limit, a full store and a response that is too large are no outage."""
+    is_failure = isinstance(error, Unavailable | OutcomeUnknown)
+    return is_failure and error.status not in (429, 507) and error.code != "ResponseTooLarge"
+
+
+def in_answer(headers: Mapping[str, str], error: K2VError) -> K2VError:
+    """Gives an error the request id of the answer that caused it."""
+    error.request_id = headers.get(REQUEST_ID)
+    return error
 
 
 @contextmanager
-def parsing(call: Call) -> Iterator[None]:
+def parsing(call: Call, headers: Mapping[str, str]) -> Iterator[None]:
     """Turns the exceptions of parsing a malformed answer into an error of the right class."""
     try:
         yield
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         reraise_if_from_handler(error)
-        raise _lost(call, f"the answer is not what a Troupe node sends: {error!r}", "InvalidResponse") from error
+        message = f"the answer is not what a Troupe node sends: {error!r}"
+        raise in_answer(headers, _lost(call, message, "InvalidResponse")) from error
 
 
 def _is_recorded(error: K2VError) -> bool:
@@ -362,16 +413,17 @@ def _segment(text: str) -> str:
 
 
 def _read(call: Call, connection: Connection) -> Steps[Answer]:
-    body = bytearray()
+    headers, body = connection.response.headers, bytearray()
     try:
         while chunk := (yield from connection.read()):
             body += chunk
             if len(body) > limits.RESPONSE_BYTES_MAX:
-                raise _lost(call, f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes", "ResponseTooLarge")
+                message = f"the answer exceeds {limits.RESPONSE_BYTES_MAX} bytes"
+                raise in_answer(headers, _lost(call, message, "ResponseTooLarge"))
     except OSError as error:
         reraise_if_from_handler(error)
-        raise _lost(call, f"the answer broke off: {error!r}") from error
-    return Answer(connection.response.status, connection.response.headers, bytes(body))
+        raise in_answer(headers, _lost(call, f"the answer broke off: {error!r}")) from error
+    return Answer(connection.response.status, headers, bytes(body))
 
 
 def _lost(call: Call, message: str, code: str = "", status: int | None = None) -> K2VError:
@@ -382,6 +434,10 @@ def _lost(call: Call, message: str, code: str = "", status: int | None = None) -
 
 
 def _refusal(call: Call, answer: Answer) -> K2VError:
+    return in_answer(answer.headers, _classify(call, answer))
+
+
+def _classify(call: Call, answer: Answer) -> K2VError:
     status, code, failed = answer.status, "", []
     try:
         body = json.loads(answer.body)
@@ -400,7 +456,11 @@ def _refusal(call: Call, answer: Answer) -> K2VError:
         return PreconditionFailed(message, failed)
     if status in (401, 403):
         return Denied(message, code=code, status=status)
-    if status in (408, 429, 507) or (status >= 500 and answer.headers.get("x-troupe-applied") == "no"):
+    if status == 429:
+        asked = answer.headers.get("retry-after", "")
+        seconds = min(max(float(asked) if asked.isdecimal() else 0, limits.RETRY_AFTER_MIN), limits.RETRY_AFTER_MAX)
+        return SlowDown(f"over the rate limit: try again in {seconds:.0f} s ({message})", seconds)
+    if status in (408, 507) or (status >= 500 and answer.headers.get("x-troupe-applied") == "no"):
         return Unavailable(message, code=code, status=status)
     if status >= 500 and status != 501:
         return _lost(call, message, code, status)

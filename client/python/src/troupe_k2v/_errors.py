@@ -11,6 +11,11 @@ class K2VError(Exception):
         super().__init__(message)
         self.code = code
         self.status = status
+        self.request_id: str | None = None
+        """The answer's `x-amz-request-id`, by which the nodes' logs name the request."""
+
+    def __str__(self) -> str:
+        return super().__str__() + (f" [request {self.request_id}]" if self.request_id else "")
 
 
 class InvalidRequest(K2VError):
@@ -18,7 +23,7 @@ class InvalidRequest(K2VError):
 
 
 class Denied(K2VError):
-    """The credentials or the bucket's quota do not allow the request. Nothing was stored."""
+    """The credentials or a quota do not allow the request. Nothing was stored."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +50,14 @@ class PreconditionFailed(K2VError):
 
 class Unavailable(K2VError):
     """The cluster could not serve the request. Certainly nothing was stored, so it may be repeated later."""
+
+
+class SlowDown(Unavailable):
+    """The credentials are beyond their rate, and the deadline leaves no time to wait for `retry_after` seconds."""
+
+    def __init__(self, message: str, retry_after: float = 0) -> None:
+        super().__init__(message, code="SlowDown", status=429)
+        self.retry_after = retry_after
 
 
 class OutcomeUnknown(K2VError):

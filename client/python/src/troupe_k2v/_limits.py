@@ -51,6 +51,15 @@ BACKOFF_BASE = 0.1
 BACKOFF_MAX = 5.0
 """No pause between attempts is longer."""
 
+RETRY_AFTER_MIN = 1.0
+"""The pause after a 429 whose `Retry-After` is missing, malformed or shorter."""
+
+RETRY_AFTER_MAX = 3600.0
+"""A longer `Retry-After` is cut to this, so that a waiting watch or worker notices a raised limit."""
+
+THROTTLE_SPREAD_BASE = 0.5
+"""A random time up to this is added to `Retry-After`, so that refused calls return apart. It doubles each time."""
+
 SILENCE_MAX = 1.0
 """If one of several endpoints has not answered for this long, a write that cannot be repeated waits for a probe."""
 

@@ -9,9 +9,9 @@ from typing import Generic, TypeVar
 from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
-from ._calls import backoff
+from ._calls import Throttle, backoff
 from ._effects import Steps
-from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, Unavailable
+from ._errors import K2VError, LockLost, LockTimeout, PreconditionFailed, SlowDown, Unavailable
 from ._partition import BasePartition, poll, transact
 from ._transaction import Op, Result, send
 
@@ -55,7 +55,8 @@ class BaseLock(Generic[L]):
     def _acquire(self, *, wait: Duration | Omitted = OMITTED) -> Steps[L | None]:
         """Waits for the lock, and returns a lease that the caller must renew and release. `hold` does both.
 
-        The result is `None` after `wait`, which may be exceeded by a second, or by an outage. A wait of 0 tries once.
+        The result is `None` after `wait`, which may be exceeded by a second, an outage or a rate limit.
+        A wait of 0 tries once.
         """
         until = math.inf if wait is OMITTED else time.monotonic() + arguments.seconds_or_zero("wait", wait)
         ops = [Op.set(self.name, os.urandom(16).hex(), condition="absent", expires_in=self._seconds)]
@@ -71,6 +72,10 @@ class BaseLock(Generic[L]):
                 if not refusal.failed:
                     raise
                 token = refusal.failed[0].token
+            except SlowDown as refusal:
+                if not (yield from Throttle(until).wait_out(refusal)):
+                    raise
+                continue
             if (remaining := until - time.monotonic()) <= 0:
                 return None
             if token:

@@ -11,9 +11,9 @@ from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
 from ._arguments import DELETE, NEVER, OMITTED, Delete, Duration, ExpiresAt, ExpiresIn, Omitted
-from ._calls import TOKEN, Answer, Call, Caller, Safety, backoff
+from ._calls import TOKEN, Answer, Call, Caller, Safety, Throttle, backoff
 from ._effects import Emit, Steps, Stream
-from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed
+from ._errors import Conflict, InvalidRequest, K2VError, PreconditionFailed, SlowDown
 from ._items import Change, Content, Item, Value, Version, Write, encode_value
 from ._paging import Pager
 from ._transaction import Op, Result, send
@@ -313,7 +313,12 @@ def take_until(
         seconds = max(0, min(until - time.monotonic(), limits.POLL_REQUEST_MAX))
         body = wire.body({**query, "wait": arguments.rounded(seconds)} if seconds else query)
         call = Call("POST", Safety.IDENTIFIED_WRITE, self.key, {"take": ""}, body=body, waits=seconds)
-        taken = yield from self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
+        try:
+            taken = yield from self._caller.call(call, lambda answer: [*map(parse, json.loads(answer.body)["items"])])
+        except SlowDown as refusal:
+            if not (yield from Throttle(until).wait_out(refusal)):
+                raise
+            continue
         if taken or time.monotonic() >= until:
             return taken
         # A node that stops answers early.

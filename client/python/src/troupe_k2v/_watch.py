@@ -1,14 +1,15 @@
 """Follows the server's event stream, across lost connections and nodes."""
 
 import json
+import math
 from collections.abc import Callable, Iterator, Mapping
 
 from . import _arguments as arguments
 from . import _limits as limits
 from . import _wire as wire
-from ._calls import Call, Caller, Safety, backoff, is_transient, parsing
+from ._calls import Call, Caller, Safety, Throttle, backoff, in_answer, is_transient, parsing
 from ._effects import Emit, Stream
-from ._errors import K2VError, Unavailable
+from ._errors import K2VError, SlowDown, Unavailable
 from ._items import Change, ItemChanged, Ready, Reset
 from ._signals import reraise_if_from_handler
 
@@ -71,11 +72,11 @@ def follow(
         parser, endpoint = EventParser(cursor), None
         try:
             endpoint, connection = yield from caller.open_stream(call)
-            is_established = True
+            is_established, headers = True, connection.response.headers
             with connection:
                 while chunk := (yield from connection.read()):
                     for name, data in parser.feed(chunk):
-                        with parsing(call):
+                        with parsing(call, headers):
                             change = _change(name, data, parser.cursor)
                         if isinstance(change, Ready):
                             failures = 0
@@ -85,6 +86,8 @@ def follow(
         except OSError as error:
             reraise_if_from_handler(error)
             interruption = Unavailable(f"the stream broke off: {error!r}")
+        except SlowDown as error:
+            interruption = error
         except K2VError as error:
             # Before the first connection, a failure may mean a wrong address. Skipping an event would lose a change.
             if not is_established or not is_transient(error) or (endpoint and error.code == "InvalidResponse"):
@@ -92,10 +95,12 @@ def follow(
             interruption = error
         if endpoint:
             caller.avoid(endpoint)
+            interruption = in_answer(headers, interruption)
         if on_interruption:
             on_interruption(interruption)
         cursor, failures = parser.cursor, failures + 1
-        yield backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
+        if not (yield from Throttle(math.inf).wait_out(interruption)):
+            yield backoff(failures, limits.BACKOFF_BASE, limits.BACKOFF_MAX)
 
 
 def _change(name: bytes, data: bytes, cursor: str | None) -> Change | None:

@@ -1,0 +1,33 @@
+//! The two headers by which a request is found in the servers' logs.
+
+use std::fmt;
+
+use http::{HeaderMap, HeaderValue};
+
+/// Provides the W3C `traceparent` of each request.
+pub(crate) struct TraceSource(pub(crate) Box<dyn Fn() -> Option<String> + Send + Sync>);
+
+impl TraceSource {
+    /// Call it after signing, because proxies that take part in a trace rewrite the header.
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        if let Some(value) = (self.0)().and_then(|text| HeaderValue::try_from(text).ok()) {
+            headers.insert("traceparent", value);
+        }
+    }
+}
+
+impl fmt::Debug for TraceSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TraceSource")
+    }
+}
+
+/// The id that the server gave to the request of an answer.
+pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
+    Some(headers.get("x-amz-request-id")?.to_str().ok()?.to_owned())
+}
+
+/// The end of an error's message.
+pub(crate) fn suffix(request_id: Option<&str>) -> String {
+    request_id.map(|id| format!(" [request {id}]")).unwrap_or_default()
+}
