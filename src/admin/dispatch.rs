@@ -16,9 +16,10 @@ use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use std::rc::Rc;
 use troupe_audit::AuditLine;
+use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_garage::TROUPE_HEADER;
-use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
+use troupe_gateway::edge::{self, PROBES, Purpose, ShareUsedUp};
 
 impl Admin {
     /// Makes the API the default service of an application:
@@ -129,6 +130,12 @@ fn admit(
     Ok((endpoint, caller))
 }
 
+/// The account of the admin socket, and of the admin token of the configuration.
+pub(crate) const OPERATOR: Account = Account::of_key(*b"the operator");
+
+/// The account of the metrics token of the configuration.
+const SCRAPER: Account = Account::of_key(*b"metrics read");
+
 /// Counts the request in its caller's share of the connections.
 fn claim_slot(
     request: &HttpRequest,
@@ -136,15 +143,15 @@ fn claim_slot(
     endpoint: &Endpoint,
     caller: &Caller,
 ) -> Result<(), AdminError> {
-    let principal = match (caller, endpoint.audience) {
-        (_, Audience::Probes) => Principal::Probes,
-        (Caller::Operator, _) => Principal::Operator,
-        (Caller::Token { id, .. }, _) => Principal::Token(*id),
-        (Caller::Reader, Audience::Scrapers) if admin.tokens.metrics.is_some() => Principal::Scraper,
+    let account = match (caller, endpoint.audience) {
+        (_, Audience::Probes) => PROBES,
+        (Caller::Operator, _) => OPERATOR,
+        (Caller::Token { id, .. }, _) => Account::of_key(id.0),
+        (Caller::Reader, Audience::Scrapers) if admin.tokens.metrics.is_some() => SCRAPER,
         (Caller::Reader, _) => return Ok(()),
     };
-    match edge::claim(request, principal, Purpose::Call) {
-        Err(ShareUsedUp) if principal != Principal::Probes => Err(AdminError::ShareUsedUp),
+    match edge::claim(request, account, Purpose::Call) {
+        Err(ShareUsedUp) if account != PROBES => Err(AdminError::ShareUsedUp),
         // Any client can use up the share of probes, so further probes are served in the unauthenticated share.
         Ok(()) | Err(ShareUsedUp) => Ok(()),
     }

@@ -14,8 +14,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
+use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
-use troupe_gateway::edge::{self, Principal, Purpose, ShareUsedUp};
+use troupe_gateway::edge::{self, Purpose, ShareUsedUp};
 
 /// Makes calls on behalf of a login. Each call looks up the login's token again.
 #[derive(Clone)]
@@ -49,11 +50,11 @@ impl InProcessClient {
         login: Login,
         head: &HttpRequest,
     ) -> Result<InProcessClient, CallFailure> {
-        let principal = match login {
-            Login::Operator => Principal::Operator,
-            Login::Token(id) => Principal::Token(id),
+        let account = match login {
+            Login::Operator => crate::dispatch::OPERATOR,
+            Login::Token(id) => Account::of_key(id.0),
         };
-        edge::claim(head, principal, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
+        edge::claim(head, account, Purpose::Call).map_err(|ShareUsedUp| AdminError::ShareUsedUp)?;
         Ok(InProcessClient { admin: admin.clone(), login, head: head.clone() })
     }
 

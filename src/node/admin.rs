@@ -132,6 +132,7 @@ impl AdminServers {
             workers: Some(WORKERS),
             drain_s: DRAIN_S,
             capacity: connection_limits.admin(),
+            control: None,
             // Separate from the K2V API's budget, so that administration works when clients have used up theirs.
             requests: Budget::new(2 * HEADS_BYTES_MAX, HEADS_BYTES_MAX),
             // Not watched: a slow admin call must not get a node restarted that still serves its clients.

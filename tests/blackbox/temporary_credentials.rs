@@ -168,10 +168,10 @@ fn the_polls_of_one_user_leave_places_for_the_other_users_of_the_key() {
         let ann = delegate(&tenants.master, &json!({ "prefix": ANN, "expires": now_s() + 3600 + number }));
         ann.sign(ann.poll_request("u/ann/a", "sk", &token, "600"))
     };
-    let _polls = flood::send(node.addr, &poll(0).to_bytes(), 18);
-    wait_for_pollers(&node, 18);
+    let _polls = flood::send(node.addr, &poll(0).to_bytes(), 17);
+    wait_for_pollers(&node, 17);
     check_error(&tenants.master.exchange(&poll(1)), 503, "ServiceUnavailable");
     let bob = tenants.polls(&delegate(&tenants.master, &json!({ "prefix": "u/bob/" })), "u/bob/a");
-    wait_for_pollers(&node, 20);
+    wait_for_pollers(&node, 19);
     assert_eq!(tenants.wake(bob, "u/bob/a").map(|answer| answer.status), [200, 200]);
 }

@@ -8,10 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use troupe_base::account::Account;
 use troupe_gateway::budget::Budget;
 use troupe_gateway::edge::http2::{WorkerServices, serve};
 use troupe_gateway::edge::limits::CLIENT_SILENCE;
-use troupe_gateway::edge::{Capacity, Principal, Purpose, Registry, Stream, claim, requests};
+use troupe_gateway::edge::{Capacity, Purpose, Registry, Stream, claim, requests};
 
 /// Small enough that short inputs reach the share limits and shedding.
 const SLOTS: usize = 4;
@@ -27,7 +28,7 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let capacity = Capacity::new(SLOTS);
-        let registry = Registry::start(Arc::clone(&capacity));
+        let registry = Registry::start(Arc::clone(&capacity), None);
         let head_share = Budget::new(0, 0).anonymous_share();
         let link = registry.admit(Instant::now(), None, head_share).expect("all slots are free");
         let app = requests(App::new().default_service(web::to(answer)))
@@ -60,10 +61,10 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
 /// `/poll` waits for ever, `/call` and `/open` echo their bodies, and other paths are refused.
 async fn answer(request: HttpRequest, body: web::Payload) -> HttpResponse {
     match request.path() {
-        "/poll" if claim(&request, Principal::Operator, Purpose::Poll).is_ok() => {
+        "/poll" if claim(&request, Account::of_key([1; 12]), Purpose::Poll).is_ok() => {
             std::future::pending().await
         }
-        "/call" if claim(&request, Principal::Operator, Purpose::Call).is_ok() => {
+        "/call" if claim(&request, Account::of_key([1; 12]), Purpose::Call).is_ok() => {
             HttpResponse::Ok().streaming(body)
         }
         "/open" => HttpResponse::Ok().streaming(body),

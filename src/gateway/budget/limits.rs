@@ -19,6 +19,18 @@ pub(crate) const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 /// How long a response waits for free space. After that: 503.
 pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a response waits before it displaces requests that make progress. Honest ones usually end by then.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How often an account that waits for room looks for requests to displace, if nothing is released meanwhile.
+pub(super) const DISPLACE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Shares that are examined to make room for one request, which bounds the cost of a refusal.
+pub(super) const CANDIDATES_MAX: usize = 256;
+
+/// Those of one account among them, so that its writes in progress do not hide other holders.
+pub(super) const CANDIDATES_PER_ACCOUNT_MAX: usize = 64;
+
 /// Responses that may be under construction at once, counted only by estimate: twice the cores of a small machine.
 /// Other responses queue, which leaves time for requests with small responses.
 pub(crate) const ESTIMATES_MAX: usize = 4;

@@ -1,21 +1,34 @@
-//! Accounts for the memory held for clients, from the first byte of a request to the last byte of its response.
+//! Accounts for what is held for clients: memory, connections and polls.
 //!
-//! A [`Budget`] is a number of bytes. A `Share` is a part of it, charged to an access key and released on drop.
-//! Requests and responses have separate budgets. A task that waits for a response share never holds another one, so
-//! there is no cyclic wait.
+//! A [`Budget`] is a [`Ledger`] that knows the requests behind its numbers, and so can end those of a large holder for
+//! a small one. A [`Share`] is a part of it, released on drop. Requests and responses have separate budgets. A task that
+//! waits for a response share never holds another one, so there is no cyclic wait.
+//!
+//! Connections drop shares under their locks. So a budget never touches a request under its own lock.
 
-mod ledger;
+mod displacement;
 pub mod limits;
+mod waiting;
 
-pub(crate) use ledger::Owner;
+pub(crate) use displacement::RequestActivity;
 
-use ledger::Ledger;
+use crate::edge::RequestHandle;
+use displacement::{Urgency, yields};
 use limits::{
-    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
+    ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX, DISPLACE_INTERVAL,
+    PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
 };
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::oneshot;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use troupe_base::account::{Account, LargerHolder, Ledger};
+use troupe_base::clock::monotonic_now;
+use waiting::{EstimateTurn, Waiters};
+
+/// The account of all unauthenticated clients.
+pub(crate) const STRANGERS: Account = Account::of_key(*b"any stranger");
 
 /// A warning if a process that may use `limit_bytes` cannot hold what its budgets admit.
 pub fn memory_warning(limit_bytes: u64) -> Option<String> {
@@ -46,105 +59,172 @@ impl Default for Budgets {
     }
 }
 
-/// Bytes that may be held at the same time.
+/// Bytes or slots that may be held at the same time.
 #[derive(Debug)]
 pub struct Budget {
+    /// The limit for [`STRANGERS`].
+    anonymous_max: usize,
     state: Mutex<BudgetState>,
+    waiters: Arc<Waiters>,
+    released: Notify,
 }
 
 #[derive(Debug)]
 struct BudgetState {
     ledger: Ledger,
-    /// One queue for each owner that waits. The first queue is served next.
-    queues: VecDeque<OwnerQueue>,
+    /// The shares that the ledger counts.
+    entries: BTreeMap<EntryKey, Option<RequestHandle>>,
+    entries_made: u64,
 }
 
-/// The waiters of one owner, in order of arrival.
-#[derive(Debug)]
-struct OwnerQueue {
-    owner: Owner,
-    waiting: VecDeque<ShareWaiter>,
+/// Orders the shares of an account: the largest first, and then the oldest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryKey {
+    account: Account,
+    amount: Reverse<usize>,
+    number: u64,
 }
 
-#[derive(Debug)]
-struct ShareWaiter {
-    bytes: usize,
-    granted: oneshot::Sender<Share>,
+/// Who is charged for a share.
+#[derive(Debug, Clone)]
+pub(crate) struct Payer {
+    pub(crate) account: Account,
+    /// The request that ends if the share is taken away. Without one, the share neither displaces nor is displaced.
+    pub(crate) request: Option<RequestHandle>,
 }
 
-/// The budget has no free space for this owner at present.
+impl Payer {
+    /// A client that is not authenticated yet.
+    pub(crate) const STRANGER: Payer = Payer { account: STRANGERS, request: None };
+}
+
+/// The budget has no room for this account at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BudgetExhausted;
 
 /// A part of a budget, released on drop.
 #[derive(Debug)]
 pub struct Share {
-    owner: Owner,
-    bytes: usize,
-    is_estimate: bool,
+    payer: Payer,
+    amount: usize,
+    /// Of its entry.
+    number: u64,
+    /// Held while the amount is an estimate.
+    turn: Option<EstimateTurn>,
     budget: Arc<Budget>,
 }
 
 impl Budget {
     /// A budget of `bytes_max`, of which unauthenticated clients may hold `anonymous_bytes_max`.
     pub fn new(bytes_max: usize, anonymous_bytes_max: usize) -> Arc<Budget> {
-        let state =
-            BudgetState { ledger: Ledger::new(bytes_max, anonymous_bytes_max), queues: VecDeque::new() };
-        Arc::new(Budget { state: Mutex::new(state) })
+        Budget::of(Ledger::new(bytes_max as u64, 1), anonymous_bytes_max)
+    }
+
+    /// A budget in which a key may hold `per_free` slots for each free one.
+    pub(crate) fn of_slots(slots: usize, per_free: u64) -> Arc<Budget> {
+        Budget::of(Ledger::new(slots as u64, per_free), 0)
+    }
+
+    fn of(ledger: Ledger, anonymous_max: usize) -> Arc<Budget> {
+        let state = Mutex::new(BudgetState { ledger, entries: BTreeMap::new(), entries_made: 0 });
+        Arc::new(Budget { anonymous_max, state, waiters: Arc::default(), released: Notify::new() })
     }
 
     /// An empty share for a client that is not authenticated yet.
     pub fn anonymous_share(self: &Arc<Budget>) -> Share {
-        self.empty_share(Owner::Anonymous)
+        self.empty_share(Payer::STRANGER)
     }
 
-    /// An empty share that can grow. Creating it costs nothing.
-    pub(crate) fn empty_share(self: &Arc<Budget>, owner: Owner) -> Share {
-        Share { owner, bytes: 0, is_estimate: false, budget: Arc::clone(self) }
+    /// An empty share that can grow. Creating it takes no lock.
+    pub(crate) fn empty_share(self: &Arc<Budget>, payer: Payer) -> Share {
+        Share { payer, amount: 0, number: 0, turn: None, budget: Arc::clone(self) }
     }
 
-    /// Waits for a share of an estimated size. Waiters of one owner are served in order of arrival, and `bytes` is
-    /// capped at the most that an owner can hold. The caller must build its response and settle the share promptly,
+    /// A share of `amount`, at once or not at all.
+    pub(crate) fn take(self: &Arc<Budget>, payer: Payer, amount: usize) -> Result<Share, BudgetExhausted> {
+        let mut share = self.empty_share(payer);
+        share.grow_to(amount).map(|()| share)
+    }
+
+    /// A share of one unit. An account that holds nothing always gets it.
+    pub(crate) fn take_one(self: &Arc<Budget>, payer: Payer) -> Result<Share, BudgetExhausted> {
+        let mut share = self.empty_share(payer);
+        if share.grow_to(1).is_err() {
+            let mut state = self.lock();
+            if state.ledger.held(share.payer.account) > 0 {
+                return Err(BudgetExhausted);
+            }
+            state.resize(&mut share, 1);
+        }
+        Ok(share)
+    }
+
+    /// Waits for a share of an estimated size. Waiters of one account are served in order of arrival, and `bytes` is
+    /// capped at the most that it can hold. The caller must build its response and settle the share promptly,
     /// because only a few estimates may be open at a time.
     ///
     /// # Errors
     /// No space became free within [`SHARE_TIMEOUT`].
     pub(crate) async fn estimate(
         self: &Arc<Budget>,
-        owner: Owner,
+        payer: Payer,
         bytes: usize,
     ) -> Result<Share, BudgetExhausted> {
-        let granted = {
-            let mut state = self.lock();
-            let bytes = bytes.min(state.ledger.single_owner_limit());
-            let is_first = state.queue(owner).is_none();
-            if is_first && state.ledger.estimate(owner, bytes) {
-                return Ok(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
+        let account = payer.account;
+        let bytes = bytes.min(usize::try_from(self.lock().ledger.lone_share(account)).unwrap_or(usize::MAX));
+        let mut share = self.empty_share(payer);
+        // Boxed, so that a request that needs no share does not carry the memory for it.
+        let wait = Box::pin(async {
+            if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await {
+                return;
             }
-            let (sender, granted) = oneshot::channel();
-            let waiting = ShareWaiter { bytes, granted: sender };
-            match state.queue(owner) {
-                Some(queue) => queue.waiting.push_back(waiting),
-                None => state.queues.push_back(OwnerQueue { owner, waiting: VecDeque::from([waiting]) }),
+            let (line, began) = (self.waiters.join_line(account), monotonic_now());
+            let _front = line.front().await;
+            let urgency = || if began.elapsed() < PATIENCE { Urgency::Patient } else { Urgency::Overdue };
+            while !share.open_estimate(bytes, urgency()).await {
+                let _ = timeout(DISPLACE_INTERVAL, self.released.notified()).await;
             }
-            granted
-        };
-        match tokio::time::timeout(SHARE_TIMEOUT, granted).await {
-            Ok(Ok(share)) => Ok(share),
-            Ok(Err(_)) | Err(_) => Err(BudgetExhausted),
-        }
+            // There may be room for another account too.
+            self.released.notify_one();
+        });
+        timeout(SHARE_TIMEOUT, wait).await.map_err(|_| BudgetExhausted)?;
+        Ok(share)
     }
 
-    /// Applies a change to the ledger, then grants shares to the waiters that now fit.
-    fn change(self: &Arc<Budget>, change: impl FnOnce(&mut Ledger)) {
-        let granted = {
+    /// What all accounts hold.
+    pub(crate) fn taken(&self) -> u64 {
+        self.lock().ledger.total()
+    }
+
+    /// Grows `share` to `amount`, within its account's share or at the cost of larger holders.
+    fn grow(&self, share: &mut Share, amount: usize, urgency: Urgency) -> bool {
+        let (account, more) = (share.payer.account, (amount - share.amount) as u64);
+        loop {
             let mut state = self.lock();
-            change(&mut state.ledger);
-            state.grant()
-        };
-        // Outside the lock: a share whose waiter is gone is dropped here, which takes the lock again.
-        for (owner, ShareWaiter { bytes, granted }) in granted {
-            let _ = granted.send(Share { owner, bytes, is_estimate: true, budget: Arc::clone(self) });
+            if account == STRANGERS
+                && state.ledger.held(account).saturating_add(more) > self.anonymous_max as u64
+            {
+                return false;
+            }
+            if state.ledger.fits(account, more) {
+                state.resize(share, amount);
+                return true;
+            }
+            if share.payer.request.is_none() {
+                return false;
+            }
+            let candidates = state.candidates(account);
+            drop(state);
+            let Some(displaced) = choose(candidates, more, urgency) else { return false };
+            let mut state = self.lock();
+            // Otherwise one of them has changed meanwhile, and the choice is made again.
+            if displaced.iter().all(|(key, _)| state.entries.contains_key(key)) {
+                displaced.iter().for_each(|(key, _)| state.remove(*key));
+                state.resize(share, amount);
+                drop(state);
+                displaced.iter().for_each(|(_, request)| request.cut(monotonic_now()));
+                return true;
+            }
         }
     }
 
@@ -152,117 +232,129 @@ impl Budget {
         // No code under this lock panics between two dependent updates, so poisoning is harmless.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// The bytes held by all owners.
-    #[cfg(test)]
-    pub(crate) fn taken(&self) -> usize {
-        self.lock().ledger.taken()
+/// The first candidates that yield and together hold `amount`; `None` if they do not suffice.
+fn choose(
+    candidates: Vec<(LargerHolder, EntryKey, RequestHandle)>,
+    amount: u64,
+    urgency: Urgency,
+) -> Option<Vec<(EntryKey, RequestHandle)>> {
+    let (now, mut chosen, mut freed) = (monotonic_now(), Vec::new(), 0);
+    for (holder, key, request) in candidates {
+        if request.activity(now).is_some_and(|activity| yields(activity, holder, amount, urgency)) {
+            freed += key.amount.0 as u64;
+            chosen.push((key, request));
+            if freed >= amount {
+                return Some(chosen);
+            }
+        }
     }
+    None
 }
 
 impl BudgetState {
-    /// The queue of `owner`, if it has waiters.
-    fn queue(&mut self, owner: Owner) -> Option<&mut OwnerQueue> {
-        let at = self.queues.iter().position(|queue| queue.owner == owner)?;
-        let queue = &mut self.queues[at];
-        queue.waiting.retain(|waiting| !waiting.granted.is_closed());
-        if queue.waiting.is_empty() {
-            self.queues.remove(at);
-            return None;
+    /// Sets the amount of a share, whether it fits or not.
+    fn resize(&mut self, share: &mut Share, amount: usize) {
+        self.remove(share.key());
+        self.entries_made += 1;
+        (share.amount, share.number) = (amount, self.entries_made);
+        if amount > 0 {
+            self.ledger.charge(share.payer.account, amount as u64);
+            self.entries.insert(share.key(), share.payer.request.clone());
         }
-        self.queues.get_mut(at)
     }
 
-    /// Removes and returns the waiters that now fit. Owners are served round-robin, regardless of their number of
-    /// waiters. Each owner's waiters are served in order.
-    fn grant(&mut self) -> Vec<(Owner, ShareWaiter)> {
-        let mut granted = Vec::new();
-        let mut passed = 0;
-        while passed < self.queues.len()
-            && let Some(mut queue) = self.queues.pop_front()
-        {
-            while queue.waiting.front().is_some_and(|waiting| waiting.granted.is_closed()) {
-                queue.waiting.pop_front();
-            }
-            let Some(first) = queue.waiting.front() else { continue };
-            passed += 1;
-            if self.ledger.estimate(queue.owner, first.bytes) {
-                passed = 0;
-                granted.extend(queue.waiting.pop_front().map(|waiting| (queue.owner, waiting)));
-            }
-            self.queues.push_back(queue);
+    /// A share that was displaced has no entry any more.
+    fn remove(&mut self, key: EntryKey) {
+        if self.entries.remove(&key).is_some() {
+            self.ledger.release(key.account, key.amount.0 as u64);
         }
-        granted
+    }
+
+    /// The largest shares of the accounts that have to make room for `asker`.
+    fn candidates(&self, asker: Account) -> Vec<(LargerHolder, EntryKey, RequestHandle)> {
+        let of_holder = |holder: LargerHolder| {
+            let first = EntryKey { account: holder.account, amount: Reverse(usize::MAX), number: 0 };
+            let entries =
+                self.entries.range(first..).take_while(move |(key, _)| key.account == holder.account);
+            entries
+                .take(CANDIDATES_PER_ACCOUNT_MAX)
+                .filter_map(move |(key, request)| Some((holder, *key, request.clone()?)))
+        };
+        self.ledger.larger_holders(asker).flat_map(of_holder).take(CANDIDATES_MAX).collect()
     }
 }
 
 impl Share {
-    /// Whether the share holds no bytes.
+    /// Whether the share holds nothing.
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes == 0
+        self.amount == 0
     }
 
-    /// Grows the share to at least `bytes`.
+    /// Grows the share to at least `amount`.
     ///
     /// # Errors
-    /// The budget has no free space. The share is unchanged.
-    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<(), BudgetExhausted> {
-        let more = bytes.saturating_sub(self.bytes);
-        if more > 0 {
-            if !self.budget.lock().ledger.take(self.owner, more) {
-                return Err(BudgetExhausted);
-            }
-            self.bytes += more;
-        }
-        Ok(())
+    /// The budget has no room. The share is unchanged.
+    pub(crate) fn grow_to(&mut self, amount: usize) -> Result<(), BudgetExhausted> {
+        let is_held =
+            amount <= self.amount || Arc::clone(&self.budget).grow(self, amount, Urgency::Immediate);
+        if is_held { Ok(()) } else { Err(BudgetExhausted) }
     }
 
-    /// Releases everything above `bytes`.
-    pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        let less = self.bytes.saturating_sub(bytes);
-        if less > 0 {
-            self.bytes -= less;
-            let owner = self.owner;
-            self.budget.change(|ledger| ledger.release(owner, less));
-        }
+    /// Releases everything above `amount`.
+    pub(crate) fn shrink_to(&mut self, amount: usize) {
+        self.resize(amount.min(self.amount));
     }
 
-    /// Replaces the estimate with the real size. If the caller must wait before it knows the size, it calls
-    /// [`Share::hold`] first.
+    /// Replaces the estimate with the real size, which may overdraw the budget. If the caller must wait before it knows
+    /// the size, it calls [`Share::hold`] first.
     pub(crate) fn settle(&mut self, bytes: usize) {
-        let bytes = if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 };
-        let (owner, earlier) = (self.owner, std::mem::replace(&mut self.bytes, bytes));
-        if std::mem::replace(&mut self.is_estimate, false) {
-            self.budget.change(|ledger| ledger.settle(owner, earlier, bytes));
-        } else if earlier != bytes {
-            self.budget.change(|ledger| {
-                ledger.release(owner, earlier);
-                ledger.force_take(owner, bytes);
-            });
-        }
+        self.resize(if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 });
+        self.turn = None;
     }
 
     /// Keeps the estimated bytes but closes the estimate, so that other responses proceed while this one waits for
     /// other nodes.
     pub(crate) fn hold(&mut self) {
-        self.settle(self.bytes);
+        self.settle(self.amount);
     }
 
-    /// Moves the share to `owner`, once the request is authenticated.
-    pub(crate) fn transfer_to(&mut self, owner: Owner) {
-        let (earlier, bytes) = (std::mem::replace(&mut self.owner, owner), self.bytes);
-        if bytes > 0 && earlier != owner {
-            self.budget.change(|ledger| {
-                ledger.release(earlier, bytes);
-                ledger.force_take(owner, bytes);
-            });
+    /// Moves the share to `payer`, once the request is authenticated.
+    ///
+    /// # Errors
+    /// The budget has no room for `payer`. The share is empty then.
+    pub(crate) fn transfer_to(&mut self, payer: Payer) -> Result<(), BudgetExhausted> {
+        let amount = self.amount;
+        self.resize(0);
+        self.payer = payer;
+        self.grow_to(amount)
+    }
+
+    /// Waits for a turn, and keeps it if there is room for `bytes`.
+    async fn open_estimate(&mut self, bytes: usize, urgency: Urgency) -> bool {
+        let budget = Arc::clone(&self.budget);
+        let turn = budget.waiters.turn(self.payer.account).await;
+        self.turn = turn.filter(|_| budget.grow(self, bytes, urgency));
+        self.turn.is_some()
+    }
+
+    fn resize(&mut self, amount: usize) {
+        if amount != self.amount {
+            let budget = Arc::clone(&self.budget);
+            budget.lock().resize(self, amount);
+            budget.released.notify_one();
         }
+    }
+
+    fn key(&self) -> EntryKey {
+        EntryKey { account: self.payer.account, amount: Reverse(self.amount), number: self.number }
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.settle(0);
+        self.resize(0);
     }
 }
 

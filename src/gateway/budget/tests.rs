@@ -1,8 +1,8 @@
 use super::*;
 use futures_util::FutureExt;
 
-fn key(digit: u8) -> Owner {
-    Owner::Key(format!("GK{digit:024x}").parse().unwrap())
+fn key(digit: u8) -> Payer {
+    Payer { account: Account::of_key([digit; 12]), request: None }
 }
 
 #[actix_web::test]
@@ -20,7 +20,7 @@ async fn a_share_is_released_on_drop() {
 }
 
 #[actix_web::test]
-async fn waiters_are_served_in_order_and_do_not_block_other_owners() {
+async fn waiters_are_served_in_order_and_do_not_block_other_accounts() {
     let budget = Budget::new(1000, 0);
     let first = budget.estimate(key(1), 500).await.unwrap();
     let mut large = Box::pin(budget.estimate(key(1), 400));
@@ -54,7 +54,7 @@ async fn a_cancelled_waiter_holds_nothing() {
 }
 
 #[actix_web::test]
-async fn owners_are_served_round_robin_regardless_of_their_waiters() {
+async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
     let budget = Budget::new(1000, 0);
     let mut open = Vec::new();
     for _ in 0..limits::ESTIMATES_MAX {
@@ -66,7 +66,7 @@ async fn owners_are_served_round_robin_regardless_of_their_waiters() {
     }
     let mut other = Box::pin(budget.estimate(key(2), 1));
     assert!(other.as_mut().now_or_never().is_none());
-    // The first grant may go to the crowd, but the second goes to the other owner.
+    // The first grant may go to the crowd, but the second goes to the other account.
     open.pop().unwrap().settle(0);
     open.pop().unwrap().settle(0);
     assert!(other.now_or_never().is_some_and(|share| share.is_ok()));

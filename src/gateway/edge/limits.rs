@@ -60,13 +60,27 @@ pub(super) const UNAUTHENTICATED_DIVISOR: usize = 8;
 /// calls.
 pub(super) const NO_POLLS_DIVISOR: usize = 4;
 
-/// Slots that a principal may hold for each free slot. With the default connection limit, a single key can have ten
+/// Slots that a key may hold for each free slot. With the default connection limit, the users of a single key can have ten
 /// thousand polls. At the limit: 503, not applied.
-pub(super) const SHARE_PER_FREE_SLOT: usize = 5;
+pub(super) const SHARE_PER_FREE_SLOT: u64 = 5;
 
-/// A principal may always use the number of slots divided by this for calls, so that stalled requests of others cannot
-/// lock it out.
-pub(super) const ASSURED_DIVISOR: usize = 64;
+/// While no more slots are in use than their number divided by this, only polls are charged to their accounts. Other
+/// requests then take no lock that workers share.
+pub(super) const UNCOUNTED_DIVISOR: usize = 16;
+
+/// The slowest pace at which a connection may take its answers, in bytes a second: that of a poor mobile link.
+pub(crate) const ANSWER_BYTES_PER_S_MIN: u64 = 8 << 10;
+
+/// How far a connection may fall behind that pace, in seconds. Beyond it its answers break off.
+pub(crate) const ANSWER_GRACE_S: u64 = 30;
+
+/// How far a connection can be ahead of that pace, in bytes. A socket's buffer holds up to 4 MiB, and the kernel reports
+/// progress only when a third of it is free.
+pub(super) const ANSWER_CREDIT_BYTES_MAX: u64 = 2 << 20;
+
+/// Sweeps that may find a request waiting for its client after its credential has ended. A prompt client gets its 403 or
+/// the rest of its answer by then. Beyond it the connection is closed, or the stream reset.
+pub(super) const REVOKED_SWEEPS_MAX: u8 = 10;
 
 /// A body or response that moves more slowly than this accumulates lag. Bodies must keep this rate in the long run.
 pub(super) const PROGRESS_BYTES_PER_S_MIN: u32 = 64 << 10;

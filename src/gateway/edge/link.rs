@@ -1,17 +1,19 @@
 //! One connection, shared between its stream, its requests and the registry.
 
-use super::capacity::{ShareClaim, Slot};
+use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
+use super::claim::{Claim, Credential, RequestHandle};
 use super::connection::{CloseReason, ConnectionCore};
-use super::limits::STALLED_AFTER;
-use super::progress::TransferProgress;
-use super::shares::{Principal, Purpose, ShareUsedUp};
+use super::limits::{REVOKED_SWEEPS_MAX, STALLED_AFTER};
+use super::progress::{AnswerPace, TransferProgress};
 use super::shedding::{Candidate, ClientNetwork, Holder};
+use crate::budget::RequestActivity;
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Instant;
+use troupe_base::account::Account;
 
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
 /// worker takes it, except when the registry checks the connection.
@@ -20,6 +22,7 @@ pub struct ClientLink {
     /// `None` for a Unix socket.
     pub(super) address: Option<IpAddr>,
     pub(super) source: ClientNetwork,
+    pub(super) capacity: Arc<Capacity>,
     state: Mutex<LinkInner>,
 }
 
@@ -37,14 +40,18 @@ struct LinkInner {
     /// Ordered by number.
     requests: SmallVec<[OpenRequest; 1]>,
     requests_begun: u64,
-    /// The principal of the last request. The connection counts as its connection until the next request.
-    principal: Option<Principal>,
+    /// The account of the last request. The connection counts as its connection until the next request.
+    account: Option<Account>,
+    pace: AnswerPace,
 }
 
 #[derive(Debug)]
 struct OpenRequest {
     number: RequestNumber,
-    claim: Option<ShareClaim>,
+    claim: Option<Claim>,
+    is_answered: bool,
+    /// Sweeps that found it waiting for its client without a valid credential.
+    revoked_sweeps: u8,
     progress: TransferProgress,
     /// Resets the request's HTTP/2 stream.
     abort: Option<AbortHandle>,
@@ -52,12 +59,21 @@ struct OpenRequest {
 
 impl ClientLink {
     pub(super) fn new(connection: ConnectionCore, slot: Slot, address: Option<IpAddr>) -> ClientLink {
+        let capacity = Arc::clone(&slot.0);
         let (slots, requests) = (smallvec![slot], SmallVec::new());
-        let state =
-            LinkInner { connection, waker: None, slots, requests, requests_begun: 0, principal: None };
+        let state = LinkInner {
+            connection,
+            waker: None,
+            slots,
+            requests,
+            requests_begun: 0,
+            account: None,
+            pace: AnswerPace::FRESH,
+        };
         ClientLink {
             address,
             source: address.map(ClientNetwork::of).unwrap_or_default(),
+            capacity,
             state: Mutex::new(state),
         }
     }
@@ -83,23 +99,51 @@ impl ClientLink {
         })
     }
 
-    /// Moves a request into the share of `principal`. Also fails if the request was shed.
-    pub(super) fn claim(
-        &self,
-        number: RequestNumber,
-        principal: Principal,
-        purpose: Purpose,
-    ) -> Result<(), ShareUsedUp> {
+    pub(super) fn handle(self: &Arc<ClientLink>, number: RequestNumber) -> RequestHandle {
+        RequestHandle { link: Arc::downgrade(self), number }
+    }
+
+    /// Fails if the request was shed.
+    pub(super) fn set_claim(&self, number: RequestNumber, claim: Claim) -> Result<(), ShareUsedUp> {
         let mut state = self.lock();
-        let (at, slot) = state.position(number).zip(state.slots.first()).ok_or(ShareUsedUp)?;
-        state.requests[at].claim = Some(slot.claim(principal, purpose)?);
+        let at = state.position(number).ok_or(ShareUsedUp)?;
+        state.requests[at].claim = Some(claim);
         Ok(())
     }
 
-    /// `None` for an unauthenticated request.
-    pub(super) fn principal_of(&self, number: RequestNumber) -> Option<Principal> {
+    /// `None` for a request that has ended or is unauthenticated.
+    pub(super) fn activity(&self, number: RequestNumber, now: Instant) -> Option<RequestActivity> {
         let state = self.lock();
-        state.requests[state.position(number)?].principal()
+        let request = &state.requests[state.position(number)?];
+        Some(match (request.claim.as_ref()?.purpose, request.progress.lag(now)) {
+            (_, Some(lag)) if lag >= STALLED_AFTER => RequestActivity::Stalled,
+            (Purpose::Poll, _) => RequestActivity::Polling,
+            (Purpose::Call, lag) if lag.is_none() || request.is_answered => RequestActivity::Writing,
+            (Purpose::Read | Purpose::Call, _) => RequestActivity::Moving,
+        })
+    }
+
+    /// The response is ready, and waits for the client from `now` on. Returns whether the body was read to its end.
+    pub(super) fn answer(&self, number: RequestNumber, now: Instant) -> bool {
+        let mut state = self.lock();
+        if let Some(at) = state.position(number) {
+            state.requests[at].is_answered = true;
+            state.requests[at].progress.wait(now);
+        }
+        state.connection.is_body_read()
+    }
+
+    /// Counts bytes that the socket has taken since the last call. Returns `Some` if the connection is closed.
+    pub(super) fn sent(&self, bytes: usize) -> Option<CloseReason> {
+        let mut state = self.lock();
+        state.pace.sent(bytes);
+        state.connection.close_reason()
+    }
+
+    /// `None` for an unauthenticated request.
+    pub(super) fn account_of(&self, number: RequestNumber) -> Option<Account> {
+        let state = self.lock();
+        state.requests[state.position(number)?].account()
     }
 
     pub(super) fn report(&self, number: RequestNumber, event: impl FnOnce(&mut TransferProgress)) {
@@ -113,8 +157,7 @@ impl ClientLink {
     pub(super) fn end(&self, number: RequestNumber, now: Instant) {
         let mut state = self.lock();
         let Some(at) = state.position(number) else { return };
-        // Probes need no credentials, so they give the connection no rights.
-        state.principal = state.requests[at].principal().filter(|principal| *principal != Principal::Probes);
+        state.account = state.requests[at].account().filter(|account| *account != PROBES);
         if state.connection.is_multiplexed() {
             state.remove_stream(at, now);
         } else {
@@ -161,10 +204,46 @@ impl ClientLink {
 
     /// Frees a slot at once, if it is still a candidate. The connection is closed unless it has other requests.
     pub(super) fn shed(&self, number: Option<RequestNumber>, now: Instant) -> bool {
-        let mut state = self.lock();
-        if state.candidate(number, self.source, now).is_none() {
-            return false;
+        let state = self.lock();
+        let is_candidate = state.candidate(number, self.source, now).is_some();
+        if is_candidate {
+            self.free(state, number, now);
         }
+        is_candidate
+    }
+
+    /// Ends a request at once, unless it has ended.
+    pub(super) fn cut(&self, number: RequestNumber, now: Instant) {
+        let state = self.lock();
+        if state.position(number).is_some() {
+            self.free(state, Some(number), now);
+        }
+    }
+
+    /// Closes the connection if its deadline has passed. Ends the requests whose client is too slow, or holds them up
+    /// without a valid credential.
+    pub(super) fn sweep(&self, now: Instant, is_valid: impl Fn(Arc<dyn Credential>) -> bool) {
+        let mut state = self.lock();
+        state.connection.check_time(now);
+        if state.connection.close_reason().is_some() {
+            // Wake the task again if it has not run since, because a disconnect is signalled only once.
+            return self.close(state);
+        }
+        let waits = |request: &OpenRequest| request.progress.lag(now).is_some();
+        let is_waiting = state.requests.iter().any(|request| request.is_answered && waits(request));
+        let (is_slow, mut ended) = (state.pace.sweep(is_waiting), Vec::new());
+        for request in state.requests.iter_mut().filter(|request| waits(request)) {
+            let credential = request.claim.as_ref().and_then(|claim| claim.credential.clone());
+            request.revoked_sweeps += u8::from(credential.is_some_and(|credential| !is_valid(credential)));
+            if (is_slow && request.is_answered) || request.revoked_sweeps >= REVOKED_SWEEPS_MAX {
+                ended.push(request.number);
+            }
+        }
+        drop(state);
+        ended.into_iter().for_each(|number| self.cut(number, now));
+    }
+
+    fn free(&self, mut state: MutexGuard<'_, LinkInner>, number: Option<RequestNumber>, now: Instant) {
         match number.and_then(|number| state.position(number)) {
             Some(at) if state.requests.len() > 1 => {
                 state.remove_stream(at, now).abort.inspect(AbortHandle::abort);
@@ -173,17 +252,6 @@ impl ClientLink {
                 state.connection.cut(CloseReason::Idle);
                 self.close(state);
             }
-        }
-        true
-    }
-
-    /// Closes the connection if its deadline has passed.
-    pub(super) fn sweep(&self, now: Instant) {
-        let mut state = self.lock();
-        state.connection.check_time(now);
-        if state.connection.close_reason().is_some() {
-            // Wake the task again if it has not run since, because a disconnect is signalled only once.
-            self.close(state);
         }
     }
 
@@ -203,7 +271,14 @@ impl LinkInner {
     fn add(&mut self, abort: Option<AbortHandle>) -> RequestNumber {
         self.requests_begun += 1;
         let number = RequestNumber(self.requests_begun);
-        self.requests.push(OpenRequest { number, claim: None, progress: TransferProgress::default(), abort });
+        self.requests.push(OpenRequest {
+            number,
+            claim: None,
+            is_answered: false,
+            revoked_sweeps: 0,
+            progress: TransferProgress::default(),
+            abort,
+        });
         number
     }
 
@@ -227,22 +302,22 @@ impl LinkInner {
         if self.connection.close_reason().is_some() {
             return None;
         }
-        let (principal, lag) = match number {
-            None => (self.principal, self.connection.waited(now)?),
+        let (account, lag) = match number {
+            None => (self.account, self.connection.waited(now)?),
             Some(number) => {
                 let request = &self.requests[self.position(number)?];
                 let lag = request.progress.lag(now).unwrap_or_default();
                 // An unauthenticated request changes nothing, so it can be dropped at any moment.
-                (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.principal(), lag))?
+                (request.claim.is_none() || lag >= STALLED_AFTER).then_some((request.account(), lag))?
             }
         };
-        let holder = principal.map_or(Holder::Stranger(source), Holder::Principal);
+        let holder = account.map_or(Holder::Stranger(source), Holder::Account);
         Some(Candidate { holder, lag, is_in_handshake: self.connection.is_in_handshake() })
     }
 }
 
 impl OpenRequest {
-    fn principal(&self) -> Option<Principal> {
-        self.claim.as_ref().map(|claim| claim.principal.share_owner())
+    fn account(&self) -> Option<Account> {
+        self.claim.as_ref().map(|claim| claim.account)
     }
 }

@@ -14,12 +14,13 @@
 //! second, which adds no cost to a request. With `http2`, a connection has several requests and is idle while it has
 //! none.
 //!
-//! A request is unauthenticated until the application has verified it and calls [`claim`]. From then on it counts in
-//! the `shares` of its key or token. A full listener reclaims slots according to their `progress`, in the order
+//! A request is unauthenticated until the application has verified it and calls [`claim()`]. From then on it counts in
+//! its account's share of the `capacity`. A full listener reclaims slots according to their `progress`, in the order
 //! defined by `shedding`. TLS `handshakes` have their own threads.
 
 mod bound_socket;
 mod capacity;
+mod claim;
 mod connection;
 mod descriptors;
 mod handshakes;
@@ -30,18 +31,18 @@ mod progress;
 mod registry;
 mod request;
 mod server;
-mod shares;
 mod shedding;
 mod stream;
 mod tls;
 
 pub use bound_socket::{AcceptGate, BoundSocket};
-pub use capacity::Capacity;
+pub use capacity::{Capacity, PROBES, Purpose, ShareUsedUp};
+pub(crate) use claim::{Credential, RequestHandle};
 pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
 pub use registry::Registry;
+pub(crate) use request::handle;
 pub use request::{claim, client_address};
 pub use server::{Listener, NOT_APPLIED, requests, serve};
-pub use shares::{Principal, Purpose, ShareUsedUp};
 pub use shedding::ClientNetwork;
 pub use stream::Stream;
 pub use tls::{Certificate, CertificateError};

@@ -1,6 +1,8 @@
 //! How far a client lags behind in sending its body or receiving its response.
 
-use super::limits::PROGRESS_BYTES_PER_S_MIN;
+use super::limits::{
+    ANSWER_BYTES_PER_S_MIN, ANSWER_CREDIT_BYTES_MAX, ANSWER_GRACE_S, PROGRESS_BYTES_PER_S_MIN, SWEEP_INTERVAL,
+};
 use std::time::{Duration, Instant};
 
 /// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed earns no credit for later.
@@ -29,6 +31,29 @@ impl TransferProgress {
     }
 }
 
+/// The minimum pace of answers. It belongs to the connection, because the streams of HTTP/2 share one link. It counts
+/// sweeps instead of time, so a node that was suspended blames no client.
+#[derive(Debug)]
+pub(super) struct AnswerPace {
+    credit_bytes: u64,
+}
+
+impl AnswerPace {
+    pub(super) const FRESH: AnswerPace = AnswerPace { credit_bytes: ANSWER_GRACE_S * ANSWER_BYTES_PER_S_MIN };
+
+    pub(super) fn sent(&mut self, bytes: usize) {
+        self.credit_bytes = ANSWER_CREDIT_BYTES_MAX.min(self.credit_bytes + bytes as u64);
+    }
+
+    /// Returns whether the client is too slow. `is_waiting` is whether an answer waits for it.
+    pub(super) fn sweep(&mut self, is_waiting: bool) -> bool {
+        let left = self.credit_bytes.checked_sub(SWEEP_INTERVAL.as_secs() * ANSWER_BYTES_PER_S_MIN);
+        let renewed = self.credit_bytes.max(AnswerPace::FRESH.credit_bytes);
+        self.credit_bytes = left.filter(|_| is_waiting).unwrap_or(renewed);
+        is_waiting && left.is_none()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -46,6 +71,21 @@ mod tests {
         }
         progress.wait(now);
         progress.lag(now).unwrap().as_millis()
+    }
+
+    #[test]
+    fn a_client_at_the_minimum_pace_is_kept_although_its_socket_hides_that_for_minutes() {
+        let cut_after_s = |bytes, every_s, is_waiting| {
+            let mut pace = AnswerPace::FRESH;
+            (0..3600).find(|second| {
+                pace.sent(if second % every_s == 0 { bytes } else { 0 });
+                pace.sweep(is_waiting)
+            })
+        };
+        assert_eq!(cut_after_s(1440 << 10, 180, true), None);
+        assert_eq!(cut_after_s(0, 1, false), None);
+        assert_eq!(cut_after_s(1 << 10, 1, true), Some(34));
+        assert_eq!(cut_after_s(1 << 30, 3600, true), Some(256));
     }
 
     #[test]

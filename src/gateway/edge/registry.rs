@@ -17,10 +17,11 @@ use crate::budget::Share;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
+use troupe_control::Control;
 
 /// The connections of one listener.
-#[derive(Debug)]
 pub struct Registry {
+    control: Option<Control>,
     capacity: Arc<Capacity>,
     state: Mutex<RegistryState>,
 }
@@ -34,12 +35,14 @@ struct RegistryState {
 }
 
 impl Registry {
-    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped.
-    pub fn start(capacity: Arc<Capacity>) -> Arc<Registry> {
-        let registry = Arc::new(Registry { capacity, state: Mutex::default() });
+    /// Creates a registry and spawns its sweep task, which ends when the registry is dropped. The task checks the
+    /// credentials of requests against `control`.
+    pub fn start(capacity: Arc<Capacity>, control: Option<Control>) -> Arc<Registry> {
+        let registry = Arc::new(Registry { control, capacity, state: Mutex::default() });
         let weak = Arc::downgrade(&registry);
         actix_rt::spawn(async move {
             let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
                 let Some(registry) = weak.upgrade() else { return };
@@ -92,7 +95,9 @@ impl Registry {
             );
         }
         for link in links {
-            link.sweep(now);
+            link.sweep(now, |credential| {
+                self.control.as_ref().is_none_or(|control| credential.is_valid(control))
+            });
         }
     }
 
@@ -122,10 +127,14 @@ fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::budget::{Budget, Owner};
-    use crate::edge::{Principal, Purpose};
+    use crate::budget::Budget;
+    use crate::edge::Purpose;
+    use crate::edge::limits::{ANSWER_GRACE_S, CONNECTIONS_MAX_DEFAULT};
     use futures_util::future::AbortHandle;
     use std::time::Duration;
+    use troupe_base::account::Account;
+
+    const KEY: Account = Account::of_key([1; 12]);
 
     struct Fixture {
         registry: Arc<Registry>,
@@ -134,13 +143,13 @@ mod tests {
 
     impl Fixture {
         fn admit(&self, after_ms: u64) -> Option<Arc<ClientLink>> {
-            let share = Budget::new(0, 0).empty_share(Owner::Anonymous);
+            let share = Budget::new(0, 0).anonymous_share();
             self.registry.admit(self.now + Duration::from_millis(after_ms), None, share)
         }
     }
 
     fn begin(connections_max: usize) -> Fixture {
-        Fixture { registry: Registry::start(Capacity::new(connections_max)), now: Instant::now() }
+        Fixture { registry: Registry::start(Capacity::new(connections_max), None), now: Instant::now() }
     }
 
     fn is_cut(link: &ClientLink) -> bool {
@@ -160,7 +169,7 @@ mod tests {
     async fn a_client_that_waits_for_its_response_is_not_shed() {
         let fixture = begin(1);
         let busy = fixture.admit(0).unwrap();
-        busy.claim(busy.begin(false, fixture.now).unwrap(), Principal::Operator, Purpose::Call).unwrap();
+        busy.handle(busy.begin(false, fixture.now).unwrap()).claim(KEY, Purpose::Call, None).unwrap();
         assert!(fixture.admit(60_000).is_none());
         assert!(!is_cut(&busy));
         drop(busy);
@@ -175,6 +184,34 @@ mod tests {
         fixture.registry.sweep(fixture.now + super::super::limits::HEAD_TIMEOUT);
         assert!(is_cut(&slow));
         assert_eq!(fixture.registry.lock().links.len(), 1);
+    }
+
+    #[actix_web::test]
+    async fn ten_thousand_users_have_a_poll_each_and_further_ones_displace_the_oldest() {
+        let fixture = begin(CONNECTIONS_MAX_DEFAULT);
+        let poll = |user: u32| {
+            let link = fixture.admit(0).unwrap();
+            let request = link.handle(link.begin(false, fixture.now).unwrap());
+            request.claim(KEY.user("bucket", &user.to_string()), Purpose::Poll, None).map(|()| link)
+        };
+        let first: Vec<_> = (0..10_000).map(|user| poll(user).unwrap()).collect();
+        assert!(!first.iter().any(|link| is_cut(link)));
+        let late: Vec<_> = (10_000..10_200).map(|user| poll(user).unwrap()).collect();
+        assert!(is_cut(&first[0]) && !first[200..].iter().chain(&late).any(|link| is_cut(link)));
+        assert!(poll(5000).is_err(), "no user holds more than this one");
+    }
+
+    #[actix_web::test]
+    async fn an_answer_that_is_not_taken_ends_and_a_request_that_waits_for_the_node_does_not() {
+        let fixture = begin(2);
+        let [unread, waiting] = [0, 0].map(|ms| fixture.admit(ms).unwrap());
+        unread.answer(unread.begin(false, fixture.now).unwrap(), fixture.now);
+        waiting.begin(false, fixture.now).unwrap();
+        for _ in 0..=ANSWER_GRACE_S {
+            assert!(!is_cut(&unread));
+            fixture.registry.sweep(fixture.now);
+        }
+        assert!(is_cut(&unread) && !is_cut(&waiting));
     }
 
     /// Regression test: a worker used to shed only its own connections. If it was delayed while the others took all
@@ -212,7 +249,7 @@ mod tests {
         let fixture = begin(1);
         let link = fixture.admit(0).unwrap();
         let request = link.begin(true, fixture.now).unwrap();
-        link.claim(request, Principal::Operator, Purpose::Call).unwrap();
+        link.handle(request).claim(KEY, Purpose::Call, None).unwrap();
         link.report(request, |progress| progress.wait(fixture.now));
         assert!(fixture.admit(999).is_none());
         assert!(fixture.admit(1000).is_some());
@@ -227,9 +264,9 @@ mod tests {
             let (abort, _) = AbortHandle::new_pair();
             (link.begin_stream(slot, abort.clone(), fixture.now).unwrap(), abort)
         });
-        link.claim(poll, Principal::Operator, Purpose::Poll).unwrap();
+        link.handle(poll).claim(KEY, Purpose::Poll, None).unwrap();
         assert!(fixture.admit(0).is_some());
         assert!(reset.is_aborted() && !kept.is_aborted() && !is_cut(&link));
-        assert!(link.claim(unsigned, Principal::Operator, Purpose::Call).is_err());
+        assert!(link.handle(unsigned).claim(KEY, Purpose::Call, None).is_err());
     }
 }

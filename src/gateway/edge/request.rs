@@ -1,8 +1,9 @@
 //! Tracks one request on its connection: its start, the end of its body and the end of its response.
 
+use super::capacity::{Purpose, ShareUsedUp};
+use super::claim::RequestHandle;
 use super::limits::PIECE_BYTES_MAX;
 use super::link::{ClientLink, RequestNumber};
-use super::shares::{Principal, Purpose, ShareUsedUp};
 use actix_http::error::PayloadError;
 use actix_http::{BoxedPayloadStream, ConnectionType, Payload, Request, Response};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -16,14 +17,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
+use troupe_base::account::Account;
 
-/// Moves a request from the unauthenticated share to that of `principal`, until its response is sent. Call it before the
+/// Moves a request from the unauthenticated share to that of `account`, until its response is sent. Call it before the
 /// request has any effect, because an unauthenticated request can be dropped at any moment.
-pub fn claim(request: &HttpRequest, principal: Principal, purpose: Purpose) -> Result<(), ShareUsedUp> {
+pub fn claim(request: &HttpRequest, account: Account, purpose: Purpose) -> Result<(), ShareUsedUp> {
+    handle(request).map_or(Ok(()), |request| request.claim(account, purpose, None))
+}
+
+/// `None` for a request that came over no connection.
+pub(crate) fn handle(request: &HttpRequest) -> Option<RequestHandle> {
     request
         .extensions()
         .get::<ProgressReporter>()
-        .map_or(Ok(()), |ProgressReporter { link, number }| link.claim(*number, principal, purpose))
+        .map(|ProgressReporter { link, number }| link.handle(*number))
 }
 
 /// The peer of the request's connection; `None` for a Unix socket.
@@ -87,8 +94,8 @@ impl InProgress {
     }
 
     /// `None` for an unauthenticated request.
-    pub(super) fn principal(&self) -> Option<Principal> {
-        self.reporter.link.principal_of(self.reporter.number)
+    pub(super) fn account(&self) -> Option<Account> {
+        self.reporter.link.account_of(self.reporter.number)
     }
 
     /// Ends a request whose body is refused.
@@ -101,19 +108,18 @@ impl InProgress {
         });
     }
 
-    /// Prepares an HTTP/1.1 response. It closes the connection if the start of the next head cannot be found.
+    /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response closes the
+    /// connection if the start of the next head cannot be found.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
-        if self.asked_for_upgrade || !self.reporter.link.with(|connection| connection.is_body_read()) {
+        let is_body_read = self.reporter.link.answer(self.reporter.number, Instant::now());
+        if self.asked_for_upgrade || !is_body_read {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
-        self.watch_answer(response)
-    }
-
-    /// Sends the response in pieces. The request ends with the last piece.
-    pub(super) fn watch_answer(self, response: Response<BoxBody>) -> Response<ResponseBody> {
-        // The first piece is not polled while earlier responses fill the socket.
-        self.reporter.wait();
-        response.map_body(|_, body| ResponseBody { body, rest: Bytes::new(), last_bytes: 0, request: self })
+        response.map_body(|_, body| {
+            let is_one_piece =
+                matches!(body.size(), BodySize::Sized(bytes) if bytes <= PIECE_BYTES_MAX as u64);
+            ResponseBody { body, is_one_piece, rest: Bytes::new(), last_bytes: 0, request: self }
+        })
     }
 }
 
@@ -183,6 +189,8 @@ impl Drop for WatchedBody {
 /// A response body that is sent in pieces and reports its progress.
 pub(super) struct ResponseBody {
     body: BoxBody,
+    /// If so, it waits for the client until it ends, and has no progress to report.
+    is_one_piece: bool,
     /// The remainder of a long piece.
     rest: Bytes,
     /// The length of the last piece. The connection has sent it when it asks for the next one.
@@ -202,6 +210,9 @@ impl MessageBody for ResponseBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Bytes, Self::Error>>> {
         let answer = self.get_mut();
+        if answer.is_one_piece {
+            return Pin::new(&mut answer.body).poll_next(context);
+        }
         answer.request.reporter.advance(std::mem::take(&mut answer.last_bytes));
         if answer.rest.is_empty() {
             match Pin::new(&mut answer.body).poll_next(context) {

@@ -33,6 +33,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
+use troupe_control::Control;
 
 /// The socket, TLS settings and limits of a server.
 pub struct Listener {
@@ -48,6 +49,8 @@ pub struct Listener {
     pub drain_s: u64,
     /// The connection limit.
     pub capacity: Arc<Capacity>,
+    /// Tells whether the credentials of requests are still valid. `None` if its requests name none.
+    pub control: Option<Control>,
     /// Accounts for the memory of long heads.
     pub requests: Arc<Budget>,
     /// Receives the heartbeats of its threads.
@@ -70,7 +73,8 @@ where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let Listener { name, bound, certificate, workers, drain_s, capacity, requests, beats } = listener;
+    let Listener { name, bound, certificate, workers, drain_s, capacity, control, requests, beats } =
+        listener;
     let mut server = ServerBuilder::new()
         .shutdown_timeout(drain_s)
         // The registry enforces the limit: when full, it sheds connections instead of waiting.
@@ -80,7 +84,7 @@ where
         server = server.workers(workers);
     }
     let stopping = server.graceful_shutdown_signal();
-    let admission = Admission { registry: Registry::start(capacity), requests, beats };
+    let admission = Admission { registry: Registry::start(capacity, control), requests, beats };
     match bound {
         BoundSocket::Tcp(listeners) => {
             let handshakes =

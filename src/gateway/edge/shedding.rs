@@ -4,12 +4,13 @@
 //! 2. Idle connections and stalled requests of keys and tokens.
 //! 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is verified.
 //!
-//! In each step, the holder with the most candidates loses first, and it loses the slot that lags most.
+//! In each step, the holder with the most candidates loses first, within a key the account with the most, and it loses
+//! the slot that lags most.
 
-use super::shares::Principal;
 use std::cmp::Reverse;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
+use troupe_base::account::Account;
 
 /// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
 /// The default stands for a Unix socket.
@@ -29,7 +30,7 @@ impl ClientNetwork {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     Stranger(ClientNetwork),
-    Principal(Principal),
+    Account(Account),
 }
 
 /// A slot that may be reclaimed.
@@ -53,18 +54,28 @@ pub(super) fn order(
     lags.sort_unstable();
     let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
     let mut lag_of = |one: &Candidate| if one.is_in_handshake { median.mul_f64(random()) } else { one.lag };
-    let mut all: Vec<_> =
-        candidates.iter().enumerate().map(|(at, one)| (one.holder, lag_of(one), at)).collect();
-    all.sort_unstable();
-    let by_holder = all.chunk_by(|(one, ..), (other, ..)| one == other);
-    let mut ranked: Vec<_> = by_holder
-        .flat_map(|slots| slots.iter().enumerate().map(|(rank, (_, lag, at))| (Reverse((rank, *lag)), *at)))
-        .collect();
-    ranked.sort_unstable();
+    let all = candidates.iter().enumerate().map(|(at, one)| (lag_of(one), at));
+    let in_account = rank(all, |(_, at)| candidates[*at].holder);
+    let mut in_key = rank(in_account, |(_, (_, at))| candidates[*at].holder.key());
+    in_key.sort_unstable_by_key(|(rank, (_, (lag, at)))| (Reverse((*rank, *lag)), *at));
     let (strangers, parties): (Vec<usize>, Vec<usize>) =
-        ranked.into_iter().map(|(_, at)| at).partition(|at| candidates[*at].is_unauthenticated());
+        in_key.into_iter().map(|(_, (_, (_, at)))| at).partition(|at| candidates[*at].is_unauthenticated());
     let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
     [excess, &parties, within_share].concat()
+}
+
+/// Numbers the slots of each holder in ascending order.
+fn rank<T: Ord + Copy>(slots: impl IntoIterator<Item = T>, holder: impl Fn(&T) -> Holder) -> Vec<(usize, T)> {
+    let mut all: Vec<_> = slots.into_iter().map(|slot| (holder(&slot), slot)).collect();
+    all.sort_unstable();
+    let by_holder = all.chunk_by(|(one, _), (other, _)| one == other);
+    by_holder.flat_map(|slots| slots.iter().map(|(_, slot)| *slot).enumerate()).collect()
+}
+
+impl Holder {
+    fn key(self) -> Holder {
+        if let Holder::Account(account) = self { Holder::Account(account.key()) } else { self }
+    }
 }
 
 impl Candidate {
@@ -84,14 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn unauthenticated_clients_lose_their_excess_and_then_the_principal_with_most_slots_loses() {
-        let of = |principal, lag_s| Candidate {
-            holder: Holder::Principal(principal),
-            ..unauthenticated("::", lag_s)
-        };
-        let parties = [of(Principal::Scraper, 60), of(Principal::Operator, 5), of(Principal::Operator, 6)];
+    fn unauthenticated_clients_lose_their_excess_and_then_the_account_with_most_slots_loses() {
+        let of =
+            |account, lag_s| Candidate { holder: Holder::Account(account), ..unauthenticated("::", lag_s) };
+        let [small, large] = [1, 2].map(|number| Account::of_key([number; 12]));
+        let parties = [of(small, 60), of(large, 5), of(large, 6)];
         let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
         assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
+        let [ann, eve] = ["ann", "eve"].map(|prefix| large.user("bucket", prefix));
+        assert_eq!(order(&[of(ann, 60), of(eve, 5), of(eve, 6)], 1, rand::random), [2, 0, 1]);
     }
 
     #[test]

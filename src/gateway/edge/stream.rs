@@ -32,6 +32,8 @@ pub struct Stream<Io> {
     ahead: BytesMut,
     /// Heads passed to the parser since the last pause in which it could process them.
     heads: usize,
+    /// Bytes of the last write. They are reported with the next one, which takes the lock anyway.
+    written: usize,
 }
 
 /// The response to a client whose head timed out.
@@ -45,7 +47,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     /// Wraps a socket that the registry has admitted as `link`.
     pub fn new(io: Io, link: Arc<ClientLink>) -> Stream<Io> {
         let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
-        Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0 }
+        Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0, written: 0 }
     }
 
     pub(super) fn link(&self) -> &Arc<ClientLink> {
@@ -174,13 +176,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<Io> {
 impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let stream = self.get_mut();
-        let cut = stream.link.with(|connection| connection.close_reason());
+        let cut = stream.link.sent(std::mem::take(&mut stream.written));
         // Bytes still to be written to an idle client are the end of its response. Send them if that does not block.
         stream.end_if(cut.filter(|reason| *reason != CloseReason::Idle), context)?;
         stream.is_write_pending.set(true);
         let Poll::Ready(written) = Pin::new(&mut stream.io).poll_write(context, bytes)? else {
             return stream.wait(context);
         };
+        stream.written = written;
         stream.is_write_pending.set(written < bytes.len());
         if !stream.is_write_pending.get() && std::mem::take(&mut stream.is_read_paused) {
             context.waker().wake_by_ref();

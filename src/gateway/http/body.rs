@@ -5,7 +5,7 @@ use super::limits::{
     BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MIN, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{Budget, BudgetExhausted, Owner, Share};
+use crate::budget::{Budget, BudgetExhausted, Payer, STRANGERS, Share};
 use actix_web::dev::Payload;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
@@ -74,15 +74,16 @@ impl UnreadBody {
         UnreadBody { payload, announced, budget: Arc::clone(budget) }
     }
 
-    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signing key, or
+    /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signer's account, or
     /// to the anonymous budget if the signature can only be verified afterwards.
     pub(crate) async fn read(
         &mut self,
         bytes_max: usize,
-        owner: Owner,
+        payer: Payer,
         too_large: ApiError,
     ) -> Result<Body, ApiError> {
-        let mut share = self.budget.empty_share(owner);
+        let is_proven = payer.account != STRANGERS;
+        let mut share = self.budget.empty_share(payer);
         if let Payload::None = self.payload {
             return Ok(Body { bytes: Bytes::new(), share });
         }
@@ -128,10 +129,7 @@ impl UnreadBody {
             }
             let bytes = all.len() + chunk.len();
             if bytes > UNCOUNTED_BYTES_MAX && share.grow_to(bytes) == Err(BudgetExhausted) {
-                return Err(match owner {
-                    Owner::Key(_) => ApiError::BodiesBusy,
-                    Owner::Anonymous => ApiError::UnprovenBodiesBusy,
-                });
+                return Err(if is_proven { ApiError::BodiesBusy } else { ApiError::UnprovenBodiesBusy });
             }
             if let Some(length) = self.announced.filter(|_| all.is_empty()) {
                 // Untouched pages are not resident, so a client that only announces a long body uses no memory.

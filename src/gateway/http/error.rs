@@ -177,7 +177,7 @@ pub enum ApiError {
     UnprovenBodiesBusy,
     /// The requests or the polls of the access key hold its whole share of the connections.
     #[error(
-        "this access key uses its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
+        "this access key or user has its whole share of the node's `connections_max`: nothing was stored, try again with fewer \
          requests or polls at a time"
     )]
     ShareUsedUp,

@@ -34,9 +34,9 @@ use super::sigv4::{
 use super::throttle;
 use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{BudgetExhausted, Owner, Share};
+use crate::budget::{BudgetExhausted, Payer, Share};
 use crate::call::{Access, Call};
-use crate::edge::{self, Principal, Purpose, ShareUsedUp};
+use crate::edge::{self, Purpose};
 use crate::metrics::{Activity, CallKind, Denials, Top};
 use crate::rate::RateLimiter;
 use actix_http::{Request, Response};
@@ -102,17 +102,11 @@ struct Trail {
 
 impl Trail {
     /// Follows what a call has found in its body.
-    fn revise(
-        &mut self,
-        outcome: Outcome,
-        request: &HttpRequest,
-        requester: &Requester,
-    ) -> Result<Outcome, ApiError> {
+    fn revise(&mut self, outcome: Outcome) -> Result<Outcome, ApiError> {
         if let Outcome::Revised { grant, is_poll, .. } = &outcome {
             self.grant = Some(grant.clone());
             if *is_poll {
-                edge::claim(request, requester.principal(), Purpose::Poll)
-                    .map_err(|ShareUsedUp| ApiError::ShareUsedUp)?;
+                grant.claim(Purpose::Poll)?;
                 (self.is_poll, self.share) = (true, None);
             }
         }
@@ -222,7 +216,7 @@ impl Gateway {
                 trail.key = Some(signed.key);
                 let routed = routed?;
                 let requester = self.admit(request, &routed, &signed)?;
-                let body = self.read_body(body, Some(routed.call), Owner::Key(signed.key)).await?;
+                let body = self.read_body(body, Some(routed.call), requester.payer()).await?;
                 let payload = signed.payload;
                 if payload != PayloadCheck::Unsigned {
                     process(&body.bytes, move |body| Ok(payload.check(body)?)).await?;
@@ -232,15 +226,15 @@ impl Gateway {
             }
             Authentication::Unproven(unproven) => {
                 let call = routed.as_ref().ok().map(|routed| routed.call);
-                let mut body = self.read_body(body, call, Owner::Anonymous).await?;
+                let mut body = self.read_body(body, call, Payer::STRANGER).await?;
                 let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
                 let signed = unproven
                     .prove(hash)
                     .map_err(|error| self.explain(error, &head, hash, &self.service.control.snapshot()))?;
-                body.share.transfer_to(Owner::Key(signed.key));
                 trail.key = Some(signed.key);
                 let routed = routed?;
                 let requester = self.admit(request, &routed, &signed)?;
+                body.share.transfer_to(requester.payer()).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
                 (routed, requester, body, false)
             }
         };
@@ -271,7 +265,7 @@ impl Gateway {
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
         trail.share = (!call.is_poll()).then_some(body.share);
-        trail.revise(begun?, request, &requester)
+        trail.revise(begun?)
     }
 
     /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
@@ -281,11 +275,11 @@ impl Gateway {
         routed: &Routed<'_>,
         signed: &Authenticated<KeyId>,
     ) -> Result<Requester, ApiError> {
-        let requester = Requester::new(signed)?;
+        let requester = Requester::new(signed)?.of_request(edge::handle(request));
         let grant = routed.grant(&self.service.control.snapshot(), &requester)?;
-        routed.claim_place(request, requester.principal())?;
         set_current_account(requester.account());
         throttle::admit(&self.rates, &grant, routed.call, 1, || self.announced_bytes(routed.call, request))?;
+        grant.claim(routed.purpose())?;
         Ok(requester)
     }
 
@@ -370,10 +364,10 @@ impl Gateway {
         &self,
         body: &mut UnreadBody,
         call: Option<Call>,
-        owner: Owner,
+        payer: Payer,
     ) -> Result<Body, ApiError> {
         let (bytes_max, too_large) = self.body_cap(call);
-        body.read(bytes_max, owner, too_large).await
+        body.read(bytes_max, payer, too_large).await
     }
 
     /// 0 for a body that is too large to be read.
@@ -473,9 +467,12 @@ struct Routed<'a> {
 }
 
 impl<'a> Routed<'a> {
-    fn claim_place(&self, request: &HttpRequest, principal: Principal) -> Result<(), ApiError> {
-        let purpose = if self.call.is_poll() { Purpose::Poll } else { Purpose::Call };
-        edge::claim(request, principal, purpose).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+    fn purpose(&self) -> Purpose {
+        match self.call.access() {
+            _ if self.call.is_poll() => Purpose::Poll,
+            Access::Read => Purpose::Read,
+            Access::Write => Purpose::Call,
+        }
     }
 
     fn parse(head: &RequestHead<'a, HeaderMap>) -> Result<Routed<'a>, ApiError> {

@@ -10,15 +10,15 @@ use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
 use super::limits::GRANT_CHECK_PAUSE;
 use super::sigv4::{Authenticated, SigV4Error};
+use crate::budget::{Payer, Share};
 use crate::call::Access;
-use crate::edge::Principal;
+use crate::edge::{Credential, Purpose, RequestHandle, ShareUsedUp};
 use crate::rate::Allowance;
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use actix_web::http::header::ETAG;
 use bytes::Bytes;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -38,13 +38,15 @@ pub struct Requester {
     pub(crate) policy: Option<Arc<Policy>>,
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
+    /// The request on its connection, once it is admitted.
+    request: Option<RequestHandle>,
 }
 
 impl Requester {
     /// The signer of a verified request. Fails if its session token is no policy.
     pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
-        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s })
+        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, request: None })
     }
 
     /// The account that its work is charged to.
@@ -53,12 +55,13 @@ impl Requester {
         self.policy.as_ref().map_or(key, |policy| key.user(&policy.bucket, policy.prefix()))
     }
 
-    /// Whose share of the connections it uses. Temporary credentials with the same bucket and prefix are one user, so
-    /// asking the backend for more of them gains nothing.
-    pub(crate) fn principal(&self) -> Principal {
-        let Some(policy) = &self.policy else { return Principal::Key(self.key) };
-        let user = BuildHasherDefault::<DefaultHasher>::new().hash_one((&policy.bucket, policy.prefix()));
-        Principal::Delegate(self.key, user)
+    /// The same signer, with the request that ends if its shares are taken away.
+    pub(super) fn of_request(self, request: Option<RequestHandle>) -> Requester {
+        Requester { request, ..self }
+    }
+
+    pub(super) fn payer(&self) -> Payer {
+        Payer { account: self.account(), request: self.request.clone() }
     }
 
     /// The access key, unless it, the temporary credentials or the presigned URL have expired or are revoked.
@@ -110,7 +113,7 @@ impl Requester {
 /// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
 #[derive(Debug, Clone)]
 pub struct Grant {
-    /// The admitted access key. Memory is charged to it.
+    /// The admitted access key.
     pub(crate) key: KeyId,
     terms: Arc<GrantTerms>,
 }
@@ -177,7 +180,8 @@ impl Grant {
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
     #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
-        let requester = Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None };
+        let requester =
+            Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None, request: None };
         Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
     }
 
@@ -234,6 +238,26 @@ impl Grant {
             let _ = changes.changed().await;
             tokio::time::sleep(GRANT_CHECK_PAUSE).await;
         }
+    }
+
+    /// Who is charged for what the request holds.
+    pub(super) fn payer(&self) -> Payer {
+        self.terms.requester.payer()
+    }
+
+    /// Moves the request into its account's share of the connections, for as long as this grant is valid.
+    pub(super) fn claim(&self, purpose: Purpose) -> Result<(), ApiError> {
+        let requester = &self.terms.requester;
+        let Some(request) = &requester.request else { return Ok(()) };
+        let terms = Arc::clone(&self.terms);
+        request.claim(requester.account(), purpose, Some(terms)).map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+    }
+
+    /// Counts the request as `polls` further polls.
+    pub(super) fn weigh(&self, polls: usize) -> Result<Option<Share>, ApiError> {
+        let requester = &self.terms.requester;
+        let share = requester.request.as_ref().map(|request| request.weigh(requester.account(), polls));
+        share.transpose().map_err(|ShareUsedUp| ApiError::ShareUsedUp)
     }
 
     /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.
@@ -341,6 +365,12 @@ impl Grant {
         }
         Ok(response
             .map_body(|_, body| BoxBody::new(Revocable { body, grant: self, control: control.clone() })))
+    }
+}
+
+impl Credential for GrantTerms {
+    fn is_valid(self: Arc<Self>, control: &Control) -> bool {
+        Grant { key: self.requester.key, terms: self }.check(control).is_ok()
     }
 }
 

@@ -77,8 +77,9 @@ pub(crate) const WATCH_PARTITIONS_MAX: usize = 64;
 /// The body of a watch, in bytes: enough for the longest keys with every byte escaped, and an event id. Beyond it: 413.
 pub(crate) const WATCH_BODY_BYTES_MAX: usize = 512 << 10;
 
-/// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions and its marker.
-pub(crate) const WATCHED_PARTITION_BYTES: usize = 2 << 10;
+/// What a listed partition of a watch takes in memory besides its key, in bytes: its subscriptions and its marker. A
+/// watch counts as one more poll for each 16 KiB, so the polls of one node cannot fill a shard's table of pollers.
+pub(crate) const WATCHED_PARTITION_BYTES: usize = 3 << 10;
 
 /// Change logs, one for each node, that the event id of a bucket's watch names. It keeps the id below 8 KiB. With more
 /// nodes, a client that resumes may get a `reset`.
@@ -134,8 +135,8 @@ mod tests {
     use super::*;
     use crate::budget::limits::{ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, SHARE_TIMEOUT};
     use crate::edge::limits::{
-        CLIENT_SILENCE, CONNECTIONS_MAX_DEFAULT, HEAD_TIMEOUT, KEEP_ALIVE, LEFTOVER_BYTES_MAX,
-        LEFTOVER_TIMEOUT,
+        ANSWER_BYTES_PER_S_MIN, ANSWER_GRACE_S, CLIENT_SILENCE, CONNECTIONS_MAX_DEFAULT, HEAD_TIMEOUT,
+        KEEP_ALIVE, LEFTOVER_BYTES_MAX, LEFTOVER_TIMEOUT,
     };
     use troupe_base::limits::{
         BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, CONDITIONAL_ITEMS_MAX, ITEM_BYTES_MAX_DEFAULT,
@@ -193,6 +194,7 @@ mod tests {
         check(page, "connections", &[CONNECTIONS_MAX_DEFAULT as u64]);
         check(page, "pace of a body", &[BODY_BYTES_PER_S_MIN, BODY_GRACE_S]);
         check(page, "a client that takes nothing of its answer", &[CLIENT_SILENCE.as_secs()]);
+        check(page, "pace of the answers of a connection", &[ANSWER_BYTES_PER_S_MIN, ANSWER_GRACE_S]);
         check(page, "idle connection", &[KEEP_ALIVE.as_secs()]);
     }
 }

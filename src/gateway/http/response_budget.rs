@@ -2,7 +2,7 @@
 
 use super::error::ApiError;
 use crate::budget::limits::{COPIES_OF_AN_ITEM, UNCOUNTED_BYTES_MAX};
-use crate::budget::{Budget, Owner, Share};
+use crate::budget::{Budget, Payer, Share};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use bytes::Bytes;
@@ -11,24 +11,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use troupe_base::ids::{ItemKey, NodeId, Partition};
 use troupe_causality::Item;
-use troupe_control::KeyId;
 use troupe_replication::{ReadError, Replicas};
 
-/// One access key's view of the memory budget for responses.
+/// One request's view of the memory budget for responses.
 #[derive(Debug, Clone)]
 pub struct ResponseBudget {
     answers: Arc<Budget>,
-    owner: Owner,
+    payer: Payer,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(answers: &Arc<Budget>, key: KeyId) -> ResponseBudget {
-        ResponseBudget { answers: Arc::clone(answers), owner: Owner::Key(key) }
+    pub(crate) fn new(answers: &Arc<Budget>, payer: Payer) -> ResponseBudget {
+        ResponseBudget { answers: Arc::clone(answers), payer }
     }
 
-    /// A budget of `bytes_max` with one owner, apart from the clients' budget.
+    /// A budget of `bytes_max` with one payer, apart from the clients' budget.
     pub fn separate(bytes_max: usize) -> ResponseBudget {
-        ResponseBudget { answers: Budget::new(2 * bytes_max, bytes_max), owner: Owner::Anonymous }
+        ResponseBudget { answers: Budget::new(2 * bytes_max, bytes_max), payer: Payer::STRANGER }
     }
 
     /// Waits for a share of about `bytes`. The caller must build the response at once.
@@ -36,7 +35,7 @@ impl ResponseBudget {
     /// # Errors
     /// [`ApiError::AnswersBusy`]
     pub(crate) async fn estimate(&self, bytes: usize) -> Result<Share, ApiError> {
-        self.answers.estimate(self.owner, bytes).await.map_err(|_| ApiError::AnswersBusy)
+        self.answers.estimate(self.payer.clone(), bytes).await.map_err(|_| ApiError::AnswersBusy)
     }
 
     /// Waits for a share that covers an item of `bytes` in transit and the response that is built from it.

@@ -103,7 +103,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         service: Service {
             replicas: parts.replicas,
             value_bytes_max: config.requests.value_bytes_max,
-            control: parts.control,
+            control: parts.control.clone(),
             stopping: stopping.clone(),
             answers: budgets.answers,
             requests: Arc::clone(&budgets.requests),
@@ -151,6 +151,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         workers: config.http_workers.map(NonZeroUsize::get),
         drain_s: DRAIN_S,
         capacity: Arc::clone(&parts.capacity),
+        control: Some(parts.control),
         requests: budgets.requests,
         beats: parts.beats,
     };

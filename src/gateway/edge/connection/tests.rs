@@ -1,5 +1,5 @@
 use super::*;
-use crate::budget::{Budget, Owner};
+use crate::budget::Budget;
 
 struct Fixture {
     connection: ConnectionCore,
@@ -8,7 +8,7 @@ struct Fixture {
 
 impl Fixture {
     fn begin(budget_bytes: usize) -> Fixture {
-        let share = Budget::new(budget_bytes, budget_bytes).empty_share(Owner::Anonymous);
+        let share = Budget::new(budget_bytes, budget_bytes).anonymous_share();
         let now = Instant::now();
         Fixture { connection: ConnectionCore::new(now, share), now }
     }

@@ -1,7 +1,7 @@
 //! Adapts one HTTP/2 request and its response to the types that the application uses for HTTP/1.1.
 
 use super::outgoing::SendQuota;
-use crate::edge::Principal;
+use crate::edge::PROBES;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
 use crate::edge::registry::Registry;
 use crate::edge::request::{InProgress, ResponseBody};
@@ -78,13 +78,13 @@ where
         }
     };
     let asks_to_leave = answer.head().connection_type() == ConnectionType::Close;
-    let delivery = match in_progress.principal() {
+    let delivery = match in_progress.account() {
         _ if is_head => Delivery::HeadOnly,
-        Some(Principal::Probes) => Delivery::BodyIfItFits,
+        Some(PROBES) => Delivery::BodyIfItFits,
         None if !answer.status().is_success() => Delivery::BodyIfItFits,
         Some(_) | None => Delivery::Whole,
     };
-    if let Err(error) = send(in_progress.watch_answer(answer), delivery, respond, outgoing).await {
+    if let Err(error) = send(in_progress.answer(answer), delivery, respond, outgoing).await {
         log::debug!("a response could not be sent: {error}");
     }
     asks_to_leave

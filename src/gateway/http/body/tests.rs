@@ -1,7 +1,7 @@
 use super::*;
 use actix_web::error::PayloadError;
 use futures_util::stream;
-use troupe_control::KeyId;
+use troupe_base::account::Account;
 
 fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody {
     let pieces =
@@ -9,7 +9,7 @@ fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody
     UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced, budget: budget() }
 }
 
-const OWNER: Owner = Owner::Key(KeyId::from_random([1; 12]));
+const PAYER: Payer = Payer { account: Account::of_key([1; 12]), request: None };
 
 fn budget() -> Arc<Budget> {
     Budget::new(1 << 20, 0)
@@ -22,11 +22,11 @@ fn too_large() -> ApiError {
 #[actix_web::test]
 async fn a_body_is_read_up_to_its_cap_however_it_is_cut() {
     let mut body = chunks(&["ab", "", "cd"], None);
-    assert_eq!(body.read(4, OWNER, too_large()).await.unwrap().bytes, "abcd");
+    assert_eq!(body.read(4, PAYER, too_large()).await.unwrap().bytes, "abcd");
     let mut body = chunks(&["abcd"], Some(4));
-    assert_eq!(body.read(4, OWNER, too_large()).await.unwrap().bytes, "abcd");
+    assert_eq!(body.read(4, PAYER, too_large()).await.unwrap().bytes, "abcd");
     let mut body = chunks(&["ab", "cde"], None);
-    assert!(matches!(body.read(4, OWNER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
+    assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
 }
 
 #[actix_web::test]
@@ -37,7 +37,7 @@ async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
         announced: Some(5),
         budget: budget(),
     };
-    assert!(matches!(body.read(4, OWNER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
+    assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
 }
 
 #[actix_web::test]
@@ -49,7 +49,7 @@ async fn a_body_that_stops_coming_is_given_up() {
         announced: Some(4),
         budget: budget(),
     };
-    assert!(matches!(body.read(4, OWNER, too_large()).await, Err(ApiError::BodyTimeout)));
+    assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTimeout)));
 }
 
 #[actix_web::test]
@@ -60,7 +60,7 @@ async fn a_body_that_breaks_off_is_no_body() {
         announced: Some(4),
         budget: budget(),
     };
-    assert!(matches!(body.read(4, OWNER, too_large()).await, Err(ApiError::BodyIncomplete)));
+    assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyIncomplete)));
 }
 
 fn large(budget: &Arc<Budget>) -> UnreadBody {
@@ -76,9 +76,9 @@ fn large(budget: &Arc<Budget>) -> UnreadBody {
 #[actix_web::test]
 async fn large_bodies_share_one_budget_and_give_it_back() {
     let budget = Budget::new(7 << 20, 2 << 20);
-    let held = large(&budget).read(4 << 20, OWNER, too_large()).await.unwrap();
+    let held = large(&budget).read(4 << 20, PAYER, too_large()).await.unwrap();
     assert_eq!(budget.taken(), 2 << 20);
-    assert!(matches!(large(&budget).read(4 << 20, OWNER, too_large()).await, Err(ApiError::BodiesBusy)));
+    assert!(matches!(large(&budget).read(4 << 20, PAYER, too_large()).await, Err(ApiError::BodiesBusy)));
     drop(held);
     assert_eq!(budget.taken(), 0);
 }
@@ -86,11 +86,11 @@ async fn large_bodies_share_one_budget_and_give_it_back() {
 #[actix_web::test]
 async fn bodies_that_prove_nothing_yet_fill_only_their_part_of_the_budget() {
     let budget = Budget::new(16 << 20, 3 << 20);
-    let mut first = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await.unwrap();
-    let refused = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await;
+    let mut first = large(&budget).read(4 << 20, Payer::STRANGER, too_large()).await.unwrap();
+    let refused = large(&budget).read(4 << 20, Payer::STRANGER, too_large()).await;
     assert!(matches!(refused, Err(ApiError::UnprovenBodiesBusy)));
-    first.share.transfer_to(OWNER);
-    let second = large(&budget).read(4 << 20, Owner::Anonymous, too_large()).await.unwrap();
+    first.share.transfer_to(PAYER).unwrap();
+    let second = large(&budget).read(4 << 20, Payer::STRANGER, too_large()).await.unwrap();
     assert_eq!(budget.taken(), 4 << 20);
     drop((first, second));
     assert_eq!(budget.taken(), 0);

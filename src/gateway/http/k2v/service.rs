@@ -150,7 +150,7 @@ impl Admitted<'_> {
 impl Service {
     /// The memory budget for the response.
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
-        ResponseBudget::new(&self.answers, request.grant.key)
+        ResponseBudget::new(&self.answers, request.grant.payer())
     }
 
     /// Runs transactions with this permission.
@@ -159,7 +159,7 @@ impl Service {
             replicas: self.replicas.clone(),
             control: self.control.clone(),
             grant: grant.clone(),
-            memory: ResponseBudget::new(&self.answers, grant.key),
+            memory: ResponseBudget::new(&self.answers, grant.payer()),
         }
     }
 

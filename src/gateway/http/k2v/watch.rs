@@ -13,7 +13,6 @@ pub use bucket::BucketEventId;
 use super::request::parse;
 use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
-use crate::budget::{BudgetExhausted, Owner};
 use crate::http::error::ApiError;
 use crate::http::limits::{WATCH_PARTITIONS_MAX, WATCHED_PARTITION_BYTES};
 use crate::http::query::Query;
@@ -48,14 +47,11 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     let partitions: Vec<Partition> =
         keys.iter().map(|key| request.grant.partition(key.as_str())).collect::<Result<_, _>>()?;
     partitions.iter().for_each(|partition| request.count(Some(partition)));
-    let bytes =
+    let bytes: usize =
         partitions.iter().map(|partition| WATCHED_PARTITION_BYTES + partition.key.as_str().len()).sum();
-    let mut share = service.requests.empty_share(Owner::Key(request.grant.key));
-    if bytes > UNCOUNTED_BYTES_MAX {
-        share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
-    }
+    let share = request.grant.weigh(bytes / UNCOUNTED_BYTES_MAX)?;
     let source = PartitionEvents::resume(service, request, partitions, last_id);
-    Ok(Outcome::Now(hold(stream::respond(service, request, source), share)))
+    Ok(Outcome::Now(share.into_iter().fold(stream::respond(service, request, source), hold)))
 }
 
 /// What to follow. Unknown fields are refused: a misspelt one would follow the whole bucket.

@@ -1,11 +1,9 @@
 use super::*;
-use crate::budget::Budget;
 use actix_web::dev::{ServiceRequest, fn_service};
 use actix_web::{App, HttpServer};
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use troupe_control::KeyId;
 use troupe_store::{FailureCause, StoreError};
 
 /// A page per entry; `None` is a page that cannot be read.
@@ -30,7 +28,7 @@ async fn wire(script: &'static [Option<&'static str>]) -> String {
     let server = HttpServer::new(move || {
         App::new().default_service(fn_service(move |request: ServiceRequest| async move {
             let pages = Script(script.iter());
-            let memory = ResponseBudget::new(&Budget::new(16 << 20, 0), KeyId::from_random([1; 12]));
+            let memory = ResponseBudget::separate(8 << 20);
             let response = json_response(pages, memory).await;
             let response = response.unwrap_or_else(|error| error.response("region", "/path"));
             Ok::<_, actix_web::Error>(request.into_response(response))

@@ -1,0 +1,69 @@
+//! Ties a verified request to its account and its credential.
+
+use super::capacity::{Purpose, ShareUsedUp};
+use super::link::{ClientLink, RequestNumber};
+use crate::budget::{BudgetExhausted, Payer, RequestActivity, Share};
+use std::fmt::Debug;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+use troupe_base::account::Account;
+use troupe_control::Control;
+
+/// What admitted a request.
+pub(crate) trait Credential: Debug + Send + Sync {
+    /// Whether it would still admit the request.
+    fn is_valid(self: Arc<Self>, control: &Control) -> bool;
+}
+
+/// The rights of a verified request.
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub(super) account: Account,
+    pub(super) purpose: Purpose,
+    pub(super) credential: Option<Arc<dyn Credential>>,
+    _shares: Vec<Share>,
+}
+
+/// Names a request from any thread, without keeping its connection.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestHandle {
+    pub(super) link: Weak<ClientLink>,
+    pub(super) number: RequestNumber,
+}
+
+impl RequestHandle {
+    /// Moves the request into the share of `account`. Also fails if the request was shed.
+    pub(crate) fn claim(
+        &self,
+        account: Account,
+        purpose: Purpose,
+        credential: Option<Arc<dyn Credential>>,
+    ) -> Result<(), ShareUsedUp> {
+        let link = self.link.upgrade().ok_or(ShareUsedUp)?;
+        let shares =
+            link.capacity.charge(&self.payer(account), purpose).map_err(|BudgetExhausted| ShareUsedUp)?;
+        link.set_claim(self.number, Claim { account, purpose, credential, _shares: shares })
+    }
+
+    /// Counts the request as `polls` further polls, for the memory that it keeps while it waits.
+    pub(crate) fn weigh(&self, account: Account, polls: usize) -> Result<Share, ShareUsedUp> {
+        let link = self.link.upgrade().ok_or(ShareUsedUp)?;
+        link.capacity.polls.take(self.payer(account), polls).map_err(|BudgetExhausted| ShareUsedUp)
+    }
+
+    /// `None` if the request has ended, or has no claim yet.
+    pub(crate) fn activity(&self, now: Instant) -> Option<RequestActivity> {
+        self.link.upgrade()?.activity(self.number, now)
+    }
+
+    /// Closes the request's connection, or resets its stream if the connection has others.
+    pub(crate) fn cut(&self, now: Instant) {
+        if let Some(link) = self.link.upgrade() {
+            link.cut(self.number, now);
+        }
+    }
+
+    fn payer(&self, account: Account) -> Payer {
+        Payer { account, request: Some(self.clone()) }
+    }
+}
