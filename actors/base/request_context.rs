@@ -25,6 +25,11 @@ pub fn set_current_account(account: Account) {
     let _ = CURRENT_REQUEST.try_with(|context| context.0.account.set(account));
 }
 
+/// Runs `work` on an account, outside the request that has caused it.
+pub fn on_account<F: Future>(account: Option<Account>, work: F) -> impl Future<Output = F::Output> + use<F> {
+    RequestContext::from(RequestOrigin { account, ..RequestOrigin::current() }).scope(work)
+}
+
 /// The account of the current request; `None` outside a client's request.
 pub fn current_account() -> Option<Account> {
     CURRENT_REQUEST.try_with(|context| context.0.account.get().copied()).ok().flatten()
@@ -181,6 +186,11 @@ impl TimedWrite {
     /// The request that the write belongs to.
     pub fn context(&self) -> &RequestContext {
         &self.context
+    }
+
+    /// The account of the write's request.
+    pub fn account(&self) -> Option<Account> {
+        self.context.0.account.get().copied()
     }
 
     /// Records when the write's transaction began and ended.

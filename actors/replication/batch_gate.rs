@@ -71,6 +71,11 @@ impl BatchGate {
         }
     }
 
+    /// Whether the bucket's new batches wait.
+    pub(crate) fn is_held(&self, bucket: BucketId) -> bool {
+        self.state().holds.keys().any(|(held, _)| *held == bucket)
+    }
+
     /// With `is_held`, begins a hold and returns whether the running batches have ended in time. Otherwise ends it, and
     /// returns whether it has lasted.
     async fn set(&self, bucket: BucketId, hold: u64, is_held: bool) -> bool {

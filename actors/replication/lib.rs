@@ -23,6 +23,7 @@
 //! and, through [`ReplicaService`], for other nodes. If this node is the only replica of a shard, a shell takes a shortcut:
 //! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
+mod admission;
 pub mod anti_entropy;
 mod batch_gate;
 mod bucket_watch;
@@ -49,6 +50,7 @@ mod totals;
 pub mod transact;
 pub mod write;
 
+pub use admission::AdmittedWrite;
 pub use batch_gate::{BATCH_HOLD, RunningBatch};
 pub use bucket_watch::shell::LoggedChanges;
 pub use error::ReadError;

@@ -98,7 +98,7 @@ pub(super) fn or_log<T>(reply: Result<T, StoreError>) -> Option<T> {
 
 /// Brings an item into memory.
 pub(super) fn fetch_item(shards: &Shards, key: &ItemKey) -> Fetch {
-    shards.fetch(key.partition.shard(), || key.clone(), |key, snapshot| _ = snapshot.stored_item(key))
+    shards.fetch(|| key.clone(), |key, snapshot| _ = snapshot.stored_item(key))
 }
 
 /// Brings into memory what [`read_items`] reads for each of `readers`, until the budget is spent.
@@ -109,7 +109,7 @@ pub(super) fn fetch_items(
     budget: &PageBudget,
 ) -> Fetch {
     let request = || (partition, readers.to_vec(), budget.clone());
-    shards.fetch(partition.shard(), request, |(partition, readers, budget), snapshot| {
+    shards.fetch(request, |(partition, readers, budget), snapshot| {
         let mut budget = budget.clone();
         for mut reader in readers.iter().cloned() {
             if !budget.is_spent() {
@@ -130,7 +130,7 @@ fn fetch_pages(
         (query.selection.clone(), query.items_max, query.unseen, query.with_tombstones)
     };
     let request = || (partition, queries.iter().map(owned).collect::<Vec<_>>(), budget.clone());
-    shards.fetch(partition.shard(), request, |(partition, queries, budget), snapshot| {
+    shards.fetch(request, |(partition, queries, budget), snapshot| {
         let mut budget = budget.clone();
         for &(ref selection, items_max, unseen, with_tombstones) in queries {
             let query = PageQuery { selection, items_max, unseen, with_tombstones };
@@ -289,7 +289,7 @@ pub(super) async fn fetch_index_page(
         let range = range.clone();
         move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range)
     };
-    shards.readers().fetch(store, ShardIndex::FIRST, rehearsal).done().await?;
+    shards.readers().fetch(store, rehearsal).done().await?;
     read(&store.snapshot()?, range)
 }
 

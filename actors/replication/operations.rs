@@ -1,5 +1,6 @@
 //! What the operations keep between requests.
 
+use super::admission::WriteAdmission;
 use super::batch_gate::BatchGate;
 use super::bucket_watch::shell::WatchedBuckets;
 use super::router::Router;
@@ -18,12 +19,22 @@ pub(super) struct Operations {
     pub(super) waiter_lines: WaiterLines,
     pub(super) watched_buckets: WatchedBuckets,
     pub(super) batch_gate: Arc<BatchGate>,
+    pub(super) admission: WriteAdmission,
 }
 
 impl Operations {
     pub(super) fn new(router: Arc<Router>) -> Operations {
-        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate) = Default::default();
-        Operations { router, leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate }
+        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate, admission) =
+            Default::default();
+        Operations {
+            router,
+            leader_queues,
+            take_queues,
+            waiter_lines,
+            watched_buckets,
+            batch_gate,
+            admission,
+        }
     }
 
     pub(super) fn writer(&self) -> Writer<'_> {
@@ -31,6 +42,12 @@ impl Operations {
     }
 
     pub(super) fn transactions(&self) -> TransactionRouter<'_> {
-        TransactionRouter { router: &self.router, leaders: &self.leader_queues, takes: &self.take_queues }
+        TransactionRouter {
+            router: &self.router,
+            leaders: &self.leader_queues,
+            takes: &self.take_queues,
+            admission: &self.admission,
+            batch_gate: &self.batch_gate,
+        }
     }
 }

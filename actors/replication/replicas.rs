@@ -1,5 +1,6 @@
 //! The entry point for all reads and writes.
 
+use super::admission::{AdmittedWrite, NotAdmitted, cost_of};
 use super::batch_gate::RunningBatch;
 use super::bucket_watch::shell::{BucketWatch, LoggedChanges};
 use super::error::ReadError;
@@ -22,6 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::request_context::current_account;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{BatchPart, ItemWrite, LogPosition, Receipt, Shards, Watched, WriteError};
@@ -292,6 +294,16 @@ impl Replicas {
         emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
     ) -> Result<ReadProgress, ReadError> {
         range_read::shell::read_logged(self.router(), partition, reader, limits, unread, emit).await
+    }
+
+    /// Waits for the turn of a batch without conditions. Keep the result until the batch is written.
+    ///
+    /// # Errors
+    /// [`WriteError::Overloaded`].
+    pub async fn admit(&self, parts: &[BatchPart]) -> Result<Option<AdmittedWrite>, WriteError> {
+        let requests = || self.router().shards().client_requests();
+        let turn = self.operations.admission.enter(current_account(), || cost_of(parts), requests);
+        turn.await.map_err(|NotAdmitted| WriteError::Overloaded)
     }
 
     /// Call it before writes that a backup must hold together, and ask the result whether they may be acknowledged. It

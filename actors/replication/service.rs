@@ -20,9 +20,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::AbortHandle;
+use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
@@ -120,7 +122,7 @@ impl Inner {
                     layout.is_holder(self.router.node(), shard) && layout.oldest_live() <= version;
                 drop(layout);
                 let reply = if is_served {
-                    shards.ask_register(shard, request, false).await
+                    in_turns(pin!(shards.ask_register(shard, request, false))).await
                 } else {
                     Err(WriteError::NotHere)
                 };
@@ -137,7 +139,7 @@ impl Inner {
                     let (item, clock) = (WireState::of(&vote.reply.0), WireClock::of(&vote.reply.1));
                     StateAnswer { may_vote: vote.counts, clock, item }.encode()
                 });
-                answer.await.map_err(failed)
+                in_turns(pin!(answer)).await.map_err(failed)
             }
             Message::ItemsPage { partition, queries, bytes_max, item_bytes_max, form } => {
                 let (bytes_max, item_bytes_max) = (bytes_max as usize, saturated(item_bytes_max));
@@ -149,12 +151,13 @@ impl Inner {
                 });
                 let (partition, queries) = (PartitionHash(partition), &queries.collect::<Vec<_>>());
                 let request = PageRequest { partition, queries, limits };
-                local_replica::pages(shards, request, form, |vote| encode_pages(&vote)).await.map_err(failed)
+                let pages = local_replica::pages(shards, request, form, |vote| encode_pages(&vote));
+                in_turns(pin!(pages)).await.map_err(failed)
             }
             Message::PartitionsPage { bucket, range, rows_max } => {
                 let range = range.open().map_err(malformed)?;
                 let page = local_replica::partitions(shards, bucket, &range, rows_max as usize);
-                page.await.map(encode_partitions).map_err(failed)
+                in_turns(pin!(page)).await.map(encode_partitions).map_err(failed)
             }
             Message::Subscribe { poll, watched } => {
                 self.subscribe(from, poll, watched).await.map_err(malformed)
@@ -169,8 +172,8 @@ impl Inner {
             }
             Message::ChangedKeys { partition, selection, marker } => {
                 let selection = selection.open().map_err(malformed)?;
-                match local_replica::changed_keys(shards, PartitionHash(partition), &selection, marker).await
-                {
+                let page = local_replica::changed_keys(shards, PartitionHash(partition), &selection, marker);
+                match in_turns(pin!(page)).await {
                     Ok(page) => {
                         let keys = page.keys.iter().map(String::as_str).collect();
                         Ok(ChangedKeysAnswer { upto: page.upto.as_deref(), keys }.encode())

@@ -68,7 +68,78 @@ fn of_shards(router: &Router, buckets: &[BucketId], shards: ShardSet) -> Collect
     CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
 }
 
-/// For each uncounted shard, picks a replica that is up and was not asked yet.
+/// As [`own`], for the first `rows_max` partitions of a range. `None` if the store cannot be read.
+pub(super) async fn own_page(
+    router: &Router,
+    bucket: BucketId,
+    range: KeyRange,
+    asked: &ShardSet,
+    rows_max: usize,
+) -> Option<RangeTotals> {
+    let (store, shards) = (Arc::clone(router.shards().store()), complete_shards(router, asked));
+    let count = move || {
+        let mut page = StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
+        let mut found = RangeTotals { shards, ..RangeTotals::default() };
+        if page.len() > rows_max {
+            page.pop();
+            found.upto = page.last().map(|last| last.partition.key.as_str().to_owned());
+        }
+        for StoredPartition { partition, state } in
+            page.iter().filter(|one| shards.contains(one.partition.shard()))
+        {
+            let charged = Growth::of(partition, PartitionState::default().to(*state));
+            (found.stored, found.partitions) = (found.stored.and(charged), found.partitions + 1);
+            found.largest.push((charged.bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
+        }
+        found.keep_largest();
+        Some(found)
+    };
+    let counted = router.shards().readers().run(count);
+    timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted).await.ok()?.ok()?
+}
+
+/// Has one node count a range, page by page.
+async fn count_at(
+    router: &Router,
+    node: NodeId,
+    (bucket, mut range): (BucketId, KeyRange),
+    mut shards: ShardSet,
+    mut rows_left: u64,
+) -> Option<RangeTotals> {
+    let mut found = RangeTotals::default();
+    loop {
+        let rows_max = rows_left.min(QUOTA_PAGE_ROWS as u64) as u32;
+        let page = if node == router.node() {
+            own_page(router, bucket, range.clone(), &shards, rows_max as usize).await?
+        } else {
+            let (range, shards) = (WireRange::owned(&range), Box::new(shards));
+            ask(router, node, Message::RangeTotals { bucket, range, shards, rows_max }).await?
+        };
+        // A replica that became incomplete between two pages would be counted in part.
+        if found.upto.take().is_some() && page.shards != shards {
+            return None;
+        }
+        (shards, rows_left) = (page.shards, rows_left - u64::from(rows_max));
+        found.add(page);
+        match &found.upto {
+            Some(key) if rows_left > 0 => range.pass(key),
+            Some(_) | None => return Some(found),
+        }
+    }
+}
+
+/// Without a layout, this node holds all data.
+fn complete_shards(router: &Router, asked: &ShardSet) -> ShardSet {
+    let layout = router.layout();
+    let is_complete = |shard| {
+        !layout.is_assigned()
+            || router.is_sole(&layout, shard)
+            || (layout.is_holder(router.node(), shard) && router.shards().may_vote(shard))
+    };
+    ShardIndex::all().filter(|shard| asked.contains(*shard) && is_complete(*shard)).collect()
+}
+
+/// For each uncounted shard, picks the nearest replica that was not tried yet. `None` if there is none for any.
 fn next_replicas(
     router: &Router,
     layout: &Layout,

@@ -8,6 +8,7 @@
 use super::batch_sender::{BatchSender, PeerAnswered};
 use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
+use super::inbox::Inbox;
 use super::lookup::BatchLookup;
 use super::published::Publisher;
 use super::reply::ReplyTo;
@@ -28,9 +29,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
+use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::{PEER_TICK_MS, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES};
+use troupe_base::limits::{
+    LANE_BYTES_MAX, PEER_TICK_MS, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
+    SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
+};
 use troupe_base::request_context::TimedWrite;
 use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
@@ -91,7 +96,7 @@ enum RowCheckResult {
 }
 
 /// Gives the actor its queued requests. actix polls it after the mailbox.
-struct RequestTurns(mpsc::Receiver<Box<ShardRequest>>);
+struct RequestTurns(Inbox);
 
 /// A request that waits for [`Effect::Answer`].
 struct PendingReply {
@@ -169,8 +174,10 @@ impl ActorFuture<ShardActor> for RequestTurns {
             if shard.paused.is_some() {
                 return Poll::Pending;
             }
-            let Some(request) = ready!(self.0.poll_recv(task)) else { return Poll::Ready(()) };
+            let Some(request) = ready!(self.0.poll_next(task)) else { return Poll::Ready(()) };
+            let (account, before) = (request.account(), shard.turn_bytes);
             shard.handle(request, ctx);
+            self.0.charge(account, shard.turn_bytes - before);
             if shard.turn_bytes >= SHARD_YIELD_BYTES {
                 break;
             }
@@ -254,6 +261,7 @@ impl ShardActor {
         core: ShardCore,
         services: ShardServices,
         publisher: Publisher,
+        sorted: Arc<AtomicUsize>,
     ) -> (RequestSender, impl FnOnce(Rc<BatchSender>) + Send) {
         let (queue, requests) = mpsc::channel(SHARD_REQUESTS_MAX);
         let start = move |sender| {
@@ -261,7 +269,7 @@ impl ShardActor {
             let (actor, mailbox) = channel(0);
             let (actor, change_logs) = (Addr::new(actor), Arc::clone(&services.change_logs));
             let mut ctx = Context::with_receiver(mailbox);
-            ctx.spawn(RequestTurns(requests));
+            ctx.spawn(RequestTurns(Inbox::new(requests, sorted)));
             let actor = ShardActor {
                 shard,
                 core,
@@ -288,6 +296,15 @@ impl ShardActor {
                 let staged = self.with_rows(writes.len(), |core, read| {
                     core.stage(wall_now(), &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
                 });
+                let (account, bytes) =
+                    (timing.as_ref().and_then(TimedWrite::account), staged.as_ref().map_or(0, Staged::bytes));
+                if bytes > SMALL_WRITE_COST_MAX
+                    && account.is_some_and(Account::is_user)
+                    && self.is_half_full()
+                {
+                    self.turn_bytes += bytes;
+                    return answer.send(Err(WriteError::Overloaded));
+                }
                 self.submit(staged, answer, timing);
             }
             ShardRequest::Check { writes, plan, answer } => {
@@ -386,6 +403,12 @@ impl ShardActor {
         }
         let request = self.register(PendingReply { answer, timing, receipts: staged.take_receipts() });
         self.step(Event::Submit { request, staged });
+    }
+
+    /// Whether the rest of the shard's or the lane's bytes is reserved for small writes and for keys' own credentials.
+    fn is_half_full(&self) -> bool {
+        self.core.bytes_in_flight() > SHARD_BYTES_IN_FLIGHT_MAX / 2
+            || self.services.lane.waiting_bytes() > LANE_BYTES_MAX / 2
     }
 
     fn register(&mut self, reply: PendingReply) -> RequestId {

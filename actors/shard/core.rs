@@ -641,6 +641,11 @@ impl ShardCore {
         Ok(staged)
     }
 
+    /// The bytes of the new states that are not stored yet.
+    pub(super) fn bytes_in_flight(&self) -> usize {
+        self.in_flight.bytes()
+    }
+
     fn admit_batch(&self) -> Result<(), WriteError> {
         if self.in_flight.len() < SHARD_WRITES_IN_FLIGHT_MAX { Ok(()) } else { Err(WriteError::Overloaded) }
     }

@@ -55,6 +55,8 @@ pub struct Shards {
 struct ShardsInner {
     /// By shard index.
     queues: Vec<RequestSender>,
+    /// How many requests each shard has taken out of its queue to sort them.
+    sorted: Vec<Arc<AtomicUsize>>,
     /// By shard index.
     published: Vec<Arc<PublishedShard>>,
     /// The threads of the shards.
@@ -122,6 +124,7 @@ impl Shards {
         let readers = Readers::default();
         let mut inner = ShardsInner {
             queues: Vec::new(),
+            sorted: ShardIndex::all().map(|_| Arc::default()).collect(),
             published: Vec::new(),
             arbiters: threads.clone(),
             store: Arc::clone(&store),
@@ -171,7 +174,8 @@ impl Shards {
             let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
             let change_logs = Arc::clone(&inner.change_logs);
             let services = ShardServices { store, lane, poller_gauge, row_checker, change_logs };
-            let (queue, start) = ShardActor::prepare(shard, core, services, publisher);
+            let sorted = Arc::clone(&inner.sorted[shard.index()]);
+            let (queue, start) = ShardActor::prepare(shard, core, services, publisher, sorted);
             inner.queues.push(queue);
             by_arbiter[thread_of(shard, threads.len())].push(start);
         }
@@ -202,7 +206,7 @@ impl Shards {
     ) -> Result<Vec<Receipt>, WriteError> {
         self.count_client_request();
         self.admit_write(shard, ItemWrite::segments(&writes)).await?;
-        in_memory(self.fetch_writes(shard, &writes)).await?;
+        in_memory(self.fetch_writes(&writes)).await?;
         let expiry_time = self.time().now();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
         let timing = TimedWrite::begin();
@@ -222,7 +226,7 @@ impl Shards {
         plan: WritePlan,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
         self.count_client_request();
-        let fetches = parts.iter().map(|part| self.fetch_writes(part.shard, &part.writes)).collect();
+        let fetches = parts.iter().map(|part| self.fetch_writes(&part.writes)).collect();
         if let Err(error) = all_in_memory(fetches).await {
             return parts.iter().map(|_| Err(error.clone())).collect();
         }
@@ -259,7 +263,7 @@ impl Shards {
         plan: WritePlan,
     ) -> Result<Growth, WriteError> {
         self.admit_write(shard, ItemWrite::segments(&writes)).await?;
-        in_memory(self.fetch_writes(shard, &writes)).await?;
+        in_memory(self.fetch_writes(&writes)).await?;
         let (answer, answered) = oneshot::channel();
         let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
         self.reserve(shard)?.send(Box::new(ShardRequest::Check { writes, plan, answer }));
@@ -269,7 +273,7 @@ impl Shards {
     /// For each part of one client's batch, whether a dry run could find no reason to refuse it: its items have no rows,
     /// its shard's queue is not full, and its bucket has no quota.
     pub async fn can_skip_check(&self, parts: &[&BatchPart]) -> Vec<bool> {
-        let fetches = parts.iter().map(|part| self.fetch_writes(part.shard, &part.writes)).collect();
+        let fetches = parts.iter().map(|part| self.fetch_writes(&part.writes)).collect();
         if all_in_memory(fetches).await.is_err() {
             return vec![false; parts.len()];
         }
@@ -302,7 +306,7 @@ impl Shards {
     /// # Errors
     /// [`WriteError`]. The caps on the values and bytes of an item never refuse a merge.
     pub async fn merge(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        in_memory(self.fetch_states(shard, &states)).await?;
+        in_memory(self.fetch_states(&states)).await?;
         self.commit(shard, |answer| ShardRequest::Merge { states, answer }).await.map(drop)
     }
 
@@ -310,7 +314,7 @@ impl Shards {
     /// the merges.
     pub(super) async fn merge_all(&self, merges: Vec<(ShardIndex, States)>) -> Vec<Result<(), WriteError>> {
         self.count_client_request();
-        let fetches = merges.iter().map(|(shard, states)| self.fetch_states(*shard, states)).collect();
+        let fetches = merges.iter().map(|(_, states)| self.fetch_states(states)).collect();
         if let Err(error) = all_in_memory(fetches).await {
             return merges.iter().map(|_| Err(error.clone())).collect();
         }
@@ -327,7 +331,7 @@ impl Shards {
     /// # Errors
     /// As [`Shards::merge`].
     pub async fn replace_damaged_rows(&self, shard: ShardIndex, states: States) -> Result<(), WriteError> {
-        in_memory(self.fetch_states(shard, &states)).await?;
+        in_memory(self.fetch_states(&states)).await?;
         self.commit(shard, |answer| ShardRequest::Replace { states, answer }).await.map(drop)
     }
 
@@ -344,7 +348,7 @@ impl Shards {
         let rehearsal = |rows: &Vec<(Partition, SortKey)>, snapshot: &StoreSnapshot<'_>| {
             rehearse_writes(snapshot, rows.iter().map(|(partition, sort_key)| (partition, sort_key)));
         };
-        in_memory(self.fetch(shard, || rows.clone(), rehearsal)).await?;
+        in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
         self.commit(shard, |answer| ShardRequest::Remove { why, rows, answer }).await.map(drop)
     }
 
@@ -364,7 +368,7 @@ impl Shards {
                 let _ = (snapshot.partition(row.item.partition), snapshot.stored_item(&row.item));
             }
         };
-        in_memory(self.fetch(shard, || rows.clone(), rehearsal)).await?;
+        in_memory(self.fetch(|| rows.clone(), rehearsal)).await?;
         self.commit(shard, |answer| ShardRequest::Expire { upto, rows, answer }).await.map(drop)
     }
 
@@ -437,7 +441,6 @@ impl Shards {
         match &request {
             RegisterRequest::Prepare { items, ids, .. } => {
                 let fetch = self.fetch(
-                    shard,
                     || (shard, items.clone(), ids.clone()),
                     |(shard, items, ids), snapshot| {
                         items.iter().for_each(|(key, _)| _ = snapshot.stored_item(key));
@@ -447,7 +450,7 @@ impl Shards {
                 in_memory(fetch).await?;
             }
             RegisterRequest::Accept { proposal, .. } if is_sole => {
-                in_memory(self.fetch_states(shard, &proposal.states)).await?;
+                in_memory(self.fetch_states(&proposal.states)).await?;
             }
             RegisterRequest::Accept { .. } => {}
         }
@@ -504,7 +507,7 @@ impl Shards {
         states: Arc<States>,
         layout: Layout,
     ) -> Result<(), WriteError> {
-        in_memory(self.fetch_states(shard, &states)).await?;
+        in_memory(self.fetch_states(&states)).await?;
         let timing = TimedWrite::begin();
         self.commit(shard, |answer| ShardRequest::Decided { states, layout, timing, answer }).await.map(drop)
     }
@@ -651,7 +654,9 @@ impl Shards {
 
     /// The number of queued requests: of all shards together, and of the shard with the most.
     pub fn waiting(&self) -> (usize, usize) {
-        let waiting = self.inner.queues.iter().map(|queue| SHARD_REQUESTS_MAX - queue.capacity());
+        let shards = self.inner.queues.iter().zip(&self.inner.sorted);
+        let waiting = shards
+            .map(|(queue, sorted)| SHARD_REQUESTS_MAX - queue.capacity() + sorted.load(Ordering::Relaxed));
         waiting.fold((0, 0), |(sum, most), waiting| (sum + waiting, most.max(waiting)))
     }
 
@@ -681,28 +686,27 @@ impl Shards {
     /// if that may be needed.
     pub fn fetch<R: Send + 'static>(
         &self,
-        shard: ShardIndex,
         request: impl FnOnce() -> R,
         rehearsal: fn(&R, &StoreSnapshot<'_>),
     ) -> Fetch {
-        self.readers().fetch(self.store(), shard, || {
+        self.readers().fetch(self.store(), || {
             let request = request();
             move |snapshot: &StoreSnapshot<'_>| rehearsal(&request, snapshot)
         })
     }
 
-    fn fetch_writes(&self, shard: ShardIndex, writes: &Arc<Vec<ItemWrite>>) -> Fetch {
+    fn fetch_writes(&self, writes: &Arc<Vec<ItemWrite>>) -> Fetch {
         let rehearsal = |writes: &Arc<Vec<ItemWrite>>, snapshot: &StoreSnapshot<'_>| {
             rehearse_writes(snapshot, writes.iter().map(|write| (&write.partition, &write.sort_key)));
         };
-        self.fetch(shard, || Arc::clone(writes), rehearsal)
+        self.fetch(|| Arc::clone(writes), rehearsal)
     }
 
-    fn fetch_states(&self, shard: ShardIndex, states: &States) -> Fetch {
+    fn fetch_states(&self, states: &States) -> Fetch {
         let rehearsal = |items: &Vec<ItemState>, snapshot: &StoreSnapshot<'_>| {
             rehearse_writes(snapshot, items.iter().map(|state| (&state.partition, &state.sort_key)));
         };
-        self.fetch(shard, || states.items.clone(), rehearsal)
+        self.fetch(|| states.items.clone(), rehearsal)
     }
 }
 

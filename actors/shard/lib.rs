@@ -27,6 +27,7 @@ mod error;
 mod event;
 mod handle;
 mod in_flight;
+mod inbox;
 mod lookup;
 pub mod message;
 mod overlay;

@@ -7,6 +7,7 @@ use super::{
 };
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
+use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_base::request_context::TimedWrite;
@@ -69,6 +70,11 @@ pub(super) enum ShardRequest {
 }
 
 impl ShardRequest {
+    /// The account of a client's write.
+    pub(super) fn account(&self) -> Option<Account> {
+        if let ShardRequest::Write { timing: Some(timing), .. } = self { timing.account() } else { None }
+    }
+
     /// The segments in which it relies on the stored rows, and on what the shard clock implies about absent ones.
     pub(super) fn segments(&self) -> SegmentSet {
         match self {

@@ -121,7 +121,7 @@ impl RowChecker {
     ) -> Option<T> {
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
-        let outcome = self.readers.run(shard, work).await.and_then(|outcome| outcome);
+        let outcome = self.readers.run(work).await.and_then(|outcome| outcome);
         outcome
             .inspect_err(|error| log::error!("shard {shard} cannot be checked for missing rows: {error}"))
             .ok()

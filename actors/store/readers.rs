@@ -4,22 +4,18 @@
 //! first passes a rehearsal of its read to [`Readers::fetch`]. That runs it on a [probe](Store::probe), and once more on
 //! the pool if a page was absent. The real read then finds its pages in memory.
 //!
-//! Jobs wait in one queue for each access key, and the queues take turns. A job without a key, such as a peer's, waits in
-//! the queue of its shard.
+//! Jobs wait in a [`FairQueue`], and each account is charged the time for which its jobs held a thread.
 
 use crate::{FailureCause, Store, StoreError, StoreSnapshot};
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
-use troupe_base::account::Account;
+use troupe_base::account::{Account, FairQueue, FairSemaphore};
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::ShardIndex;
 use troupe_base::limits::{
     DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX, RESUMED_READS_MAX,
 };
@@ -27,7 +23,7 @@ use troupe_base::request_context::{RequestContext, current_account};
 
 thread_local! {
     /// The requests that this thread resumes before it next looks at its sockets.
-    static RESUMING: Arc<Semaphore> = Arc::new(Semaphore::new(RESUMED_READS_MAX));
+    static RESUMING: FairSemaphore = FairSemaphore::new(RESUMED_READS_MAX);
 }
 
 /// The pool of a node. Cheap to clone. Its threads start on demand, and end when they are idle.
@@ -63,17 +59,11 @@ struct Pool {
 
 #[derive(Default)]
 struct PoolState {
-    /// None is empty.
-    queues: BTreeMap<QueueOwner, VecDeque<Weak<Job>>>,
-    last_served: Option<QueueOwner>,
+    jobs: FairQueue<Weak<Job>>,
+    /// The number of jobs at which the withdrawn ones are next removed.
+    prune_at: usize,
     threads: usize,
     stats: ReaderStats,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum QueueOwner {
-    Key(Account),
-    Shard(ShardIndex),
 }
 
 /// Returns how long ago it was queued.
@@ -98,13 +88,12 @@ impl Readers {
     pub fn fetch<R: Fn(&StoreSnapshot<'_>) + Send + 'static>(
         &self,
         store: &Arc<dyn Store>,
-        shard: ShardIndex,
         rehearsal: impl FnOnce() -> R,
     ) -> Fetch {
         let has_missed = AtomicBool::new(false);
         let Some(probe) = store.probe(&has_missed) else { return Fetch(None) };
-        let (read, owner) = (rehearsal(), QueueOwner::current(shard));
-        // A probe that misses starts a read of the disk, which would overtake the queues of other keys.
+        let (read, owner) = (rehearsal(), current_account());
+        // A probe that misses starts a read of the disk, which would overtake the queues of other accounts.
         if !self.0.is_backlogged(owner) {
             read(&probe);
             if !has_missed.load(Ordering::Relaxed) {
@@ -117,16 +106,15 @@ impl Readers {
         Fetch(Some(self.queue(owner, move || store.snapshot().iter().for_each(&read))))
     }
 
-    /// Runs `work`, which reads rows of `shard`, on the pool. It is skipped if the future is dropped before its turn.
+    /// Runs `work`, which reads rows, on the pool. It is skipped if the future is dropped before its turn.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`] if it panics.
     pub async fn run<T: Send + 'static>(
         &self,
-        shard: ShardIndex,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let queued = self.queue(QueueOwner::current(shard), work);
+        let queued = self.queue(current_account(), work);
         queued.result().await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
     }
 
@@ -137,7 +125,7 @@ impl Readers {
 
     fn queue<T: Send + 'static>(
         &self,
-        owner: QueueOwner,
+        owner: Option<Account>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Queued<T> {
         let ((answer, done), queued) = (oneshot::channel(), monotonic_now());
@@ -146,11 +134,7 @@ impl Readers {
             queued.elapsed()
         }))));
         let mut state = self.0.state();
-        let queue = state.queues.entry(owner).or_default();
-        let withdrawn = queue.iter().take_while(|job| job.strong_count() == 0).count();
-        queue.drain(..withdrawn);
-        queue.push_back(Arc::downgrade(&job));
-        state.stats.in_flight = state.stats.in_flight + 1 - withdrawn;
+        state.push(owner, Arc::downgrade(&job));
         let needs_thread = state.stats.in_flight > state.threads && state.threads < self.0.threads_max;
         state.threads += usize::from(needs_thread);
         drop(state);
@@ -191,10 +175,10 @@ impl Fetch {
 
 /// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others can pass them.
 async fn yield_to_cached_requests() {
-    let resuming = RESUMING.with(Arc::clone);
+    let (resuming, account) = (RESUMING.with(FairSemaphore::clone), current_account());
     // A task of its own, because a response whose client stalls is not polled, and would keep its permit.
     let turn = tokio::spawn(async move {
-        let _permit = resuming.acquire().await;
+        let _permit = resuming.acquire(account, 1, 1).await;
         tokio::task::yield_now().await;
     });
     // It fails only if the runtime stops.
@@ -208,33 +192,31 @@ impl<T> Queued<T> {
     }
 }
 
-impl QueueOwner {
-    fn current(shard: ShardIndex) -> QueueOwner {
-        current_account().map_or(QueueOwner::Shard(shard), QueueOwner::Key)
-    }
-}
-
 impl Pool {
     /// Whether all threads are taken, and `owner` has a job that waits for one.
-    fn is_backlogged(&self, owner: QueueOwner) -> bool {
+    fn is_backlogged(&self, owner: Option<Account>) -> bool {
         let state = self.state();
-        state.stats.in_flight > self.threads_max && state.queues.contains_key(&owner)
+        state.stats.in_flight > self.threads_max && state.jobs.len_of(owner) > 0
     }
 
     /// Runs jobs until there has been none for `patience`. The caller was counted as a thread.
     fn serve(&self, patience: Duration) {
         let mut state = self.state();
         loop {
-            let woken = self.to_reader.wait_timeout_while(state, patience, |state| state.queues.is_empty());
+            let woken = self.to_reader.wait_timeout_while(state, patience, |state| state.jobs.is_empty());
             (state, _) = woken.unwrap_or_else(PoisonError::into_inner);
-            let Some(job) = state.next_job() else {
+            let Some((owner, job)) = state.jobs.pop() else {
                 state.threads -= 1;
                 return;
             };
             drop(state);
+            let began = monotonic_now();
             let work = job.upgrade().and_then(|job| job.lock().ok()?.take());
             let waited = work.and_then(|work| catch_unwind(AssertUnwindSafe(work)).ok()).unwrap_or_default();
             state = self.state();
+            if !state.jobs.is_empty() {
+                state.jobs.charge(owner, u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
+            }
             state.stats.in_flight -= 1;
             state.stats.reads += 1;
             state.stats.waited += waited;
@@ -247,16 +229,13 @@ impl Pool {
 }
 
 impl PoolState {
-    fn next_job(&mut self) -> Option<Weak<Job>> {
-        let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
-        let owner = *self.queues.range((after, Bound::Unbounded)).chain(&self.queues).next()?.0;
-        let queue = self.queues.get_mut(&owner)?;
-        let job = queue.pop_front();
-        if queue.is_empty() {
-            self.queues.remove(&owner);
+    fn push(&mut self, owner: Option<Account>, job: Weak<Job>) {
+        if self.jobs.len() >= self.prune_at {
+            self.stats.in_flight -= self.jobs.extract(|job| job.strong_count() == 0).len();
+            self.prune_at = 2 * self.jobs.len();
         }
-        self.last_served = Some(owner);
-        job
+        self.jobs.push(owner, job);
+        self.stats.in_flight += 1;
     }
 }
 
@@ -270,7 +249,7 @@ mod tests {
     fn busy_pool() -> (Readers, mpsc::Sender<()>, Queued<()>) {
         let (readers, (release, released), (start, started)) =
             (Readers::with_threads(1), mpsc::channel::<()>(), mpsc::channel());
-        let done = readers.queue(QueueOwner::Key(Account::of_key([0; 12])), move || {
+        let done = readers.queue(Some(Account::of_key([0; 12])), move || {
             start.send(()).unwrap();
             let _ = released.recv();
         });
@@ -283,7 +262,7 @@ mod tests {
         let (readers, all) = (Readers::default(), Arc::new(Barrier::new(READER_THREADS_MAX)));
         let wait = |_| {
             let all = Arc::clone(&all);
-            readers.queue(QueueOwner::Key(Account::of_key([1; 12])), move || _ = all.wait())
+            readers.queue(Some(Account::of_key([1; 12])), move || _ = all.wait())
         };
         for done in (0..2 * READER_THREADS_MAX).map(wait).collect::<Vec<_>>() {
             done.result().await.unwrap();
@@ -296,25 +275,25 @@ mod tests {
         let ((readers, release, _busy), (note, order)) = (busy_pool(), mpsc::channel());
         let queue = |key: u8| {
             let note = note.clone();
-            readers.queue(QueueOwner::Key(Account::of_key([key; 12])), move || note.send(key).unwrap())
+            readers.queue(Some(Account::of_key([key; 12])), move || note.send(key).unwrap())
         };
-        let jobs = [1, 1, 1, 1, 2, 2].map(queue);
-        assert!(readers.0.is_backlogged(QueueOwner::Key(Account::of_key([1; 12]))));
-        assert!(!readers.0.is_backlogged(QueueOwner::Key(Account::of_key([3; 12]))));
+        let jobs = [1, 1, 1, 1, 2].map(queue);
+        assert!(readers.0.is_backlogged(Some(Account::of_key([1; 12]))));
+        assert!(!readers.0.is_backlogged(Some(Account::of_key([3; 12]))));
         drop(release);
         for job in jobs {
             job.result().await.unwrap();
         }
-        assert_eq!(order.try_iter().collect::<Vec<_>>(), [1, 2, 1, 2, 1, 1]);
+        assert_eq!(order.try_iter().collect::<Vec<_>>(), [1, 2, 1, 1, 1]);
     }
 
     #[tokio::test]
     async fn the_read_of_a_client_that_hung_up_is_skipped_and_a_panic_costs_no_thread() {
         let ((readers, release, _busy), (note, ran)) = (busy_pool(), mpsc::channel());
-        drop(readers.queue(QueueOwner::Shard(ShardIndex::FIRST), move || note.send(())));
+        drop(readers.queue(None, move || note.send(())));
         drop(release);
-        assert!(readers.run(ShardIndex::FIRST, || panic!("on purpose")).await.is_err());
-        assert_eq!(readers.run(ShardIndex::FIRST, || 7).await, Ok(7));
+        assert!(readers.run(|| panic!("on purpose")).await.is_err());
+        assert_eq!(readers.run(|| 7).await, Ok(7));
         assert!(ran.try_recv().is_err());
     }
 
@@ -323,7 +302,7 @@ mod tests {
         let ((readers, _release, _busy), body) = (busy_pool(), Arc::new(()));
         for _ in 0..100 {
             let body = Arc::clone(&body);
-            drop(readers.queue(QueueOwner::Key(Account::of_key([1; 12])), move || drop(body)));
+            drop(readers.queue(Some(Account::of_key([1; 12])), move || drop(body)));
         }
         assert_eq!((Arc::strong_count(&body), readers.stats().in_flight), (1, 2));
     }

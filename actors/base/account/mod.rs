@@ -1,10 +1,13 @@
 //! Who causes a piece of work: an access key, or one user of that key.
 
 mod ledger;
+pub mod processor;
 mod queue;
+mod semaphore;
 
 pub use ledger::{LargerHolder, Ledger};
 pub use queue::FairQueue;
+pub use semaphore::{FairPermit, FairSemaphore};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

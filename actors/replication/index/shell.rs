@@ -72,7 +72,12 @@ impl IndexPages {
                             let (shards, rows_max) = (router.shards(), INDEX_PAGE_ROWS_MAX);
                             let page =
                                 local_replica::fetch_index_page(shards, *bucket, &range, rows_max).await?;
+                            let has_more = page.upto.is_some();
                             reader.page(page);
+                            // Any number of pages may hold only empty partitions.
+                            if has_more {
+                                tokio::task::yield_now().await;
+                            }
                         } else {
                             let (sets, nodes) = read_sets(router, &layout);
                             let read = Box::new(IndexRead::new(*bucket, sets, nodes, rest.clone(), *limit));

@@ -264,6 +264,14 @@ impl Decision {
         self.evaluation.as_deref()
     }
 
+    /// The bytes that this node's replica has read for each request, if `event` is its promise.
+    pub(super) fn bytes_read(&self, event: &Event) -> Option<Vec<usize>> {
+        let Event::Replied { node, reply: Ok(RegisterReply::Promised(promise)), .. } = event else {
+            return None;
+        };
+        (*node == self.plan.node).then(|| self.group.bytes_read(promise))
+    }
+
     /// The result of [`Decision::settle`], once the decision has finished. `None` if it could not find out.
     pub fn verdict(&self) -> Option<Verdict> {
         self.verdict

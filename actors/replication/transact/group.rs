@@ -230,6 +230,15 @@ impl Group {
         items.map(|((_, key), item)| (key.clone(), expects_hashes.then_some(item.own_hash))).collect()
     }
 
+    /// The bytes of the items in a promise, for each request. An item counts for the first request that names it.
+    pub(super) fn bytes_read(&self, promise: &RegisterPromise) -> Vec<usize> {
+        let mut bytes = vec![0; self.len()];
+        for ((at, _), item) in self.items.iter().zip(&promise.items) {
+            bytes[*at] += item.as_ref().map_or(0, |encoded| encoded.len());
+        }
+        bytes
+    }
+
     /// The id of each request that has one.
     pub(super) fn ids(&self) -> Vec<TransactionId> {
         self.requests.iter().filter_map(|request| Some(request.transaction.once?.id)).collect()

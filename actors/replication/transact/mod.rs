@@ -11,7 +11,8 @@
 //! | `request` | a transaction and its answer |
 //! | `route` | brings it to the shard's leader |
 //! | `take`, `waiter`, `job_key` | finds the candidates of takes, and waits until there are some |
-//! | `shell`, [`core`] | the leader's queue, and its part in Paxos |
+//! | `backlog` | the leader's queue, which is fair between accounts |
+//! | `shell`, [`core`] | the leader's task, and its part in Paxos |
 //! | `group` | evaluates queued transactions in turn, each of them once |
 //! | `apply` | what the operations do to items |
 //! | `outcome_budget`, [`purge`] | bound the stored outcomes |
@@ -20,6 +21,7 @@
 //! `docs/design/transactions.md` what runs on it.
 
 mod apply;
+mod backlog;
 pub mod core;
 mod group;
 mod job_key;

@@ -4,17 +4,21 @@
 use super::request::{RequestOutcome, Transaction, TransactionBody};
 use super::shell::{LeaderQueues, enqueue};
 use super::take::TakeQueues;
+use crate::admission::{AdmittedWrite, NotAdmitted, WriteAdmission};
+use crate::batch_gate::BatchGate;
 use crate::message::{Message, WireTransaction, decode};
 use crate::router::Router;
 use crate::write::core::{Coordination, Effect, WriteAttempt, write_plan};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, STALL_WAIT_S, STALLED_AFTER_MS, WRITE_TIMEOUT_S,
+    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, STALL_WAIT_S, STALLED_AFTER_MS, TRANSACTION_ADMISSION_MS,
+    WRITE_TIMEOUT_S,
 };
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::request_context::current_account;
 use troupe_control::layout::Layout;
 use troupe_shard::{UnknownCause, WriteError};
 use troupe_transport::{Link, RequestError, Subsystem};
@@ -25,6 +29,8 @@ pub(crate) struct TransactionRouter<'r> {
     pub(crate) router: &'r Arc<Router>,
     pub(crate) leaders: &'r LeaderQueues,
     pub(crate) takes: &'r TakeQueues,
+    pub(crate) admission: &'r WriteAdmission,
+    pub(crate) batch_gate: &'r BatchGate,
 }
 
 impl TransactionRouter<'_> {
@@ -53,6 +59,7 @@ impl TransactionRouter<'_> {
         waits_for_disk: bool,
     ) -> RequestOutcome {
         let (router, shard) = (self.router, transaction.partition.shard());
+        let _turn = self.admit(transaction).await.map_err(|NotAdmitted| WriteError::Contended)?;
         if write_plan(layout, router.node(), shard).is_err() || !router.has_write_quorum(layout, shard) {
             return Err(WriteError::NoCoordinator);
         }
@@ -67,15 +74,32 @@ impl TransactionRouter<'_> {
         }
         let answered = match &transaction.body {
             TransactionBody::Operations(_) => {
-                enqueue(router, self.leaders, transaction, None, waits_for_disk)
+                enqueue(router, self.leaders, current_account(), transaction, None, waits_for_disk)
             }
             TransactionBody::Take(query) => {
-                self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)
+                self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)?
             }
         };
-        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered?).await {
+        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
             Ok(outcome) => outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))),
             Err(_) => Err(WriteError::Unknown(UnknownCause::Replicas)),
+        }
+    }
+
+    async fn admit(self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
+        let (cost, requests) = (|| self.leaders.cost(transaction), || self.router.shards().client_requests());
+        let patience = async {
+            for _ in 0..TRANSACTION_ADMISSION_MS.end / TRANSACTION_ADMISSION_MS.start {
+                sleep(Duration::from_millis(TRANSACTION_ADMISSION_MS.start)).await;
+                if self.batch_gate.is_held(transaction.partition.bucket) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            admitted = self.admission.enter(current_account(), cost, requests) => admitted,
+            () = patience => Err(NotAdmitted),
         }
     }
 

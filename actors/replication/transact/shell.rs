@@ -1,8 +1,9 @@
 //! The leader's shell: a queue for each shard, and a task that decides it group by group.
 
 use super::apply::LeaderTime;
+use super::backlog::{Backlog, BacklogEntry};
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
-use super::group::{QueuedTransaction, TakeCandidates, group_size};
+use super::group::{QueuedTransaction, TakeCandidates};
 use super::outcome_budget::{OutcomeAccount, OutcomeBudget};
 use super::request::{RequestOutcome, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
+use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -25,6 +27,7 @@ use troupe_base::limits::{
     PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
 };
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::request_context::on_account;
 use troupe_control::layout::Layout;
 use troupe_shard::{ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
 use troupe_transport::{Link, Subsystem};
@@ -44,15 +47,16 @@ struct Leadership {
 
 #[derive(Default)]
 struct LeaderQueue {
-    waiting: VecDeque<Waiting>,
+    waiting: Backlog<Client>,
     /// Proposals that other nodes want settled. They go first.
     settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
 }
 
-struct Waiting {
-    request: QueuedTransaction,
+type Waiting = BacklogEntry<Client>;
+
+struct Client {
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
     answer: oneshot::Sender<RequestOutcome>,
@@ -93,7 +97,16 @@ impl LeaderQueues {
 
     /// The budget of outcomes, and its time.
     fn budget(&self) -> (MutexGuard<'_, OutcomeBudget>, u64) {
-        (lock(&self.0.budget), u64::try_from(self.0.started.elapsed().as_millis()).unwrap_or(u64::MAX))
+        (lock(&self.0.budget), self.now_ms())
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.0.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// What a transaction is expected to cost.
+    pub(super) fn cost(&self, transaction: &Transaction) -> usize {
+        self.of(transaction.partition.shard()).waiting.cost(transaction)
     }
 
     /// Answers a request, and charges its outcome if that is recorded. Repetitions are charged too.
@@ -111,7 +124,7 @@ impl LeaderQueues {
             budget.charge(now_ms, OutcomeAccount::of(transaction), (OUTCOME_PART_BYTES + bytes) as u64);
         }
         // The client may have hung up.
-        let _ = waiting.answer.send(outcome);
+        let _ = waiting.client.answer.send(outcome);
     }
 }
 
@@ -128,7 +141,11 @@ pub(crate) async fn settle(
     register: Register,
 ) -> Option<Verdict> {
     let (answer, answered) = oneshot::channel();
-    submit(router, queues, shard, |queue| queue.settlements.push_back((register, answer))).ok()?;
+    submit(router, queues, shard, |queue| {
+        if queue.settlements.len() < CONDITIONAL_QUEUE_MAX {
+            queue.settlements.push_back((register, answer));
+        }
+    });
     answered.await.ok()
 }
 
@@ -136,10 +153,11 @@ pub(crate) async fn settle(
 pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
+    account: Option<Account>,
     transaction: &Arc<Transaction>,
     candidates: Option<Arc<TakeCandidates>>,
     waits_for_disk: bool,
-) -> Result<oneshot::Receiver<RequestOutcome>, WriteError> {
+) -> oneshot::Receiver<RequestOutcome> {
     let quota = router.shards().quota(transaction.partition.bucket);
     let may_record = transaction.once.is_some() && {
         let (mut budget, now_ms) = queues.budget();
@@ -148,9 +166,12 @@ pub(super) fn enqueue(
     let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
     let (answer, answered) = oneshot::channel();
     submit(router, queues, transaction.partition.shard(), |queue| {
-        queue.waiting.push_back(Waiting { request, waits_for_disk, answer });
-    })?;
-    Ok(answered)
+        let client = Client { waits_for_disk, answer };
+        if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
+            let _ = refused.client.answer.send(Err(WriteError::Contended));
+        }
+    });
+    answered
 }
 
 /// Adds work to a shard's queue, and starts the shard's task unless it runs. The work is dropped if its receiver is.
@@ -159,11 +180,8 @@ fn submit(
     queues: &LeaderQueues,
     shard: ShardIndex,
     add: impl FnOnce(&mut LeaderQueue),
-) -> Result<(), WriteError> {
+) {
     let mut queue = queues.of(shard);
-    if queue.waiting.len() + queue.settlements.len() >= CONDITIONAL_QUEUE_MAX {
-        return Err(WriteError::Contended);
-    }
     add(&mut queue);
     let idle = queue.term.take();
     drop(queue);
@@ -172,7 +190,6 @@ fn submit(
         let leader = Leader { router: Arc::clone(router), queues: queues.clone(), shard, term: Some(term) };
         router.shards().spawn_beside(shard, leader.run());
     }
-    Ok(())
 }
 
 /// The task that decides the queue of one shard.
@@ -196,7 +213,8 @@ impl Leader {
             match work {
                 LeaderWork::Group(mut group) => {
                     while !group.is_empty() {
-                        group = self.answer(group).await;
+                        // The other replicas serve a group on the account whose turn it is.
+                        group = on_account(group[0].account, self.answer(group)).await;
                     }
                 }
                 LeaderWork::Settlement(register, answer) => {
@@ -219,9 +237,7 @@ impl Leader {
             Ok((outcomes, _)) => outcomes,
             Err(error) => vec![Err(error); group.len()],
         };
-        for deferred in group.split_off(outcomes.len()).into_iter().rev() {
-            self.queues.of(self.shard).waiting.push_front(deferred);
-        }
+        self.queues.of(self.shard).waiting.put_back(group.split_off(outcomes.len()));
         let needs_space = |waiting: &Waiting| !waiting.request.transaction.adds_no_value();
         let (is_mixed, mut again) = (group.iter().any(needs_space), Vec::new());
         for (waiting, outcome) in group.into_iter().zip(outcomes) {
@@ -243,13 +259,13 @@ impl Leader {
         if let Some((register, answer)) = queue.settlements.pop_front() {
             return Some(LeaderWork::Settlement(Box::new(register), answer));
         }
-        queue.waiting.retain(|waiting| !waiting.answer.is_closed());
-        if queue.waiting.is_empty() {
-            *queue = LeaderQueue { term: self.term.take(), ..LeaderQueue::default() };
+        queue.waiting.extract(|client| client.answer.is_closed());
+        let group = queue.waiting.next_group();
+        if group.is_empty() {
+            (queue.term, queue.settlements) = (self.term.take(), VecDeque::new());
             return None;
         }
-        let size = group_size(queue.waiting.iter().map(|waiting| &waiting.request));
-        Some(LeaderWork::Group(queue.waiting.drain(..size).collect()))
+        Some(LeaderWork::Group(group))
     }
 
     /// If the disk has stalled, refuses the queued work that another replica can do, and returns `true`.
@@ -258,14 +274,18 @@ impl Leader {
         if is_stalled {
             let mut queue = self.queues.of(self.shard);
             queue.settlements.clear();
-            for waiting in std::mem::take(&mut queue.waiting) {
-                match waiting.waits_for_disk {
-                    true => queue.waiting.push_back(waiting),
-                    false => _ = waiting.answer.send(Err(WriteError::Overloaded)),
-                }
+            for waiting in queue.waiting.extract(|client| !client.waits_for_disk) {
+                let _ = waiting.client.answer.send(Err(WriteError::Overloaded));
             }
         }
         is_stalled
+    }
+
+    fn note_reads(&self, group: &[Waiting], read: Vec<usize>) {
+        let (now_ms, mut queue) = (self.queues.now_ms(), self.queues.of(self.shard));
+        for (waiting, bytes) in group.iter().zip(read) {
+            queue.waiting.has_read(now_ms, &waiting.request.transaction, bytes);
+        }
     }
 
     fn plan(&self, layout: &Layout) -> Result<DecisionPlan, WriteError> {
@@ -296,7 +316,7 @@ impl Leader {
         let (mut hedge, mut hedges) = (pin!(sleep(hedge_delay)), false);
         let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
         // A decision steps down once. If no other leader settles its proposal, the proposal waits for the disk.
-        let mut may_step_down = !group.iter().any(|waiting| waiting.waits_for_disk);
+        let mut may_step_down = !group.iter().any(|waiting| waiting.client.waits_for_disk);
         loop {
             for effect in std::mem::take(&mut effects) {
                 hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
@@ -324,10 +344,14 @@ impl Leader {
                     Event::Stalled
                 }
             };
+            if let Some(read) = decision.bytes_read(&event) {
+                self.note_reads(group, read);
+            }
             let cluster = shards.time().now();
             let now = LeaderTime { wall: wall_now(), cluster, jobs: self.queues.job_time_at(cluster) };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
-            let abandoned = (0..group.len()).filter(|at| group[*at].answer.is_closed()).map(Event::Abandoned);
+            let abandoned =
+                (0..group.len()).filter(|at| group[*at].client.answer.is_closed()).map(Event::Abandoned);
             for event in abandoned.chain(has_lost.then_some(Event::PeerLostData)).chain([event]) {
                 effects.extend(decision.step(now, event));
             }
@@ -393,7 +417,9 @@ impl Drop for Leader {
     fn drop(&mut self) {
         if self.term.is_some() {
             let mut queue = self.queues.of(self.shard);
-            queue.waiting.drain(..).for_each(|waiting| _ = waiting.answer.send(Err(WriteError::Stopping)));
+            for waiting in queue.waiting.extract(|_| true) {
+                let _ = waiting.client.answer.send(Err(WriteError::Stopping));
+            }
             queue.settlements.clear();
             queue.term = Some(LeaderTerm::default());
         }

@@ -1,16 +1,19 @@
 //! Shards as running actors: their memory while the disk hangs, and fairness between them.
 
 use super::*;
+use crate::inbox::Inbox;
 use crate::request::ShardRequest;
 use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
 use futures_util::FutureExt;
 use rand::SeedableRng;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
+use troupe_base::account::Account;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::PartitionHash;
 use troupe_base::ids::WriterId;
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
+use troupe_base::request_context::{TimedWrite, on_account};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
 use troupe_store::lane::{Batch, LaneHandle, Owner, PersistAll};
 use troupe_store::lmdb::LmdbOptions;
@@ -85,8 +88,12 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
 fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
     let (answer, answered) = oneshot::channel();
     let (shard, plan) = (write.partition.shard(), sole_plan());
-    let request =
-        ShardRequest::Write { writes: Arc::new(vec![write]), plan, timing: None, answer: answer.into() };
+    let request = ShardRequest::Write {
+        writes: Arc::new(vec![write]),
+        plan,
+        timing: TimedWrite::begin(),
+        answer: answer.into(),
+    };
     assert!(shards.queue(shard).try_send(Box::new(request)).is_ok(), "the queue is full");
     answered
 }
@@ -160,6 +167,57 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
         assert!(bytes <= SHARD_BYTES_IN_FLIGHT_MAX, "{} batches of {bytes} bytes", held.len());
         assert!(bytes + 10 * MIB > SHARD_BYTES_IN_FLIGHT_MAX, "no more was refused than had to be");
     });
+}
+
+/// [`enqueue`] by a user.
+fn enqueue_as(
+    user: &str,
+    shards: &Shards,
+    write: ItemWrite,
+) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
+    let account = Account::of_key([1; 12]).user("app", user);
+    on_account(Some(account), futures_util::future::lazy(|_| enqueue(shards, write))).now_or_never().unwrap()
+}
+
+#[test]
+fn the_large_writes_of_a_user_let_another_pass_and_leave_half_of_the_shards_bytes() {
+    System::new().block_on(async {
+        let (shards, mut batches) = start(ShardLimits::default());
+        let half = SHARD_BYTES_IN_FLIGHT_MAX / MIB / 2;
+        let large = |n: usize| enqueue_as("eve", &shards, write_to("p", &n.to_string(), &vec![7; MIB]));
+        let mut flood: Vec<_> = (0..=half).map(large).collect();
+        drop(enqueue_as("ann", &shards, write_to("p", "early", b"v")));
+        assert_eq!(flood.pop().unwrap().await, Ok(Err(WriteError::Overloaded)));
+        drop(enqueue_as("ann", &shards, write_to("p", "late", b"v")));
+        let mut small = Vec::new();
+        for at in 0..half + 2 {
+            let bytes: usize = batches.recv().await.unwrap().writes.iter().map(Write::bytes).sum();
+            small.extend((bytes < MIB).then_some(at));
+        }
+        assert_eq!(small, [1, half + 1]);
+    });
+}
+
+#[test]
+fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
+    let ((sender, channel), plan) = (mpsc::channel(2 * SHARD_REQUESTS_MAX), sole_plan());
+    let send = |user| {
+        let begin = futures_util::future::lazy(|_| TimedWrite::begin());
+        let timing =
+            on_account(Some(Account::of_key([1; 12]).user("app", user)), begin).now_or_never().flatten();
+        let (answer, answered) = oneshot::channel();
+        let request =
+            ShardRequest::Write { writes: Arc::default(), plan: plan.clone(), timing, answer: answer.into() };
+        assert!(sender.try_send(Box::new(request)).is_ok());
+        answered
+    };
+    let mut flood: Vec<_> = (0..SHARD_REQUESTS_MAX + 9).map(|_| send("eve")).collect();
+    let (mut newcomer, mut inbox) = (send("ann"), Inbox::new(channel, Arc::default()));
+    while sender.capacity() < sender.max_capacity() {
+        assert!(std::future::poll_fn(|task| inbox.poll_next(task)).now_or_never().is_some());
+    }
+    assert_eq!(flood.pop().unwrap().try_recv(), Ok(Err(WriteError::Overloaded)));
+    assert!(newcomer.try_recv().is_err(), "it has no refusal");
 }
 
 /// Floods the shard of one partition, then writes to another shard. Returns how many writes of the flood the lane had

@@ -2,10 +2,13 @@
 
 use crate::world::{Cluster, PATIENCE, partition, with_cluster, with_nodes};
 use futures_util::future::{join, join_all};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
+use troupe_base::account::Account;
 use troupe_base::ids::{ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{PROPOSAL_BYTES_MAX, PROPOSAL_KEPT_BYTES_MAX, REGISTER_TIMEOUT_S};
+use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Dot, Item, Value};
 use troupe_replication::message::Message;
 use troupe_replication::transact::core::leaders;
@@ -234,5 +237,22 @@ fn a_large_proposal_is_not_kept_and_one_beyond_the_limit_is_refused() {
             cluster.decide(3, batch).await,
             Err(WriteError::BatchTooLarge { bytes_max: PROPOSAL_BYTES_MAX })
         );
+    });
+}
+
+/// Regression: a small write waited for every large transaction that had reached the leader before it.
+#[test]
+fn a_user_passes_the_failing_conditions_of_another_also_through_a_node_that_does_not_lead() {
+    with_cluster(async |cluster| {
+        let (at, answered) = (cluster.leaders()[1], RefCell::new(Vec::new()));
+        let send = async |(user, items): (&'static str, usize)| {
+            let writes = (0..items).map(|n| write_if(&n.to_string(), Condition::Exists, "v")).collect();
+            let account = Account::of_key([1; 12]).user("app", user);
+            let outcome = on_account(Some(account), cluster.decide(at, writes)).await;
+            assert!(matches!(outcome, Err(WriteError::ConditionFailed(_))), "{outcome:?}");
+            answered.borrow_mut().push(user);
+        };
+        join_all(std::iter::repeat_n(("eve", 600), 6).chain([("ann", 1)]).map(send)).await;
+        assert!(answered.borrow()[..2].contains(&"ann"), "{answered:?}");
     });
 }

@@ -10,6 +10,7 @@ use rand::Rng;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
+use troupe_base::account::processor::take_turns;
 use troupe_base::clock;
 use troupe_base::limits::{HANDSHAKES_MAX, LINK_TICK_MS};
 use troupe_base::wake::batch_wakes;
@@ -21,6 +22,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) async fn run(handshake: Handshake, proven: Receiver<ProvenConnection>) {
     let hub = Arc::clone(handshake.hub());
     tokio::spawn(batch_wakes());
+    tokio::spawn(take_turns());
     let listening = tokio::spawn(answer_all(handshake.clone(), proven));
     let mut stopping = hub.subscribe_stopping();
     let mut tick = tokio::time::interval(Duration::from_millis(LINK_TICK_MS));

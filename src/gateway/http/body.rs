@@ -3,6 +3,7 @@
 use super::error::ApiError;
 use super::limits::{
     BODY_BYTES_PER_S_MIN, BODY_GRACE_S, BODY_THREADS_MIN, DRAINED_BODY_BYTES_MAX, INLINE_BODY_BYTES_MAX,
+    SHORT_BODY_BYTES_MAX,
 };
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{Budget, BudgetExhausted, Payer, STRANGERS, Share};
@@ -10,15 +11,18 @@ use actix_web::dev::Payload;
 use actix_web::http::header::{CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::future::lazy;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::LazyLock;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
+use troupe_base::account::FairSemaphore;
+use troupe_base::account::processor::in_turns;
 use troupe_base::blocking;
+use troupe_base::request_context::current_account;
 
 /// A body that has not been read yet.
 pub(crate) struct UnreadBody {
@@ -48,16 +52,19 @@ pub(crate) async fn process<T: Send + 'static>(
     body: &Bytes,
     work: impl FnOnce(&[u8]) -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
-        Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(BODY_THREADS_MIN))
+    static THREADS: LazyLock<FairSemaphore> = LazyLock::new(|| {
+        FairSemaphore::new(std::thread::available_parallelism().map_or(1, usize::from).max(BODY_THREADS_MIN))
     });
-    if body.len() <= INLINE_BODY_BYTES_MAX {
+    if body.len() <= SHORT_BODY_BYTES_MAX {
         return work(body);
     }
     let body = body.clone();
     // Boxed, so that a waiting poll does not carry the memory for it.
     Box::pin(async move {
-        let turn = THREADS.acquire().await;
+        if body.len() <= INLINE_BODY_BYTES_MAX {
+            return in_turns(lazy(|_| work(&body))).await;
+        }
+        let turn = THREADS.acquire(current_account(), 1, body.len() as u64).await;
         blocking::run(move || {
             // The thread holds the turn, because it goes on if the client disconnects.
             let _turn = turn;

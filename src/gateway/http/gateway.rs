@@ -49,6 +49,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use memchr::memchr_iter;
 use std::cell::OnceCell;
 use std::sync::Arc;
+use troupe_base::account::processor::in_turns;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
@@ -152,7 +153,9 @@ impl Gateway {
                     // Polls wait in their thousands, and the headers are the largest part of what one would hold.
                     *request.headers_mut() = HeaderMap::new();
                 }
-                let answer = later.await;
+                let is_short =
+                    matches!(trail.call, Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem));
+                let answer = if is_short { later.await } else { in_turns(later).await };
                 match trail.grant.clone() {
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,

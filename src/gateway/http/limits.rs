@@ -26,6 +26,9 @@ pub(crate) const BODY_GRACE_S: u64 = 20;
 /// worth a connection, 64 MiB in 17 minutes is.
 pub(crate) const BODY_BYTES_PER_S_MIN: u64 = 64 << 10;
 
+/// The longest body that is hashed and parsed at once. A longer one waits for its account's turn on a busy worker.
+pub(super) const SHORT_BODY_BYTES_MAX: usize = 16 << 10;
+
 /// The longest body that an HTTP worker hashes and parses itself, which takes it some milliseconds. A longer one gets a
 /// thread of its own.
 pub(super) const INLINE_BODY_BYTES_MAX: usize = 1 << 20;

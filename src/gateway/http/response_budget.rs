@@ -6,9 +6,10 @@ use crate::budget::{Budget, Payer, Share};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use bytes::Bytes;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{ItemKey, NodeId, Partition};
 use troupe_causality::Item;
 use troupe_replication::{ReadError, Replicas};
@@ -75,7 +76,11 @@ impl ResponseBudget {
     ) -> Result<(T, Option<Share>), ApiError> {
         let (mut bytes_max, mut share) = (small_bytes, None);
         loop {
-            match read(bytes_max).await {
+            let outcome = {
+                let attempt = pin!(read(bytes_max));
+                if share.is_none() { attempt.await } else { in_turns(attempt).await }
+            };
+            match outcome {
                 // The item may have grown since the last attempt. No share is held while waiting for one.
                 Err(ReadError::TooLarge(bytes)) => {
                     drop(share.take());

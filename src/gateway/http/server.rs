@@ -18,6 +18,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
+use troupe_base::account::processor::take_turns;
 use troupe_base::clock::monotonic_now;
 use troupe_base::job::Stop;
 use troupe_base::request_context::RequestContext;
@@ -131,6 +132,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
     let metrics = parts.metrics;
     let app = move || {
         tokio::spawn(batch_wakes());
+        actix_rt::spawn(take_turns());
         // One gateway per worker, so that requests do not contend for its reference count.
         let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
         let serve = move |request: ServiceRequest| {

@@ -411,7 +411,9 @@ impl EntropyActor {
     fn read(&self, question: EntropyRequest) -> impl Future<Output = EntropyResponse> + use<> {
         let (reads, shards) = (Rc::clone(&self.reads), self.parts.shards.clone());
         async move {
-            let Some(shard) = question.shard() else { return EntropyResponse::Declined };
+            if question.shard().is_none() {
+                return EntropyResponse::Declined;
+            }
             let replica = StoredReplica { shards: shards.clone() };
             let read = move || respond(&replica, &question, ResponseLimits::default());
             if !shards.store().has_disk() {
@@ -419,7 +421,7 @@ impl EntropyActor {
             }
             // The semaphore is never closed.
             let _permit = reads.acquire().await;
-            shards.readers().run(shard, read).await.unwrap_or(EntropyResponse::Declined)
+            shards.readers().run(read).await.unwrap_or(EntropyResponse::Declined)
         }
     }
 

@@ -121,15 +121,16 @@ async fn delete_range(
         let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
         let (progress, tombstones) =
             next_page(&service.replicas, memory, &query.partition, &mut reader).await.map_err(partly)?;
-        if running.is_none() && !tombstones.is_empty() {
+        let count = tombstones.len() as u64;
+        let parts = vec![BatchPart { shard, writes: Arc::new(tombstones) }];
+        let _turn = service.replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
+        if running.is_none() && count > 0 {
             *running = Some(service.replicas.begin_batch(query.partition.bucket).await);
         }
         grant.check(&service.control).map_err(partly)?;
-        if !tombstones.is_empty() {
-            let count = tombstones.len() as u64;
+        if count > 0 {
             let layout = service.replicas.layout();
-            let part = BatchPart { shard, writes: Arc::new(tombstones) };
-            match service.replicas.write_all(&layout, vec![part], false).await.pop() {
+            match service.replicas.write_all(&layout, parts, false).await.pop() {
                 Some(Ok(_)) => {}
                 Some(Err(error)) if error.is_certainly_not_stored() => return Err(partly(error.into())),
                 Some(Err(_)) | None => return Err(ApiError::PartlyDeleted),

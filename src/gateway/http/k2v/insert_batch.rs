@@ -48,6 +48,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         (service.replicas.clone(), service.control.clone(), request.grant.clone());
     let (layout, wants_tokens) = (request.control.layout.clone(), request.query.has_tokens);
     Outcome::later(async move {
+        let _turn = replicas.admit(&parts).await?;
         // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
         if parts.len() > 1 {
             replicas.check_all(&layout, &parts).await?;

@@ -15,7 +15,10 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use troupe_base::account::Account;
+use troupe_base::account::processor::in_turns;
 use troupe_base::limits::PAGE_BYTES_MAX;
+use troupe_base::request_context::{current_account, on_account};
 use troupe_replication::ReadError;
 
 /// Whether there is more to write.
@@ -100,7 +103,7 @@ pub(crate) fn json_response_from(
         PageEnd::More => {
             share.settle(first.len());
             let state = State::Ready(first, pages);
-            response.body(PageBody { state, memory, share: Some(share) })
+            response.body(PageBody { state, memory, account: current_account(), share: Some(share) })
         }
     }
 }
@@ -108,6 +111,7 @@ pub(crate) fn json_response_from(
 /// The body of a streamed answer.
 struct PageBody<P> {
     state: State<P>,
+    account: Option<Account>,
     memory: ResponseBudget,
     /// For the page that is being sent.
     share: Option<Share>,
@@ -153,7 +157,8 @@ impl<P: Pages> MessageBody for PageBody<P> {
                 State::Resting(pages) => {
                     // The previous page was sent. No share is held while waiting for one.
                     body.share = None;
-                    body.state = State::Waiting(Box::pin(make(pages, body.memory.clone())));
+                    let made = in_turns(Box::pin(make(pages, body.memory.clone())));
+                    body.state = State::Waiting(Box::pin(on_account(body.account, made)));
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }

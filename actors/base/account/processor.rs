@@ -1,0 +1,192 @@
+//! Divides the time of a thread among accounts.
+//!
+//! Work that can be long runs [`in_turns`]. Each poll of it is a *slice*, whose time is measured. When the slices of a
+//! round have had [`PROCESSOR_ROUND_US`], further ones wait in a [`FairQueue`]. The thread then looks at its sockets and
+//! serves the short requests, which never queue, before it begins the next round.
+
+use super::{Account, FairQueue};
+use crate::clock::monotonic_now;
+use crate::limits::{PROCESSOR_ROUND_US, PROCESSOR_SLICE_US};
+use crate::request_context::current_account;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
+use tokio::sync::oneshot;
+
+thread_local! {
+    /// `None` on a thread that does not [`take_turns`], and during a slice.
+    static SCHEDULER: RefCell<Option<Box<Scheduler>>> = const { RefCell::new(None) };
+}
+
+/// The future of [`in_turns`].
+#[must_use]
+pub struct InTurns<F> {
+    work: F,
+    turn: Option<oneshot::Receiver<()>>,
+    last_slice_us: u64,
+}
+
+#[derive(Default)]
+struct Scheduler {
+    /// Each with the time of its last slice.
+    waiting: FairQueue<(u64, oneshot::Sender<()>)>,
+    /// The slices of this round, and their time.
+    slices: u64,
+    spent_us: u64,
+    /// The task of [`take_turns`], while nothing waits.
+    sleeping: Option<Waker>,
+}
+
+/// Puts this into [`SCHEDULER`] when it is dropped, also by a panic.
+struct Restore(Option<Box<Scheduler>>);
+
+/// Runs `work` on the current account's share of this thread. Long work must yield now and then, which ends a slice.
+pub fn in_turns<F: Future + Unpin>(work: F) -> InTurns<F> {
+    InTurns { work, turn: None, last_slice_us: 0 }
+}
+
+/// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in the same way as the tasks
+/// that serve requests. Without it, no slice waits.
+pub async fn take_turns() {
+    let _restore = Restore(SCHEDULER.replace(Some(Box::default())));
+    loop {
+        let spent_us =
+            poll_fn(|context| with_scheduler(|it| it.poll_waiting(context)).unwrap_or(Poll::Pending)).await;
+        let began = monotonic_now();
+        tokio::task::yield_now().await;
+        with_scheduler(|it| {
+            it.begin_round(us_since(began).saturating_sub(it.spent_us.saturating_sub(spent_us)));
+        });
+    }
+}
+
+impl<F: Future + Unpin> Future for InTurns<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        let InTurns { work, turn, last_slice_us } = self.get_mut();
+        if turn.is_none() {
+            *turn = with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
+        }
+        if let Some(turn) = turn {
+            // It fails if the thread no longer takes turns.
+            let _ = ready!(Pin::new(turn).poll(context));
+        }
+        // Work within this slice finds no scheduler, so it does not queue again.
+        let (has_waited, mut scheduler) = (turn.take().is_some(), Restore(SCHEDULER.take()));
+        let Some(scheduler) = &mut scheduler.0 else { return Pin::new(work).poll(context) };
+        let began = monotonic_now();
+        let polled = Pin::new(work).poll(context);
+        *last_slice_us = us_since(began);
+        scheduler.slices += 1;
+        scheduler.spent_us += *last_slice_us;
+        if has_waited {
+            scheduler.waiting.charge(current_account(), (*last_slice_us).min(*PROCESSOR_SLICE_US.end()));
+        }
+        polled
+    }
+}
+
+impl Scheduler {
+    fn queue_if_busy(
+        &mut self,
+        account: Option<Account>,
+        last_slice_us: u64,
+    ) -> Option<oneshot::Receiver<()>> {
+        if self.waiting.is_empty() && self.spent_us < PROCESSOR_ROUND_US {
+            return None;
+        }
+        let (begin, turn) = oneshot::channel();
+        self.waiting.push(account, (last_slice_us, begin));
+        self.sleeping.take().into_iter().for_each(Waker::wake);
+        Some(turn)
+    }
+
+    /// The time of this round so far, once a slice waits.
+    fn poll_waiting(&mut self, context: &Context<'_>) -> Poll<u64> {
+        if self.waiting.is_empty() {
+            self.sleeping = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(self.spent_us)
+    }
+
+    /// Wakes as many slices as are likely to fill a round. Other work has had `others_us` since the last one. A round gets
+    /// at least half as much, so that a flood of short requests cannot starve the long ones.
+    fn begin_round(&mut self, others_us: u64) {
+        let usual_us = (self.spent_us / self.slices.max(1)).max(*PROCESSOR_SLICE_US.start());
+        (self.slices, self.spent_us) = (0, 0);
+        let mut left_us = PROCESSOR_ROUND_US.max(others_us / 2);
+        while left_us > 0
+            && let Some((_, (last_slice_us, begin))) = self.waiting.pop()
+        {
+            // Nothing waits for the slice to run: a response whose client stalls is not polled.
+            if begin.send(()).is_ok() {
+                left_us = left_us.saturating_sub(last_slice_us.max(usual_us));
+            }
+        }
+    }
+}
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        // The variable is gone already if the thread is ending.
+        let _ = SCHEDULER.try_with(|scheduler| scheduler.replace(self.0.take()));
+    }
+}
+
+fn with_scheduler<T>(act: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
+    SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_deref_mut().map(act))
+}
+
+fn us_since(began: Instant) -> u64 {
+    u64::try_from(monotonic_now().saturating_duration_since(began).as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::{WallMs, simulate_clocks};
+    use crate::request_context::on_account;
+    use futures_util::FutureExt;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    /// One slice, which takes a whole round on the paused clock.
+    fn slice(user: &'static str, note: &mpsc::Sender<&'static str>) -> impl Future<Output = ()> + use<> {
+        let note = note.clone();
+        let work = Box::pin(async move {
+            tokio::time::advance(Duration::from_micros(PROCESSOR_ROUND_US)).now_or_never();
+            note.send(user).unwrap();
+        });
+        on_account(Some(Account::of_key([1; 12]).user("app", user)), in_turns(in_turns(work)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_passes_the_woken_polls_of_another_and_a_stalled_response_delays_nobody() {
+        simulate_clocks(WallMs(0));
+        tokio::spawn(take_turns());
+        tokio::spawn(async {}).await.unwrap();
+        let (note, order) = mpsc::channel();
+        assert!(slice("first", &note).now_or_never().is_some(), "an idle thread lets nothing wait");
+        let mut stalled = Box::pin(slice("stalled", &note));
+        assert!(stalled.as_mut().now_or_never().is_none());
+        let users = std::iter::repeat_n("eve", 40).chain(["ann"]);
+        for task in users.map(|user| tokio::spawn(slice(user, &note))).collect::<Vec<_>>() {
+            task.await.unwrap();
+        }
+        assert_eq!(order.try_iter().take(4).collect::<Vec<_>>(), ["first", "eve", "ann", "eve"]);
+    }
+
+    #[test]
+    fn a_round_grows_with_the_time_of_the_short_requests() {
+        let mut scheduler = Scheduler { spent_us: PROCESSOR_ROUND_US, slices: 1, ..Scheduler::default() };
+        let _turns: Vec<_> = (0..20).map(|_| scheduler.queue_if_busy(None, PROCESSOR_ROUND_US)).collect();
+        scheduler.begin_round(0);
+        assert_eq!(scheduler.waiting.len(), 19);
+        scheduler.begin_round(20 * PROCESSOR_ROUND_US);
+        assert_eq!(scheduler.waiting.len(), 9);
+    }
+}

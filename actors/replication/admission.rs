@@ -1,0 +1,145 @@
+//! Lets the batches and transactions of users into a node's shards.
+//!
+//! A shard cannot interrupt a write, and the lane and the other replicas take writes of many accounts in one message. So
+//! users' batches wait here, in a fair order, and the queues behind stay short. A key's own credentials never wait here.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+use troupe_base::account::{Account, FairPermit, FairSemaphore};
+use troupe_base::clock::monotonic_now;
+use troupe_base::limits::{
+    ADMISSION_TIMEOUT_S, ADMITTED_COST_MAX, ITEM_COST, LARGE_WRITE_COST_MIN, LARGE_WRITE_COST_PER_MS,
+    LARGE_WRITE_QUIET_MS, PART_COST, SMALL_WRITE_COST_MAX,
+};
+use troupe_shard::{BatchPart, ItemWrite};
+
+/// The users' writes that run at one node.
+pub(crate) struct WriteAdmission {
+    medium: FairSemaphore,
+    /// One at a time.
+    large: FairSemaphore,
+    /// When the next large write may begin while the node has other requests.
+    next_large: NextLarge,
+}
+
+type NextLarge = Arc<Mutex<Option<Instant>>>;
+
+/// Counts a write as running until it is dropped.
+#[must_use]
+pub struct AdmittedWrite {
+    _permit: FairPermit,
+    /// The pause after a large write. It counts from the end, so that a slow machine has one too.
+    pause: Option<(NextLarge, Duration)>,
+}
+
+/// A write has waited for [`ADMISSION_TIMEOUT_S`].
+#[derive(Debug)]
+pub(crate) struct NotAdmitted;
+
+impl Default for WriteAdmission {
+    fn default() -> WriteAdmission {
+        let (medium, large) = (FairSemaphore::new(ADMITTED_COST_MAX), FairSemaphore::new(1));
+        WriteAdmission { medium, large, next_large: Arc::default() }
+    }
+}
+
+impl WriteAdmission {
+    /// Waits for the turn of a write. `requests` counts the requests that have reached the node's shards.
+    pub(crate) async fn enter(
+        &self,
+        account: Option<Account>,
+        cost: impl Fn() -> usize,
+        requests: impl Fn() -> u64,
+    ) -> Result<Option<AdmittedWrite>, NotAdmitted> {
+        let expected = if account.is_some_and(Account::is_user) { cost() } else { 0 };
+        if expected <= SMALL_WRITE_COST_MAX {
+            return Ok(None);
+        }
+        let turn = async move {
+            if expected < LARGE_WRITE_COST_MIN {
+                let permit = self.medium.acquire(account, expected, expected as u64).await;
+                // The transactions before it may have shown that its items are large.
+                if cost() < LARGE_WRITE_COST_MIN {
+                    return AdmittedWrite { _permit: permit, pause: None };
+                }
+            }
+            let expected = cost();
+            let permit = self.large.acquire(account, 1, expected as u64).await;
+            self.pace(requests).await;
+            let pause = Duration::from_millis((expected / LARGE_WRITE_COST_PER_MS) as u64);
+            AdmittedWrite { _permit: permit, pause: Some((Arc::clone(&self.next_large), pause)) }
+        };
+        // Boxed, so that a small write carries no timer.
+        Box::pin(timeout(Duration::from_secs(ADMISSION_TIMEOUT_S), turn))
+            .await
+            .map(Some)
+            .map_err(|_| NotAdmitted)
+    }
+
+    /// Leaves the shards to small requests between two large writes. A fair order is not enough: a client that sends one
+    /// request after the other would find a large write running each time.
+    async fn pace(&self, requests: impl Fn() -> u64) {
+        let (until, mut seen) = (*self.next_large.lock().unwrap_or_else(PoisonError::into_inner), None);
+        while let Some(until) = until.filter(|until| now() < *until)
+            && seen.replace(requests()) != seen
+        {
+            sleep_until(until.min(now() + Duration::from_millis(LARGE_WRITE_QUIET_MS))).await;
+        }
+    }
+}
+
+impl Drop for AdmittedWrite {
+    fn drop(&mut self) {
+        if let Some((next_large, pause)) = &self.pause {
+            *next_large.lock().unwrap_or_else(PoisonError::into_inner) = Some(now() + *pause);
+        }
+    }
+}
+
+fn now() -> Instant {
+    monotonic_now().into()
+}
+
+/// The cost of a batch without conditions.
+pub(crate) fn cost_of(parts: &[BatchPart]) -> usize {
+    let of_write = |write: &ItemWrite| ITEM_COST + write.value.bytes().map_or(0, <[u8]>::len);
+    parts.iter().map(|part| PART_COST + part.writes.iter().map(of_write).sum::<usize>()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::cell::Cell;
+    use troupe_base::clock::{WallMs, simulate_clocks};
+
+    const KEY: Account = Account::of_key([1; 12]);
+    const SECOND: usize = 1000 * LARGE_WRITE_COST_PER_MS;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_write_of_a_user_holds_up_only_large_writes_of_users() {
+        let (admission, user) = (WriteAdmission::default(), KEY.user("app", "eve"));
+        let enter = |account, cost: usize| admission.enter(Some(account), move || cost, || 0);
+        let _running = enter(user, SECOND).await.unwrap();
+        for (account, cost) in [(KEY, SECOND), (user, 1), (user, LARGE_WRITE_COST_MIN - 1)] {
+            assert!(matches!(enter(account, cost).now_or_never(), Some(Ok(_))));
+        }
+        assert!(enter(KEY.user("app", "ann"), SECOND).await.is_err());
+        let underestimated = Cell::new(LARGE_WRITE_COST_MIN - 1);
+        assert!(admission.enter(Some(user), || underestimated.replace(SECOND), || 0).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_writes_are_paced_only_while_other_requests_arrive() {
+        simulate_clocks(WallMs(0));
+        let (admission, requests) = (WriteAdmission::default(), Cell::new(0));
+        let is_admitted = async |arrivals: u64| {
+            let count = || requests.replace(requests.get() + arrivals);
+            let turn = admission.enter(Some(KEY.user("app", "eve")), || SECOND, count);
+            timeout(Duration::from_millis(600), turn).await.is_ok()
+        };
+        assert!(is_admitted(1).await && is_admitted(0).await);
+        assert!(!is_admitted(1).await && is_admitted(1).await);
+    }
+}
