@@ -7,6 +7,7 @@ use crate::clients::Clients;
 use crate::course::Course;
 use crate::faults::{ALL, Fault, Kind, named};
 use crate::holdings::Holdings;
+use crate::hostile_user::HostileUser;
 use crate::report::Report;
 use crate::service::Service;
 use crate::{number, set};
@@ -132,6 +133,7 @@ fn run(options: &Options) -> Report {
     let (service, findings) = (Arc::clone(&run.arena.service), run.arena.findings.clone());
     let at_rest = Holdings::of(&run.arena);
     let clients = Clients::start(&run.arena, &service, &findings, options.seed, options.pace.client_rest);
+    let hostile = HostileUser::start(&run.arena, options.seed, options.pace.client_rest);
     let end = Instant::now() + Duration::from_secs(options.seconds);
     run.rest(500..1500);
     while Instant::now() < end || run.owes(options) {
@@ -143,6 +145,7 @@ fn run(options: &Options) -> Report {
     let books = clients.finish();
     service.expect(false, Instant::now());
     let Run { mut arena, mut report, course, .. } = run;
+    report.hostile_calls = hostile.finish();
     report.gap = service.longest();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     report.load = load.split(' ').next().unwrap_or_default().to_owned();

@@ -24,6 +24,7 @@ mod driver;
 mod faults;
 mod history;
 mod holdings;
+mod hostile_user;
 mod latency;
 mod many;
 mod network;

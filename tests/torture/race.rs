@@ -16,6 +16,7 @@ use crate::arena::Arena;
 use crate::checker;
 use crate::driver::{self, Options, Pace};
 use crate::faults::ALL;
+use crate::hostile_user::HostileUser;
 use racer::{Racer, RacerSetup};
 use record::{RECORDS_MARK, Record};
 use std::io::{BufRead, BufReader, Write};
@@ -41,12 +42,14 @@ pub(crate) fn run() {
         options.faults = mixture(options.seed);
     }
     println!("TROUPE_TORTURE_SEED={} draws the same faults", options.seed);
-    let (mut arena, (rounds, mut records)) = driver::disturb(&options, |arena| {
+    let (mut arena, ((rounds, mut records), hostile)) = driver::disturb(&options, |arena| {
         let racers =
             (0..RACERS).map(|racer| RacerProcess::start(&setup(arena, racer, options.seed))).collect();
         let end = Instant::now() + Duration::from_secs(options.seconds);
-        std::thread::spawn(move || race(racers, end))
+        let hostile = HostileUser::start(arena, options.seed, options.pace.client_rest);
+        std::thread::spawn(move || (race(racers, end), hostile))
     });
+    hostile.finish().print();
     arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
     arena.say("the race is over");
     let has_true_clocks = !arena.fakes_clocks;

@@ -1,6 +1,7 @@
 //! What a run was and what came of it: a row to read, and a line of JSON for a table.
 
 use crate::holdings::Holdings;
+use crate::hostile_user::HostileCalls;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -24,6 +25,8 @@ pub(crate) struct Report {
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
+    /// Not among the `operations`.
+    pub(crate) hostile_calls: HostileCalls,
     /// The longest time without service while it could be expected.
     pub(crate) gap: Duration,
     /// From the end of the last fault until every pair of replicas was compared and found equal.
@@ -57,6 +60,7 @@ impl Report {
             self.equal_after.map_or("never".to_owned(), |after| format!("{:.1} s", after.as_secs_f64())),
             self.load,
         );
+        self.hostile_calls.print();
         self.not_done.iter().for_each(|why| println!("not done: {why}"));
         self.violations.iter().for_each(|violation| println!("BROKEN: {violation}"));
     }
@@ -77,6 +81,7 @@ impl Report {
             "operations": self.operations,
             "acknowledged": self.acknowledged,
             "unknown": self.unknown,
+            "hostile_calls": self.hostile_calls,
             "gap_ms": self.gap.as_millis() as u64,
             "equal_after_ms": self.equal_after.map(|after| after.as_millis() as u64),
             "load": self.load,
