@@ -1,28 +1,66 @@
-// The whole backend: it serves the page, and gives each user an hour's credentials for their own prefix.
+// The whole backend: it serves the page, gives each user an hour's credentials for their own prefix, and revokes them.
 import { createHash } from 'node:crypto'
 import { readFileSync, readdirSync } from 'node:fs'
 import { createServer } from 'node:http'
-import { Bucket } from 'troupe-k2v'
+import { Bucket, Denied } from 'troupe-k2v'
+
+const LIMITS = { requestsPerSecond: 20, bytesPerSecond: 50_000, storedBytes: 200_000 }
 
 const kv = Bucket.fromEnv()
+/** The hash of each user's present link. A user who has never signed out has no item. */
+const links = kv.partition('u/links')
 const { K2V_ENDPOINT: endpoints, AWS_REGION: region, PORT: port = 8080 } = process.env
 const folder = new URL('public/', import.meta.url)
 const files = new Map(readdirSync(folder).map((name) => [`/${name}`, new URL(name, folder)]))
 files.set('/', files.get('/index.html')).set('/troupe-k2v.js', new URL(import.meta.resolve('troupe-k2v')))
 const types = { html: 'text/html', css: 'text/css', js: 'text/javascript' }
 
+/** A link is the id of a notebook, and after a sign-out also a password. With accounts, look up the session instead. */
+function parseLink(header) {
+  const [link, id] = /^(Bearer [\w-]{32,})(?:\.[\w-]{32,})?$/.exec(header) ?? []
+  if (!link) throw new Denied('The link is incomplete.')
+  const [user, hash] = [id, link].map((text) => createHash('sha256').update(text).digest('hex').slice(0, 32))
+  return { user, hash, prefix: `u/${user}/` }
+}
+
+function checkLink(item, ...candidates) {
+  if (!candidates.some(({ user, hash }) => hash === (item.text() ?? user))) throw new Denied('The link was signed out.')
+}
+
+async function session(link) {
+  const { user, prefix } = link
+  // Issued before the check, so that a sign-out in between revokes them.
+  const credentials = await kv.delegate({ expiresIn: 3600, prefix, write: true, ...LIMITS })
+  checkLink(await links.get(user), link)
+  return { endpoints, region, bucket: kv.name, prefix, credentials }
+}
+
+/** The old link gets no more credentials, and then those that it has are revoked. A repetition does no harm. */
+async function signOut(old, link) {
+  if (old.user !== link.user) throw new Denied('The links are of different notebooks.')
+  await links.update(link.user, (item) => {
+    checkLink(item, old, link)
+    return link.hash
+  })
+  await kv.revoke(link.prefix)
+}
+
 async function answer({ url, headers }) {
   if (files.has(url)) return [200, types[files.get(url).pathname.split('.').pop()], readFileSync(files.get(url))]
   if (url !== '/session') return [404, 'text/plain', 'There is no such page.']
-  // A user is known by the secret in their link. With accounts, look up the user of the session here.
-  if (!/^Bearer [\w-]{32,}$/.test(headers.authorization)) return [401, 'text/plain', 'The link is incomplete.']
-  const prefix = `u/${createHash('sha256').update(headers.authorization).digest('hex').slice(0, 32)}/`
-  const credentials = await kv.delegate({ expiresIn: 3600, prefix, write: true })
-  return [200, 'application/json', JSON.stringify({ endpoints, region, bucket: kv.name, prefix, credentials })]
+  const link = parseLink(headers.authorization)
+  if (headers['x-sign-out']) await signOut(parseLink(headers['x-sign-out']), link)
+  return [200, 'application/json', JSON.stringify(await session(link))]
+}
+
+function failure(error) {
+  if (error instanceof Denied && !error.status) return [401, 'text/plain', error.message]
+  console.error(error)
+  return [503, 'text/plain', 'The store does not answer.']
 }
 
 const server = createServer(async (request, response) => {
-  const [status, type, body] = await answer(request)
+  const [status, type, body] = await answer(request).catch(failure)
   response.writeHead(status, { 'content-type': `${type}; charset=utf-8`, 'cache-control': 'no-store' }).end(body)
 })
 server.listen(port, '127.0.0.1', () => console.log(`http://localhost:${server.address().port}`))

@@ -1,4 +1,4 @@
-"""Uses examples/notes in Chromium: two devices, of which one goes offline, and a second tab.
+"""Uses examples/notes in Chromium: two devices, of which one goes offline, a second tab, limits, and a sign-out.
 
     notes.py FOLDER [SCREENSHOTS]    the example with its package installed, and a folder for pictures
 
@@ -6,6 +6,7 @@ The environment names a bucket as `troupe dev` prints it, and `troupe` is on the
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -28,6 +29,12 @@ MERGES = [
     ("a", None, "a", None),
     (None, "a", "b", "b\na"),
 ]
+
+KEEP_CREDENTIALS = """async () => {
+  const headers = { authorization: `Bearer ${location.hash.slice(1)}` }
+  const { prefix, ...options } = await (await fetch('/session', { method: 'POST', headers })).json()
+  window.kept = new (await import('/troupe-k2v.js')).Bucket(options).partition(`${prefix}notes`)
+}"""
 
 
 def card(page: Page, index: int) -> Locator:
@@ -97,7 +104,40 @@ def use(browser: Browser, url: str, screenshots: str | None) -> None:
       return kv.partition(`${(await session(theirs)).prefix}notes`).get('any').catch((error) => error.name)
     }"""
     assert stranger.evaluate(trespass, [page.url.split("#")[1] for page in (stranger, laptop)]) == "Denied"
+    exceed_the_limits(stranger)
+    sign_out_everywhere(laptop, phone)
     assert not errors, errors
+
+
+def exceed_the_limits(page: Page) -> None:
+    status = page.get_by_role("status")
+    write(page, "Novel", "word " * 42_000)
+    expect(status).to_contain_text("Your notebook is full")
+    expect(status).to_have_attribute("title", re.compile(r"QuotaExceeded.*\[request \S+\]"))
+    card(page, 0).get_by_label("Text").fill("A short story")
+    expect(status).to_have_text("Saved")
+
+    # One request uses up the bytes of minutes.
+    page.evaluate(KEEP_CREDENTIALS)
+    page.evaluate("kept.set('flood', 'v'.repeat(6e6)).catch(() => {})")
+    card(page, 0).get_by_label("Text").fill("A poem")
+    expect(status).to_contain_text("Slowed down")
+
+
+def sign_out_everywhere(laptop: Page, phone: Page) -> None:
+    phone.evaluate(KEEP_CREDENTIALS)
+    laptop.get_by_role("button", name="Sign out everywhere").click()
+    expect(phone.get_by_role("status")).to_contain_text("Signed out")
+    expect(card(phone, 0)).to_be_hidden()
+    assert phone.evaluate("kept.get('any').catch((error) => error.code)") == "RevokedToken"
+    take_over = """async (old) => {
+      const headers = { authorization: `Bearer ${old}.${crypto.randomUUID()}`, 'x-sign-out': `Bearer ${old}` }
+      return (await fetch('/session', { method: 'POST', headers })).status
+    }"""
+    assert phone.evaluate(take_over, phone.url.split("#")[1]) == 401
+    card(laptop, 0).get_by_label("Title").fill("Mine alone")
+    phone.goto(laptop.url)
+    expect(card(phone, 0).get_by_label("Title")).to_have_value("Mine alone")
 
 
 def main(folder: str, screenshots: str | None = None) -> None:

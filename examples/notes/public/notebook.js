@@ -1,10 +1,12 @@
 // A user's notes in the browser's storage, and their synchronisation with Troupe. This file has all calls to K2V.
 
 import { merge } from './merge.js'
-import { Bucket, DELETE, InvalidRequest, OutcomeUnknown, Unavailable } from './troupe-k2v.js'
+import { Bucket, DELETE, Denied, InvalidRequest, OutcomeUnknown, Unavailable } from './troupe-k2v.js'
 
 const TYPING_PAUSE_MS = 300
 const RETRY_PAUSE_MS = 3000
+/** The client waits out a short rate limit by itself. A longer one becomes an error, which the page shows. */
+const DEADLINE_MS = 15_000
 
 /** A note is `{ text, base }`: `base` is the text that the cluster had last. They differ while an edit is unsent. */
 export class Notebook {
@@ -12,15 +14,19 @@ export class Notebook {
   error
   /** Whether the watch has caught up with the cluster. */
   isLive = false
-  #secret
+  /** Whether the backend has refused the link. That is final. */
+  isSignedOut = false
+  #link
+  #id
   #onChange
   #kv
   #notes
   #changed = new Set()
   #timer
 
-  constructor(secret, onChange) {
-    this.#secret = secret
+  constructor(link, onChange) {
+    this.#link = link
+    this.#id = link.split('.')[0]
     this.#onChange = onChange
     // Another tab has changed the storage.
     addEventListener('storage', () => this.#update())
@@ -29,12 +35,12 @@ export class Notebook {
   }
 
   ids() {
-    const prefix = `${this.#secret}/`
+    const prefix = `${this.#id}/`
     return Object.keys(localStorage).flatMap((key) => (key.startsWith(prefix) ? [key.slice(prefix.length)] : []))
   }
 
   note(id) {
-    return JSON.parse(localStorage.getItem(`${this.#secret}/${id}`)) ?? { text: null, base: null }
+    return JSON.parse(localStorage.getItem(`${this.#id}/${id}`)) ?? { text: null, base: null }
   }
 
   unsent() {
@@ -47,16 +53,28 @@ export class Notebook {
     this.#update()
   }
 
+  /** Returns a new link, whose first session signs the present one out. So a lost answer locks nobody out. */
+  newLink() {
+    const link = `${this.#id}.${crypto.randomUUID()}`
+    localStorage.setItem(`replaces ${link}`, this.#link)
+    return link
+  }
+
   #store(id, text, base) {
-    if (text === null && base === null) localStorage.removeItem(`${this.#secret}/${id}`)
-    else localStorage.setItem(`${this.#secret}/${id}`, JSON.stringify({ text, base }))
+    if (text === null && base === null) localStorage.removeItem(`${this.#id}/${id}`)
+    else localStorage.setItem(`${this.#id}/${id}`, JSON.stringify({ text, base }))
   }
 
   async #session() {
-    const response = await fetch('/session', { headers: { authorization: `Bearer ${this.#secret}` } }).catch(() => {
-      throw new Unavailable('the backend does not answer')
-    })
-    if (!response.ok) throw new Error(await response.text())
+    const old = localStorage.getItem(`replaces ${this.#link}`)
+    const headers = { authorization: `Bearer ${this.#link}`, ...(old && { 'x-sign-out': `Bearer ${old}` }) }
+    const response = await fetch('/session', { method: 'POST', headers }).catch(() => undefined)
+    if (response?.status === 401) {
+      this.isSignedOut = true
+      throw new Denied(await response.text())
+    }
+    if (!response?.ok) throw new Unavailable('the backend does not answer')
+    localStorage.removeItem(`replaces ${this.#link}`)
     return response.json()
   }
 
@@ -68,8 +86,9 @@ export class Notebook {
     }
     try {
       const { prefix, ...options } = await this.#session()
-      // Given a function, the client renews credentials that have expired.
-      this.#kv = new Bucket({ ...options, credentials: async () => (await this.#session()).credentials })
+      // Given a function, the client renews credentials that have expired or were revoked.
+      const credentials = async () => (await this.#session()).credentials
+      this.#kv = new Bucket({ ...options, credentials, deadline: DEADLINE_MS })
       this.#notes = this.#kv.partition(`${prefix}notes`)
       for await (const change of this.#notes.watch({ onInterruption: interrupted })) {
         if (change.kind === 'item') this.#changed.add(change.item.sortKey)
@@ -79,7 +98,7 @@ export class Notebook {
       }
     } catch (error) {
       interrupted(error)
-      setTimeout(() => this.#follow(), RETRY_PAUSE_MS)
+      if (!this.isSignedOut) setTimeout(() => this.#follow(), RETRY_PAUSE_MS)
     }
   }
 
@@ -88,11 +107,11 @@ export class Notebook {
     const isDone = !this.#changed.size && !this.unsent().length
     if (isDone && this.isLive) this.error = undefined
     this.#onChange()
-    if (isDone || !this.#notes) return
+    if (isDone || !this.#notes || this.isSignedOut) return
     this.#timer ??= setTimeout(async () => {
-      const error = await navigator.locks.request(this.#secret, () => this.#synchronise()).catch((error) => error)
+      const error = await navigator.locks.request(this.#id, () => this.#synchronise()).catch((error) => error)
       ;[this.#timer, this.error] = [undefined, error]
-      this.#update(error ? RETRY_PAUSE_MS : TYPING_PAUSE_MS)
+      this.#update(error ? Math.max(RETRY_PAUSE_MS, (error.retryAfter ?? 0) * 1000) : TYPING_PAUSE_MS)
     }, pause)
   }
 
@@ -107,7 +126,8 @@ export class Notebook {
         const merged = await this.#notes.update(id, (item) => merge(base, text, textOf(item)) ?? DELETE)
         this.#receive(id, text, merged === DELETE ? null : merged)
       } catch (error) {
-        if (!(error instanceof InvalidRequest)) throw error
+        // The other edits go on: a deletion among them may make room.
+        if (!(error instanceof InvalidRequest) && error.code !== 'QuotaExceeded') throw error
         refusal = error
       }
     }

@@ -3,7 +3,7 @@
 import { Notebook } from './notebook.js'
 
 const HUES = [90, 150, 240, 20, 300]
-const [list, status, template] = ['notes', 'status', 'note'].map((id) => document.getElementById(id))
+const [list, status, template, signOut] = ['notes', 'status', 'note', 'sign-out'].map((id) => document.getElementById(id))
 const cards = new Map()
 
 const secret = location.hash.slice(1) || (localStorage.secret ??= crypto.randomUUID())
@@ -21,7 +21,15 @@ document.getElementById('new').onclick = () => {
   cards.get(id).querySelector('input').focus()
 }
 
+signOut.onclick = () => {
+  const link = notebook.newLink()
+  if (localStorage.secret === secret) localStorage.secret = link
+  location.replace(`#${link}`)
+}
+
 function render() {
+  document.body.classList.toggle('signed-out', notebook.isSignedOut)
+  signOut.disabled = !notebook.isLive
   const ids = notebook.ids().filter((id) => notebook.note(id).text !== null).sort().reverse()
   const unsent = notebook.unsent()
   for (const [id, card] of cards) {
@@ -38,10 +46,15 @@ function render() {
   })
   const text = statusText(unsent.length)
   if (status.textContent !== text) status.textContent = text
+  // The message has the request id, by which an operator finds the request.
+  status.title = notebook.error?.message ?? ''
   status.classList.toggle('saved', text === 'Saved')
 }
 
 function statusText(unsent) {
+  if (notebook.isSignedOut) return 'Signed out: open the new link'
+  if (notebook.error?.code === 'SlowDown') return 'Slowed down: your edits will be sent shortly'
+  if (notebook.error?.code === 'QuotaExceeded') return 'Your notebook is full: shorten or delete a note'
   if (notebook.isOffline) return unsent ? `Offline, ${unsent} ${unsent === 1 ? 'note' : 'notes'} to send` : 'Offline'
   if (notebook.error) return `Not saved: ${notebook.error.message}`
   if (!notebook.isLive) return 'Connecting'
