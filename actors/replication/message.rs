@@ -31,11 +31,11 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
-    CHANGE_PAGE_BYTES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, REPLICATION_BATCH_ITEMS_MAX,
-    SHARD_COUNT,
+    CHANGE_PAGE_BYTES_MAX, MARKER_PAIRS_MAX, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, QUOTA_PAGE_ROWS,
+    REPLICATION_BATCH_ITEMS_MAX, SHARD_COUNT,
 };
 use troupe_control::layout::ShardSet;
-use troupe_shard::{LogPosition, Register, RegisterRequest, Watched};
+use troupe_shard::{LogPosition, Quota, Register, RegisterRequest, Watched};
 
 /// A request about replicated data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +49,8 @@ pub enum Message<'a> {
         writes: Vec<WireWrite<'a>>,
         /// Whether the answer is to carry receipts.
         wants_receipts: bool,
+        /// The quota of the client's key and prefix.
+        quota: Option<Quota>,
     },
     /// Checks whether these writes would be refused now. Answered by a [`WriteAnswer`].
     Check {
@@ -57,6 +59,8 @@ pub enum Message<'a> {
         /// The writes, in the client's order.
         #[serde(borrow)]
         writes: Vec<WireWrite<'a>>,
+        /// The quota of the client's key and prefix.
+        quota: Option<Quota>,
     },
     /// Requests an item's state hash. Answered by a [`DigestAnswer`].
     ItemDigest {
@@ -201,6 +205,18 @@ pub enum Message<'a> {
         /// The receiver, and the nodes that the sender cannot reach.
         nodes: Vec<NodeId>,
     },
+    /// Requests the totals of the first partitions of a range. Answered by a [`super::RangeTotals`].
+    RangeTotals {
+        /// The bucket.
+        bucket: BucketId,
+        /// Which partition keys.
+        #[serde(borrow)]
+        range: WireRange<'a>,
+        /// The shards to count.
+        shards: Box<ShardSet>,
+        /// Partitions to read at most, at least one.
+        rows_max: u32,
+    },
 }
 
 /// The form of a page's items.
@@ -320,6 +336,7 @@ impl<'a> Message<'a> {
             | Message::ChangeLog { .. }
             | Message::BucketTotals { .. }
             | Message::HoldBatches { .. }
+            | Message::RangeTotals { .. }
             | Message::Changes { .. } => None,
         }
     }
@@ -354,6 +371,9 @@ impl<'a> Message<'a> {
             }
             Message::PartitionsPage { rows_max, .. } => {
                 within((1..=PAGE_ITEMS_MAX as u32).contains(rows_max), "partitions")
+            }
+            Message::RangeTotals { rows_max, .. } => {
+                within((1..=QUOTA_PAGE_ROWS as u32).contains(rows_max), "partitions")
             }
             Message::Changes { marker, .. } => within(marker.len() <= MARKER_PAIRS_MAX, "pairs of a marker"),
             Message::ChangeLog { bytes_max, .. } => {

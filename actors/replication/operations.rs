@@ -3,6 +3,7 @@
 use super::admission::WriteAdmission;
 use super::batch_gate::BatchGate;
 use super::bucket_watch::shell::WatchedBuckets;
+use super::quota::shell::QuotaScopes;
 use super::router::Router;
 use super::transact::route::TransactionRouter;
 use super::transact::shell::LeaderQueues;
@@ -10,6 +11,7 @@ use super::transact::take::TakeQueues;
 use super::transact::waiter::WaiterLines;
 use super::write::shell::Writer;
 use std::sync::Arc;
+use troupe_shard::Quota;
 
 /// The state of the operations at one node. Its own requests and those of other nodes share it.
 pub(super) struct Operations {
@@ -19,12 +21,13 @@ pub(super) struct Operations {
     pub(super) waiter_lines: WaiterLines,
     pub(super) watched_buckets: WatchedBuckets,
     pub(super) batch_gate: Arc<BatchGate>,
+    pub(super) quotas: QuotaScopes,
     pub(super) admission: WriteAdmission,
 }
 
 impl Operations {
     pub(super) fn new(router: Arc<Router>) -> Operations {
-        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate, admission) =
+        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate, quotas, admission) =
             Default::default();
         Operations {
             router,
@@ -33,12 +36,13 @@ impl Operations {
             waiter_lines,
             watched_buckets,
             batch_gate,
+            quotas,
             admission,
         }
     }
 
-    pub(super) fn writer(&self) -> Writer<'_> {
-        Writer::new(&self.router)
+    pub(super) fn writer(&self, quota: Option<Quota>) -> Writer<'_> {
+        Writer::new(&self.router, quota)
     }
 
     pub(super) fn transactions(&self) -> TransactionRouter<'_> {

@@ -7,6 +7,7 @@ use super::error::ReadError;
 use super::index::shell::IndexPages;
 use super::operations::Operations;
 use super::poll::shell::QuorumSubscription;
+use super::quota::{CallerQuotas, QuotaReservation, QuotaScope, WriteDemand};
 use super::range_poll::shell::RangeChanges;
 use super::range_read::core::{ItemsReader, ReadProgress};
 use super::range_read::cursor::{PageBudget, PageLimits};
@@ -15,9 +16,10 @@ use super::repair::read_repair::RepairTime;
 use super::router::Router;
 use super::service::ReplicaService;
 use super::stats::ReplicaCounts;
-use super::totals::{self, CollectedTotals};
+use super::totals::{self, CollectedTotals, RangeTotals};
 use super::transact::shell::finish_idle_proposals;
 use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
+use super::write::shell::Writer;
 use super::{item_read, range_read};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey
 use troupe_base::request_context::current_account;
 use troupe_causality::{Item, SeenMarker};
 use troupe_control::layout::{CurrentLayout, Layout};
-use troupe_shard::{BatchPart, ItemWrite, LogPosition, Receipt, Shards, Watched, WriteError};
+use troupe_shard::{BatchPart, ItemWrite, LogPosition, Quota, Receipt, Shards, Watched, WriteError};
 use troupe_store::range::KeyRange;
 use troupe_transport::Peers;
 
@@ -35,6 +37,7 @@ use troupe_transport::Peers;
 pub struct Replicas {
     operations: Arc<Operations>,
     repair_time: RepairTime,
+    quota: Option<Arc<Quota>>,
 }
 
 impl Replicas {
@@ -54,7 +57,7 @@ impl Replicas {
         let (queues, accepted) = (operations.leader_queues.clone(), router.shards().proposal_accepted());
         router.spawn(finish_idle_proposals(Arc::downgrade(&router), queues, accepted));
         let service = ReplicaService::new(Arc::clone(&operations));
-        (Replicas { operations, repair_time: RepairTime::BeforeAnswer }, service)
+        (Replicas { operations, repair_time: RepairTime::BeforeAnswer, quota: None }, service)
     }
 
     /// A handle whose reads of items and ranges do not wait for their repairs. They include every acknowledged write, but a
@@ -62,6 +65,28 @@ impl Replicas {
     #[must_use]
     pub fn non_monotonic(&self) -> Replicas {
         Replicas { repair_time: RepairTime::Background, ..self.clone() }
+    }
+
+    /// A handle whose plain writes must also fit the quota of a reservation.
+    #[must_use]
+    pub fn within(self, reservation: Option<&QuotaReservation>) -> Replicas {
+        Replicas { quota: reservation.map(|reservation| Arc::new(reservation.quota())), ..self }
+    }
+
+    /// Reserves room for a write, as far as there is any. It refuses nothing, because only the coordinator knows whether
+    /// the write grows its items. It may wait for a count of what the caller stores.
+    pub async fn reserve(&self, caller: &CallerQuotas, demand: WriteDemand) -> QuotaReservation {
+        self.operations.quotas.reserve(&self.operations.router, caller, demand).await
+    }
+
+    /// The bytes in a key's scope by the last count, or zero before the first. An old count is renewed in the background.
+    pub fn stored_bytes_of_key(&self, scope: &QuotaScope) -> u64 {
+        self.operations.quotas.stored_bytes_of_key(&self.operations.router, scope)
+    }
+
+    /// The totals and the largest of a bucket's partitions. Each node that is asked reads at most `rows_max`.
+    pub async fn largest_partitions(&self, bucket: BucketId, rows_max: u64) -> RangeTotals {
+        totals::of_prefix(self.router(), bucket, "", rows_max).await
     }
 
     /// The current layout. A layout change waits until older values are dropped, so take a new one for each page of a long
@@ -91,7 +116,7 @@ impl Replicas {
         shard: ShardIndex,
         writes: Arc<Vec<ItemWrite>>,
     ) -> Result<Vec<Receipt>, WriteError> {
-        self.operations.writer().write(layout, shard, writes).await
+        self.writer().write(layout, shard, writes).await
     }
 
     /// Writes each part of a batch as [`Replicas::write`] does. Returns the outcomes in the order of the
@@ -102,15 +127,15 @@ impl Replicas {
         parts: Vec<BatchPart>,
         wants_receipts: bool,
     ) -> Vec<Result<Vec<Receipt>, WriteError>> {
-        self.operations.writer().write_all(layout, parts, wants_receipts).await
+        self.writer().write_all(layout, parts, wants_receipts).await
     }
 
-    /// Checks, without writing, that no part of a batch would be refused now and that the whole fits the bucket's quota.
+    /// Checks, without writing, that no part of a batch would be refused now and that the whole fits the quotas.
     ///
     /// # Errors
     /// The error that [`Replicas::write`] would return.
     pub async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
-        self.operations.writer().check_all(layout, parts).await
+        self.writer().check_all(layout, parts).await
     }
 
     /// Has the leader of the partition's shard decide a transaction. Dropping the future withdraws it, unless it is proposed
@@ -349,6 +374,10 @@ impl Replicas {
     /// Counters since the node started.
     pub fn counts(&self) -> ReplicaCounts {
         self.router().counts().now()
+    }
+
+    fn writer(&self) -> Writer<'_> {
+        self.operations.writer(self.quota.as_deref().copied())
     }
 
     fn router(&self) -> &Arc<Router> {

@@ -28,7 +28,7 @@ use troupe_base::account::processor::in_turns;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, PartitionHash, SortKey};
 use troupe_base::limits::SIGNAL_RETRY_MS;
 use troupe_causality::SeenMarker;
-use troupe_shard::{BatchPart, Changes, PollError, Since, UnknownCause, Watched, WriteError};
+use troupe_shard::{BatchPart, Changes, PollError, Quota, Since, UnknownCause, Watched, WriteError};
 use troupe_store::StoreError;
 use troupe_store::range::KeyRange;
 use troupe_store::segments::SegmentSet;
@@ -98,8 +98,8 @@ impl Inner {
             return Err(Refusal::Busy);
         }
         match message {
-            Message::Coordinate { version, writes, wants_receipts } => {
-                let written = self.write(from, version, writes, WriteMode::Commit { wants_receipts });
+            Message::Coordinate { version, writes, wants_receipts, quota } => {
+                let written = self.write(from, version, writes, quota, WriteMode::Commit { wants_receipts });
                 self.router.calls().serve(written).await?
             }
             Message::Settle { version, shard, register } => {
@@ -114,7 +114,9 @@ impl Inner {
                     transact::shell::settle(&self.router, &self.operations.leader_queues, shard, *register);
                 Ok(encode(&self.router.calls().serve(settled).await?))
             }
-            Message::Check { version, writes } => self.write(from, version, writes, WriteMode::DryRun).await,
+            Message::Check { version, writes, quota } => {
+                self.write(from, version, writes, quota, WriteMode::DryRun).await
+            }
             Message::Register { version, shard, request } => {
                 let layout = self.router.layout();
                 // A leader that knows only retired versions was skipped as dead, and its majorities mean nothing.
@@ -185,6 +187,11 @@ impl Inner {
             Message::BucketTotals { buckets, shards } => {
                 Ok(encode(&totals::own(&self.router, &buckets, &shards)))
             }
+            Message::RangeTotals { bucket, range, shards, rows_max } => {
+                let range = range.open().map_err(malformed)?;
+                let page = totals::own_page(&self.router, bucket, range, &shards, rows_max as usize).await;
+                page.map(|page| encode(&page)).ok_or(Refusal::Failed)
+            }
             Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
                 &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
             )),
@@ -210,13 +217,14 @@ impl Inner {
         from: NodeId,
         version: u64,
         writes: Vec<WireWrite<'_>>,
+        quota: Option<Quota>,
         mode: WriteMode,
     ) -> Result<Vec<u8>, Refusal> {
         let (shard, writes) = WireWrite::open_all(writes).map_err(|error| malformed(from, error))?;
         let part = BatchPart { shard, writes: Arc::new(writes) };
         let layout = self.router.layout();
         let outcome = match layout.version().number >= version {
-            true => self.operations.writer().write_here(&layout, part, mode).await,
+            true => self.operations.writer(quota).write_here(&layout, part, mode).await,
             false => Err(WriteError::NoCoordinator),
         };
         if let Err(error @ WriteError::Unreadable(_)) = &outcome {

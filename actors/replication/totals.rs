@@ -1,25 +1,31 @@
-//! The cluster-wide totals of buckets, computed without reading their partitions.
+//! The cluster-wide totals of buckets and of prefixes, computed without reading an item.
 //!
-//! Each node keeps the sums of its partitions' counters in memory, by shard. One replica of each shard is asked: this
-//! node's own if it has one, and another if that one is unreachable or incomplete. The result is exact once the
-//! replicas are equal.
+//! Each node keeps the totals of buckets in memory, by shard. For a prefix it reads the rows of the partitions. One
+//! replica of each shard is asked: the nearest, and another if that one is unreachable or incomplete. The result is exact
+//! once the replicas are equal.
 
-use super::message::{Message, decode};
+use super::message::{Message, WireRange, decode};
 use super::router::Router;
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
-use troupe_control::layout::{Layout, ShardSet};
-use troupe_store::totals::BucketTotal;
+use troupe_base::limits::{DISK_READ_TIMEOUT_S, LARGEST_PARTITIONS_MAX, QUOTA_PAGE_ROWS};
+use troupe_control::layout::ShardSet;
+use troupe_store::partition::{PartitionState, StoredPartition};
+use troupe_store::range::KeyRange;
+use troupe_store::totals::{BucketTotal, Growth};
 
-/// How long another node may take before the next replica is asked.
+/// How long another node may take for totals from its memory, before the next replica is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`], fields in this order.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CollectedTotals {
     /// The totals by bucket.
     pub held: BTreeMap<BucketId, BucketTotal>,
@@ -27,23 +33,47 @@ pub struct CollectedTotals {
     pub shards: ShardSet,
 }
 
-/// The totals of the whole cluster.
-pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedTotals {
-    let layout = router.layout();
-    if !layout.is_assigned() {
-        // This node holds all data.
-        return of_shards(router, buckets, ShardIndex::all().collect());
+/// The totals of a range of partitions, including those with only tombstones. It is also the answer to
+/// [`Message::RangeTotals`], fields in this order.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct RangeTotals {
+    /// What quotas charge for them.
+    pub stored: Growth,
+    /// Their number.
+    pub partitions: u64,
+    /// The [`LARGEST_PARTITIONS_MAX`] largest, in descending order: the charged bytes, the key and the state.
+    pub largest: Vec<(u64, String, PartitionState)>,
+    /// If the count ended before the range did, a key at which it ended.
+    pub upto: Option<String>,
+    /// The shards that were counted.
+    pub shards: ShardSet,
+}
+
+impl RangeTotals {
+    fn add(&mut self, other: RangeTotals) {
+        self.stored = self.stored.and(other.stored);
+        self.partitions = self.partitions.saturating_add(other.partitions);
+        self.largest.extend(other.largest);
+        self.keep_largest();
+        self.upto = self.upto.take().or(other.upto);
+        self.shards.extend_with(&other.shards);
     }
-    let mut found = own(router, buckets, &ShardIndex::all().collect());
-    let mut tried = BTreeSet::from([router.node()]);
-    loop {
-        let asked = next_replicas(router, &layout, &found.shards, &tried);
-        if asked.is_empty() {
-            return found;
-        }
-        tried.extend(asked.keys());
-        let answers = asked.into_iter().map(|(node, shards)| ask(router, node, buckets, shards));
-        for answer in join_all(answers).await.into_iter().flatten() {
+
+    fn keep_largest(&mut self) {
+        self.largest.sort_by_key(|(bytes, ..)| Reverse(*bytes));
+        self.largest.truncate(LARGEST_PARTITIONS_MAX);
+    }
+}
+
+/// The totals of buckets in the whole cluster.
+pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedTotals {
+    let (mut found, mut tried) = (own(router, buckets, &ShardIndex::all().collect()), vec![router.node()]);
+    while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
+        let answers = asked.into_iter().map(|(node, shards)| {
+            let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
+            timeout(RESPONSE_TIMEOUT, ask::<CollectedTotals>(router, node, request))
+        });
+        for answer in join_all(answers).await.into_iter().flatten().flatten() {
             for (bucket, total) in answer.held {
                 let sum = found.held.entry(bucket).or_default();
                 *sum = sum.and(total);
@@ -51,19 +81,25 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
             found.shards.extend_with(&answer.shards);
         }
     }
+    found
+}
+
+/// The totals of a prefix in the whole cluster. Each node reads at most `rows_max` partitions.
+pub(super) async fn of_prefix(router: &Router, bucket: BucketId, prefix: &str, rows_max: u64) -> RangeTotals {
+    let count = |(node, shards)| count_at(router, node, (bucket, KeyRange::prefix(prefix)), shards, rows_max);
+    let mut found = count((router.node(), ShardIndex::all().collect())).await.unwrap_or_default();
+    let mut tried = vec![router.node()];
+    while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
+        for answer in join_all(asked.into_iter().map(count)).await.into_iter().flatten() {
+            found.add(answer);
+        }
+    }
+    found
 }
 
 /// This node's totals in those of the requested shards for which its replica is complete.
 pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
-    let layout = router.layout();
-    let counts = |shard: &ShardIndex| {
-        asked.contains(*shard) && layout.is_holder(router.node(), *shard) && router.shards().may_vote(*shard)
-    };
-    of_shards(router, buckets, ShardIndex::all().filter(counts).collect())
-}
-
-fn of_shards(router: &Router, buckets: &[BucketId], shards: ShardSet) -> CollectedTotals {
-    let totals = router.shards().store().digests().buckets();
+    let (totals, shards) = (router.shards().store().digests().buckets(), complete_shards(router, asked));
     let total = |bucket| (bucket, totals.of_shards(bucket, |shard| shards.contains(shard)));
     CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
 }
@@ -94,7 +130,7 @@ pub(super) async fn own_page(
         found.keep_largest();
         Some(found)
     };
-    let counted = router.shards().readers().run(count);
+    let counted = router.shards().readers().run(ShardIndex::FIRST, count);
     timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted).await.ok()?.ok()?
 }
 
@@ -142,28 +178,21 @@ fn complete_shards(router: &Router, asked: &ShardSet) -> ShardSet {
 /// For each uncounted shard, picks the nearest replica that was not tried yet. `None` if there is none for any.
 fn next_replicas(
     router: &Router,
-    layout: &Layout,
     counted: &ShardSet,
-    tried: &BTreeSet<NodeId>,
-) -> BTreeMap<NodeId, ShardSet> {
-    let links = router.peers().links();
-    let may_be_asked =
-        |node: &&NodeId| !tried.contains(node) && links.get(node).is_some_and(|link| link.is_up);
-    let mut asked: BTreeMap<NodeId, ShardSet> = BTreeMap::new();
+    tried: &mut Vec<NodeId>,
+) -> Option<BTreeMap<NodeId, ShardSet>> {
+    let layout = router.layout();
+    let untried: Vec<NodeId> = layout.nodes().into_iter().filter(|node| !tried.contains(node)).collect();
+    let (nearest, mut asked) = (router.nearest(&untried), BTreeMap::<NodeId, ShardSet>::new());
     for shard in ShardIndex::all().filter(|shard| !counted.contains(*shard)) {
-        if let Some(node) = layout.read_set(shard).nodes.iter().find(may_be_asked) {
+        if let Some(node) = nearest.iter().find(|node| layout.read_set(shard).nodes.contains(node)) {
             asked.entry(*node).or_default().insert(shard);
         }
     }
-    asked
+    tried.extend(asked.keys());
+    Some(asked).filter(|asked| !asked.is_empty())
 }
 
-async fn ask(
-    router: &Router,
-    node: NodeId,
-    buckets: &[BucketId],
-    shards: ShardSet,
-) -> Option<CollectedTotals> {
-    let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
-    decode(&timeout(RESPONSE_TIMEOUT, router.ask(node, &request)).await.ok()?.ok()?).ok()
+async fn ask<T: DeserializeOwned>(router: &Router, node: NodeId, request: Message<'static>) -> Option<T> {
+    decode(&router.ask(node, &request).await.ok()?).ok()
 }

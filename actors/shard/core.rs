@@ -21,7 +21,7 @@ use super::quorum::{Quorum, QuorumStatus};
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, BucketQuota, Effect, Event, Fence, ItemState, ItemWrite, PollError, Receipt, Register,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Receipt, Register,
     RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, WriteError,
     WritePlan,
 };
@@ -678,7 +678,7 @@ impl ShardCore {
         now: WallMs,
         expiry_time: ExpiryTime,
         writes: &[ItemWrite],
-        quota: Option<BucketQuota>,
+        quota: Option<Quota>,
         read: ReadItem<'_, '_>,
         mut staged: Option<&mut Staged>,
     ) -> Result<Growth, WriteError> {

@@ -41,7 +41,7 @@ pub enum WriteError {
         /// The limit.
         bytes_max: usize,
     },
-    /// The bucket would exceed its quota.
+    /// The bucket, the key or the user would exceed its quota.
     #[error(transparent)]
     QuotaExceeded(#[from] QuotaExceeded),
     /// The replica's disk or map is full.
@@ -238,7 +238,11 @@ mod tests {
             (WriteError::TooManyConcurrentValues { max: 9 }, "0009"),
             (WriteError::TooManyConcurrentBytes { bytes_max: 300 }, "01ac02"),
             (WriteError::BatchTooLarge { bytes_max: 7 }, "0207"),
-            (QuotaExceeded::Bytes { max: 5, used: 4 }.into(), "03010504"),
+            (
+                QuotaExceeded::Bytes(crate::QuotaLimit { max: 5, used: 4, owner: crate::QuotaOwner::User })
+                    .into(),
+                "0301050402",
+            ),
             (WriteError::InsufficientStorage(None), "04"),
             (WriteError::Overloaded, "05"),
             (WriteError::Unreadable(None), "06"),

@@ -9,9 +9,9 @@ use super::reply::{ReplyTo, Tally, WriteOutcome};
 use super::request::ShardRequest;
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BatchPart, BucketQuota, Changes, Event, ItemState, ItemWrite, Moment, PollError, PollId, QuotaLookup,
-    Receipt, Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd,
-    ShardCore, ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
+    BatchPart, Changes, Event, ItemState, ItemWrite, Moment, PollError, PollId, Quota, QuotaLookup, Receipt,
+    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
+    ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -208,7 +208,7 @@ impl Shards {
         self.admit_write(shard, ItemWrite::segments(&writes)).await?;
         in_memory(self.fetch_writes(&writes)).await?;
         let expiry_time = self.time().now();
-        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time, ..plan };
+        let plan = WritePlan { quota: self.quota_of(&writes, plan.quota), expiry_time, ..plan };
         let timing = TimedWrite::begin();
         let request = |answer| ShardRequest::Write { writes, plan, timing: timing.clone(), answer };
         let outcome = self.commit(shard, request).await;
@@ -230,7 +230,7 @@ impl Shards {
         if let Err(error) = all_in_memory(fetches).await {
             return parts.iter().map(|_| Err(error.clone())).collect();
         }
-        let quota = parts.first().and_then(|part| self.quota_of(&part.writes));
+        let quota = parts.first().and_then(|part| self.quota_of(&part.writes, plan.quota));
         let plan = WritePlan { quota, expiry_time: self.time().now(), ..plan };
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
@@ -265,7 +265,8 @@ impl Shards {
         self.admit_write(shard, ItemWrite::segments(&writes)).await?;
         in_memory(self.fetch_writes(&writes)).await?;
         let (answer, answered) = oneshot::channel();
-        let plan = WritePlan { quota: self.quota_of(&writes), expiry_time: self.time().now(), ..plan };
+        let plan =
+            WritePlan { quota: self.quota_of(&writes, plan.quota), expiry_time: self.time().now(), ..plan };
         self.reserve(shard)?.send(Box::new(ShardRequest::Check { writes, plan, answer }));
         answered.await.unwrap_or(Err(WriteError::Stopping))
     }
@@ -277,7 +278,7 @@ impl Shards {
         if all_in_memory(fetches).await.is_err() {
             return vec![false; parts.len()];
         }
-        let has_quota = parts.first().is_some_and(|part| self.quota_of(&part.writes).is_some());
+        let has_quota = parts.first().is_some_and(|part| self.quota_of(&part.writes, None).is_some());
         // One snapshot, so that the batch is read as of one moment.
         let snapshot = self.store().snapshot().ok();
         let is_new = |write: &ItemWrite| {
@@ -291,13 +292,13 @@ impl Shards {
         parts.iter().map(can_skip).collect()
     }
 
-    /// The quota of the one bucket that a request writes to, if it has one.
-    pub fn quota_of(&self, writes: &[ItemWrite]) -> Option<BucketQuota> {
-        self.quota(writes.first()?.partition.bucket)
+    /// The quota of the one bucket that a request writes to, together with that of its `caller`.
+    pub fn quota_of(&self, writes: &[ItemWrite], caller: Option<Quota>) -> Option<Quota> {
+        self.quota(writes.first()?.partition.bucket).into_iter().chain(caller).reduce(Quota::and)
     }
 
     /// The quota of a bucket, if it has one.
-    pub fn quota(&self, bucket: BucketId) -> Option<BucketQuota> {
+    pub fn quota(&self, bucket: BucketId) -> Option<Quota> {
         (self.inner.quotas)(bucket)
     }
 

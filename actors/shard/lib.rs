@@ -58,7 +58,7 @@ pub use error::{PollError, UnknownCause, WriteError, WriteErrorClass};
 pub use event::{Event, RoundEnd};
 pub use handle::{ShardParts, Shards, Subscription, Votes};
 pub use published::View;
-pub use quota::{BucketQuota, QuotaExceeded, QuotaLookup};
+pub use quota::{Quota, QuotaExceeded, QuotaLimit, QuotaLookup, QuotaOwner};
 pub use register::{Lineage, Proposal, ProposalId, Register, RegisterBallot, Verdict};
 pub use row_check::HasPeers;
 pub use serve::{Holds, MergeServer};

@@ -1,67 +1,111 @@
-//! Bucket quotas, as the coordinator of a write enforces them.
+//! Quotas, as the coordinator of a write enforces them. It knows the bucket's, and the write brings those of its caller.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use troupe_base::ids::BucketId;
 use troupe_store::totals::Growth;
 
-/// The limits of a bucket, and its usage as far as the coordinator knows. Writes in flight are not counted yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BucketQuota {
-    /// The limit on items, deleted ones included.
-    pub items_max: Option<u64>,
-    /// The limit on bytes of keys, values and overhead.
-    pub bytes_max: Option<u64>,
-    /// Items that it holds.
-    pub items: u64,
-    /// Bytes that it holds.
-    pub bytes: u64,
+/// What one write may add: the tightest of the quotas that apply to it. The order of fields is the wire format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Quota {
+    /// Items, deleted ones included.
+    pub items: Option<QuotaLimit>,
+    /// Bytes of keys, values and overhead.
+    pub bytes: Option<QuotaLimit>,
+    /// Bytes of each kind of outcomes that a leader keeps for the caller.
+    pub outcome_bytes_max: Option<u64>,
+}
+
+/// One limit, and how much of it is known to be used.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct QuotaLimit {
+    /// The limit.
+    pub max: u64,
+    /// The usage.
+    pub used: u64,
+    /// Whose they are.
+    pub owner: QuotaOwner,
+}
+
+/// Whom a quota limits. The order of the variants is the wire format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum QuotaOwner {
+    /// A bucket.
+    Bucket,
+    /// An access key, with its users.
+    Key,
+    /// A user, by the policy of its credentials.
+    User,
+    /// A user, by its share of the bucket's or the key's quota.
+    UserShare,
 }
 
 /// Returns the quota of a bucket, or `None` if it has none.
-pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<BucketQuota> + Send + Sync>;
+pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<Quota> + Send + Sync>;
 
-/// A write would take a bucket over its quota.
+/// A write would exceed a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum QuotaExceeded {
     /// Too many items.
     #[error(
-        "the bucket may hold {max} items and holds {used}, nothing was stored: have its quota raised, or delete items \
-         and wait until their tombstones are forgotten (a day by default)"
+        "{} may hold {} items and holds {}, nothing was stored: have the quota raised, or delete items \
+         and wait until their tombstones are forgotten (a day by default)", .0.owner.name(), .0.max, .0.used
     )]
-    Items {
-        /// The quota.
-        max: u64,
-        /// The bucket's usage.
-        used: u64,
-    },
+    Items(QuotaLimit),
     /// Too many bytes.
     #[error(
-        "the bucket may hold {max} bytes of keys and values and holds {used}, nothing was stored: delete items, or have its quota \
-         raised"
+        "{} may hold {} bytes of keys and values and holds {}, nothing was stored: delete items, or have the quota \
+         raised", .0.owner.name(), .0.max, .0.used
     )]
-    Bytes {
-        /// The quota.
-        max: u64,
-        /// The bucket's usage.
-        used: u64,
-    },
+    Bytes(QuotaLimit),
 }
 
-impl BucketQuota {
+impl Quota {
     /// Refuses growth that does not fit. Shrinking always fits.
     pub fn check(self, growth: Growth) -> Result<(), QuotaExceeded> {
-        let fits = |max: Option<u64>, used: u64, growth: i64| {
-            growth <= 0 || max.is_none_or(|max| used.saturating_add_signed(growth) <= max)
-        };
-        let BucketQuota { items_max, bytes_max, items, bytes } = self;
-        if !fits(items_max, items, growth.items) {
-            return Err(QuotaExceeded::Items { max: items_max.unwrap_or_default(), used: items });
+        if let Some(items) = self.items.filter(|items| growth.items > items.room()) {
+            return Err(QuotaExceeded::Items(items));
         }
-        if !fits(bytes_max, bytes, growth.bytes) {
-            return Err(QuotaExceeded::Bytes { max: bytes_max.unwrap_or_default(), used: bytes });
+        if let Some(bytes) = self.bytes.filter(|bytes| growth.bytes > bytes.room()) {
+            return Err(QuotaExceeded::Bytes(bytes));
         }
         Ok(())
+    }
+
+    /// The quota that allows only what both allow. If both have the same room, a refusal names this one.
+    #[must_use]
+    pub fn and(self, other: Quota) -> Quota {
+        let tighter = |both: [Option<QuotaLimit>; 2]| both.into_iter().flatten().min_by_key(|one| one.room());
+        Quota {
+            items: tighter([self.items, other.items]),
+            bytes: tighter([self.bytes, other.bytes]),
+            outcome_bytes_max: self.outcome_bytes_max.into_iter().chain(other.outcome_bytes_max).min(),
+        }
+    }
+
+    /// The quota with `factor` times as many items and bytes.
+    #[must_use]
+    pub fn times(self, factor: u64) -> Quota {
+        let raise = |one: QuotaLimit| QuotaLimit { max: one.max.saturating_mul(factor), ..one };
+        Quota { items: self.items.map(raise), bytes: self.bytes.map(raise), ..self }
+    }
+}
+
+impl QuotaLimit {
+    /// What remains free. It is never negative.
+    pub fn room(self) -> i64 {
+        i64::try_from(self.max.saturating_sub(self.used)).unwrap_or(i64::MAX)
+    }
+}
+
+impl QuotaOwner {
+    fn name(self) -> &'static str {
+        match self {
+            QuotaOwner::Bucket => "the bucket",
+            QuotaOwner::Key => "the access key",
+            QuotaOwner::User => "the prefix of these credentials",
+            QuotaOwner::UserShare => "as its share of a common quota, the prefix of these credentials",
+        }
     }
 }
 
@@ -70,13 +114,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_must_fit_and_shrinking_always_does() {
-        let quota = BucketQuota { items_max: Some(10), bytes_max: Some(100), items: 9, bytes: 200 };
+    fn growth_must_fit_every_quota_and_shrinking_always_does() {
+        let [items, bytes, wide] = [(10, 9), (100, 200), (50, 0)].map(|(max, used)| QuotaLimit {
+            max,
+            used,
+            owner: QuotaOwner::Bucket,
+        });
+        let quota = Quota { items: Some(items), bytes: Some(wide), ..Quota::default() };
+        let quota = quota.and(Quota { bytes: Some(bytes), ..Quota::default() });
         let growth = |items, bytes| Growth { items, bytes };
         assert_eq!(quota.check(growth(1, 0)), Ok(()));
-        assert_eq!(quota.check(growth(2, 0)), Err(QuotaExceeded::Items { max: 10, used: 9 }));
-        assert_eq!(quota.check(growth(0, 1)), Err(QuotaExceeded::Bytes { max: 100, used: 200 }));
+        assert_eq!(quota.check(growth(2, 0)), Err(QuotaExceeded::Items(items)));
+        assert_eq!(quota.check(growth(0, 1)), Err(QuotaExceeded::Bytes(bytes)));
         assert_eq!(quota.check(growth(-1, -50)), Ok(()));
-        assert_eq!(BucketQuota::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
+        assert_eq!(Quota::default().check(growth(i64::MAX, i64::MAX)), Ok(()), "there is no quota");
     }
 }

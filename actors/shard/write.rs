@@ -1,11 +1,11 @@
 //! A client's write as it travels from the gateway to its shard, and the rules that apply to a single item.
 
-use super::{BucketQuota, ShardLimits, WriteError};
+use super::{Quota, ShardLimits, WriteError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
-use troupe_base::limits::TOKEN_WRITERS_MAX;
+use troupe_base::limits::{QUOTA_FREE_SIBLINGS_MAX, TOKEN_WRITERS_MAX};
 use troupe_causality::{Context, Dot, ETag, Expiry, Item, Value};
 use troupe_control::layout::Layout;
 use troupe_store::partition::PartitionDelta;
@@ -95,8 +95,8 @@ pub struct WritePlan {
     /// The shard holds the layout until the write has ended, even if the client has hung up. A node acknowledges a
     /// newer layout version only once nothing holds an older layout.
     pub layout: Layout,
-    /// The bucket's quota, if it has one. [`super::Shards`] fills it in.
-    pub quota: Option<BucketQuota>,
+    /// The caller's quota, if it has one. [`super::Shards`] adds the bucket's.
+    pub quota: Option<Quota>,
     /// Whether the answer has a [`Receipt`] for each write. Otherwise it has none.
     pub wants_receipts: bool,
     /// The cluster's time, by which writes judge expiring values. [`super::Shards`] fills it in.
@@ -197,7 +197,7 @@ impl WritePlan {
 }
 
 /// How much of the quota the writes to one item need. Deleting a stored item needs none, even if a stale token leaves
-/// the tombstone beside other siblings: the number of siblings has its own limit.
+/// the tombstone beside a few other siblings.
 pub fn quota_charge(
     partition: &Partition,
     sort_key: &SortKey,
@@ -206,5 +206,6 @@ pub fn quota_charge(
     new: &Item<'_>,
 ) -> Growth {
     let growth = Growth::of(partition, PartitionDelta::between(partition.hash, sort_key, old, new));
-    if only_deletes && !old.is_empty() { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
+    let is_free = only_deletes && !old.is_empty() && new.sibling_count() <= QUOTA_FREE_SIBLINGS_MAX;
+    if is_free { Growth { bytes: growth.bytes.min(0), ..growth } } else { growth }
 }

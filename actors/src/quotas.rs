@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_base::job;
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::limits::{OUTCOME_QUOTA_BYTES_MIN, SHARD_COUNT};
 use troupe_control::{self as control, Control, ControlSnapshot};
 use troupe_replication::{CollectedTotals, Replicas};
-use troupe_shard::{BucketQuota, QuotaLookup};
+use troupe_shard::{Quota, QuotaLimit, QuotaLookup, QuotaOwner};
 use troupe_store::Store;
 use troupe_store::totals::BucketTotal;
 
@@ -65,13 +65,15 @@ impl QuotaTracker {
         self.store.digests().buckets().of(bucket).into()
     }
 
-    fn room(&self, bucket: BucketId) -> Option<BucketQuota> {
+    fn room(&self, bucket: BucketId) -> Option<Quota> {
         let control::Quotas { bytes_max, items_max } = self.control.snapshot().bucket(bucket)?.quotas;
         if bytes_max.is_none() && items_max.is_none() {
             return None;
         }
         let QuotaUsage { items, bytes } = self.last_refresh.load().estimate(bucket, self.own(bucket));
-        Some(BucketQuota { items_max, bytes_max, items, bytes })
+        let limit = |max: Option<u64>, used| Some(QuotaLimit { max: max?, used, owner: QuotaOwner::Bucket });
+        let outcome_bytes_max = bytes_max.map(|max| max.max(OUTCOME_QUOTA_BYTES_MIN));
+        Some(Quota { items: limit(items_max, items), bytes: limit(bytes_max, bytes), outcome_bytes_max })
     }
 
     /// Runs forever.

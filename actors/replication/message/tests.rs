@@ -35,9 +35,12 @@ fn the_bytes_of_entropy_requests_never_change() {
             version: 3,
             writes: vec![WireWrite::of(&one), WireWrite::of(&other)],
             wants_receipts: true,
+            quota: None,
         },
-        &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b000001"),
+        &format!("000302{bucket}02706b02736b01ac0205010176{bucket}02706b02736b00000100"),
     );
+    let bytes = Some(troupe_shard::QuotaLimit { max: 5, used: 4, owner: troupe_shard::QuotaOwner::Key });
+    let quota = troupe_shard::Quota { items: None, bytes, outcome_bytes_max: Some(9) };
     check(&Message::Withdraw { call: 9 }, "0f09");
     let totals = Message::BucketTotals { buckets: vec![BucketId([7; 32])], shards: Box::default() };
     check(&totals, &format!("1001{bucket}{}", "00".repeat(16)));
@@ -50,8 +53,8 @@ fn the_bytes_of_entropy_requests_never_change() {
         &format!("0e0305{}", "00".repeat(18)),
     );
     check(
-        &Message::Check { version: 3, writes: vec![WireWrite::of(&other)] },
-        &format!("010301{bucket}02706b02736b0000"),
+        &Message::Check { version: 3, writes: vec![WireWrite::of(&other)], quota: Some(quota) },
+        &format!("010301{bucket}02706b02736b00000100010504010109"),
     );
     check(&Message::ItemDigest { partition, sort_key: "sk" }, &format!("02{place}02736b"));
     check(&Message::ItemState { partition, sort_key: "sk", bytes_max: 300 }, &format!("03{place}02736bac02"));
@@ -153,7 +156,8 @@ fn a_message_beyond_its_bounds_is_refused() {
     assert!(Message::decode(&page(1, 0)).is_ok());
     assert_eq!(Message::decode(&page(0, 0)), Err(MessageError::Bound("items")));
     assert_eq!(Message::decode(&page(1, u32::MAX)), Err(MessageError::Bound("bytes")));
-    let nothing = Message::Coordinate { version: 1, writes: vec![], wants_receipts: false }.encode();
+    let nothing =
+        Message::Coordinate { version: 1, writes: vec![], wants_receipts: false, quota: None }.encode();
     assert_eq!(Message::decode(&nothing), Err(MessageError::Bound("writes")));
     assert_eq!(Message::decode(b"\xff"), Err(MessageError::Malformed));
     assert_eq!(Message::decode(&[&page(1, 0)[..], b"x"].concat()), Err(MessageError::Malformed));
@@ -197,7 +201,7 @@ proptest! {
     fn a_write_arrives_as_it_was_sent(writers in proptest::collection::btree_map(any::<u64>(), any::<u64>(), 0..9), value: Option<Vec<u8>>) {
         let context = writers.into_iter().map(|(writer, time)| (WriterId(writer), time)).collect();
         let write = write(context, value.map_or(Value::Tombstone, |bytes| Value::Bytes(bytes.into())));
-        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false }.encode();
+        let bytes = Message::Coordinate { version: 1, writes: vec![WireWrite::of(&write)], wants_receipts: false, quota: None }.encode();
         let Ok(Message::Coordinate { writes, .. }) = Message::decode(&bytes) else { panic!() };
         prop_assert_eq!(WireWrite::open_all(writes), Ok((write.partition.shard(), vec![write])));
     }

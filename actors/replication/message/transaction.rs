@@ -1,7 +1,7 @@
 //! A transaction on its way to the shard's leader.
 //!
 //! ```text
-//! transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max
+//! transaction  bucket[32] ‖ partition key ‖ (0 | 1 ‖ time ‖ hash[16] ‖ fingerprint[8] ‖ owner[4]) ‖ body ‖ answer_bytes_max ‖ quota
 //! body         0 ‖ [operation] | 1 ‖ (0 ‖ range | 1 ‖ lease_ms) ‖ items_max ‖ will_wait
 //! ```
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_base::limits::CONDITIONAL_ITEMS_MAX;
+use troupe_shard::Quota;
 
 /// The wire form of a [`Transaction`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -23,6 +24,7 @@ pub struct WireTransaction<'a> {
     #[serde(borrow)]
     body: WireBody<'a>,
     answer_bytes_max: usize,
+    quota: Option<Quota>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -45,7 +47,7 @@ enum WireTakeKind<'a> {
 impl<'a> WireTransaction<'a> {
     /// Borrows a transaction for sending.
     pub fn of(transaction: &'a Transaction) -> WireTransaction<'a> {
-        let &Transaction { ref partition, once, ref body, answer_bytes_max } = transaction;
+        let &Transaction { ref partition, once, ref body, answer_bytes_max, quota } = transaction;
         let body = match body {
             TransactionBody::Operations(operations) => WireBody::Operations(Cow::Borrowed(operations)),
             &TransactionBody::Take(TakeQuery { ref kind, items_max, will_wait }) => {
@@ -57,7 +59,7 @@ impl<'a> WireTransaction<'a> {
             }
         };
         let (bucket, partition_key) = (partition.bucket, partition.key.as_str());
-        WireTransaction { bucket, partition_key, once, body, answer_bytes_max }
+        WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota }
     }
 
     /// Validates the transaction.
@@ -65,7 +67,7 @@ impl<'a> WireTransaction<'a> {
     /// # Errors
     /// [`MessageError`].
     pub fn open(self) -> Result<Transaction, MessageError> {
-        let WireTransaction { bucket, partition_key, once, body, answer_bytes_max } = self;
+        let WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota } = self;
         let (items, body) = match body {
             WireBody::Operations(all) => (all.len(), TransactionBody::Operations(all.into_owned())),
             WireBody::Take { kind, items_max, will_wait } => {
@@ -80,7 +82,7 @@ impl<'a> WireTransaction<'a> {
             return Err(MessageError::Bound("items of a transaction"));
         }
         let key = PartitionKey::new(partition_key).map_err(|_| MessageError::Malformed)?;
-        Ok(Transaction { partition: Partition::new(bucket, key), once, body, answer_bytes_max })
+        Ok(Transaction { partition: Partition::new(bucket, key), once, body, answer_bytes_max, quota })
     }
 }
 
@@ -102,7 +104,7 @@ mod tests {
             fingerprint: [8; 8],
             owner: [8; 4],
         };
-        Transaction { partition, once: Some(once), body, answer_bytes_max: 300 }
+        Transaction { partition, once: Some(once), body, answer_bytes_max: 300, quota: None }
     }
 
     fn take(kind: TakeKind, items_max: usize) -> TransactionBody {
@@ -129,7 +131,7 @@ mod tests {
         ] {
             let sent = transaction(body);
             let encoded = encode(&WireTransaction::of(&sent));
-            let expected = format!("{}02706b0105{}{bytes}ac02", "07".repeat(32), "08".repeat(28));
+            let expected = format!("{}02706b0105{}{bytes}ac0200", "07".repeat(32), "08".repeat(28));
             assert_eq!(hex::encode(&encoded), expected);
             assert_eq!(decode::<WireTransaction<'_>>(&encoded).unwrap().open(), Ok(sent));
         }

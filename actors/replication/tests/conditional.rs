@@ -36,7 +36,7 @@ fn stall_in_a_pause(mut reply: impl FnMut(NodeId, &RegisterRequest) -> RegisterR
         action: Some(ItemAction::Set(Value::Bytes(b"value"[..].into()))),
     };
     let body = TransactionBody::Operations(vec![create]);
-    let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0 }.into();
+    let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None }.into();
     let request = QueuedTransaction { transaction, candidates: None, quota: None, may_record: true };
     let now = LeaderTime { wall: WallMs(1000), cluster: ExpiryTime::default(), jobs: WallMs(1000) };
     let (mut decision, effects) = Decision::start(LeaderTerm::default(), plan, vec![request]);

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{Partition, SortKey, WriterId};
-use troupe_base::limits::{JOB_QUOTA_FACTOR, REGISTER_TIMES_PER_MS};
+use troupe_base::limits::REGISTER_TIMES_PER_MS;
 use troupe_causality::{Context, Dot, Expiry, Item, Value};
 use troupe_shard::{
-    BucketQuota, FailedCondition, FailureReason, ItemWrite, Receipt, ShardLimits, WriteError, quota_charge,
+    FailedCondition, FailureReason, ItemWrite, Quota, Receipt, ShardLimits, WriteError, quota_charge,
 };
 use troupe_store::totals::Growth;
 
@@ -42,7 +42,7 @@ impl Applier {
         partition: &Partition,
         operations: &'i [ItemOperation],
         olds: &ItemsByKey<'i>,
-        quota: Option<BucketQuota>,
+        quota: Option<Quota>,
     ) -> Result<(ItemsByKey<'i>, Vec<OperationResult>), WriteError> {
         let missing = Item::empty();
         let old = |key: &SortKey| olds.get(key).unwrap_or(&missing);
@@ -56,7 +56,7 @@ impl Applier {
             let item = operation.item().map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
         }
-        if let Some(quota) = quota.map(|quota| quota_for(operations, quota)) {
+        if let Some(quota) = quota {
             let only_deletes = operations.iter().all(ItemOperation::adds_no_value);
             let charge = |(key, new): (&SortKey, &Item<'_>)| {
                 quota_charge(partition, key, only_deletes || new.is_tombstone(), old(key), new)
@@ -216,11 +216,4 @@ fn live_values<'s, 'i>(shown: &'s Item<'i>) -> impl Iterator<Item = &'s Value<'i
 fn last_expiry(shown: &Item<'_>) -> Option<Expiry> {
     let mut values = shown.siblings().filter(|(_, value)| value.bytes().is_some());
     values.try_fold(None, |last, (_, value)| Some(last.max(Some(value.expiry()?))))?
-}
-
-/// The quota that these operations are held to.
-fn quota_for(operations: &[ItemOperation], quota: BucketQuota) -> BucketQuota {
-    let only_moves = operations.iter().all(|one| matches!(one.action, Some(ItemAction::Requeue { .. })));
-    let raised = |max: u64| if only_moves { max.saturating_mul(JOB_QUOTA_FACTOR) } else { max };
-    BucketQuota { items_max: quota.items_max.map(raised), bytes_max: quota.bytes_max.map(raised), ..quota }
 }

@@ -18,7 +18,7 @@ use troupe_base::ids::{ItemKey, Partition, SortKey, WriterId};
 use troupe_base::limits::{CONDITIONAL_GROUP_BYTES_MAX, CONDITIONAL_ITEMS_MAX, OUTCOME_KEPT_MS};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
-use troupe_shard::{BucketQuota, ItemState, RegisterPromise, ShardLimits, WriteError};
+use troupe_shard::{ItemState, Quota, RegisterPromise, ShardLimits, WriteError};
 use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
 
 /// A transaction in the leader's queue, with what the shell has found out for it.
@@ -28,8 +28,8 @@ pub struct QueuedTransaction {
     pub transaction: Arc<Transaction>,
     /// For a take, the head of its range. Takes that follow each other in the queue may share it.
     pub candidates: Option<Arc<TakeCandidates>>,
-    /// The quota of its bucket, if that has one.
-    pub quota: Option<BucketQuota>,
+    /// The quotas of its bucket and its caller together.
+    pub quota: Option<Quota>,
     /// Whether there is room for its outcome. If not, only a repetition is answered.
     pub may_record: bool,
 }

@@ -5,8 +5,9 @@
 
 use serde::{Deserialize, Deserializer, Serialize};
 use troupe_base::ids::{Partition, SortKey};
+use troupe_base::limits::JOB_QUOTA_FACTOR;
 use troupe_causality::{Context, Expiry, Value};
-use troupe_shard::{Condition, Receipt, WriteError};
+use troupe_shard::{Condition, Quota, Receipt, WriteError};
 use troupe_store::outcomes::TransactionId;
 use troupe_store::range::KeyRange;
 
@@ -22,6 +23,8 @@ pub struct Transaction {
     /// Bytes of values that the answer may have, because the caller has reserved the memory for them. A take returns fewer
     /// items to stay within it. If that does not help: [`WriteError::AnswerTooLarge`].
     pub answer_bytes_max: usize,
+    /// The quota of the client's key and prefix. The leader adds the bucket's.
+    pub quota: Option<Quota>,
 }
 
 /// What identifies the copies of one request.
@@ -152,6 +155,12 @@ impl Transaction {
         if let TransactionBody::Operations(operations) = &self.body { operations } else { &[] }
     }
 
+    /// The multiple of a quota that it may fill: more than one if it only moves or takes items.
+    pub(crate) fn quota_factor(&self) -> u64 {
+        let is_move = |one: &ItemOperation| matches!(one.action, Some(ItemAction::Requeue { .. }));
+        if self.operations().iter().all(is_move) { JOB_QUOTA_FACTOR } else { 1 }
+    }
+
     /// Whether it only reads and deletes.
     pub(super) fn adds_no_value(&self) -> bool {
         !matches!(self.body, TransactionBody::Take(TakeQuery { kind: TakeKind::Lease { .. }, .. }))
@@ -192,7 +201,7 @@ impl ItemOperation {
     }
 
     /// The size of the value that it brings.
-    pub(super) fn value_bytes(&self) -> usize {
+    pub(crate) fn value_bytes(&self) -> usize {
         match &self.action {
             Some(
                 ItemAction::Set(value) | ItemAction::Insert(_, value) | ItemAction::Enqueue { value, .. },

@@ -29,7 +29,7 @@ use troupe_base::limits::{
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::on_account;
 use troupe_control::layout::Layout;
-use troupe_shard::{ProposalId, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
+use troupe_shard::{ProposalId, Quota, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
 use troupe_transport::{Link, Subsystem};
 
 /// The queues of the shards that this node leads. Clones share them.
@@ -158,10 +158,16 @@ pub(super) fn enqueue(
     candidates: Option<Arc<TakeCandidates>>,
     waits_for_disk: bool,
 ) -> oneshot::Receiver<RequestOutcome> {
-    let quota = router.shards().quota(transaction.partition.bucket);
+    let of_bucket = router.shards().quota(transaction.partition.bucket);
+    let of_bucket = of_bucket.map(|quota| quota.times(transaction.quota_factor()));
+    let quota = of_bucket.into_iter().chain(transaction.quota).reduce(Quota::and);
     let may_record = transaction.once.is_some() && {
         let (mut budget, now_ms) = queues.budget();
-        budget.has_room(now_ms, OutcomeAccount::of(transaction), quota.and_then(|quota| quota.bytes_max))
+        budget.has_room(
+            now_ms,
+            OutcomeAccount::of(transaction),
+            quota.and_then(|quota| quota.outcome_bytes_max),
+        )
     };
     let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
     let (answer, answered) = oneshot::channel();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::COORDINATE_TIMEOUT_S;
 use troupe_control::layout::Layout;
-use troupe_shard::{BatchPart, ItemWrite, Receipt, UnknownCause, WriteError, WritePlan};
+use troupe_shard::{BatchPart, ItemWrite, Quota, Receipt, UnknownCause, WriteError, WritePlan};
 use troupe_store::totals::Growth;
 use troupe_transport::{Link, RequestError, Subsystem};
 
@@ -28,11 +28,13 @@ pub(crate) enum WriteMode {
 #[derive(Clone, Copy)]
 pub(crate) struct Writer<'r> {
     router: &'r Router,
+    /// The quota of the caller.
+    quota: Option<Quota>,
 }
 
 impl<'r> Writer<'r> {
-    pub(crate) fn new(router: &'r Router) -> Writer<'r> {
-        Writer { router }
+    pub(crate) fn new(router: &'r Router, quota: Option<Quota>) -> Writer<'r> {
+        Writer { router, quota }
     }
 
     /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
@@ -67,7 +69,7 @@ impl<'r> Writer<'r> {
         let (here, elsewhere): (Vec<_>, Vec<_>) =
             parts.into_iter().enumerate().partition(|(_, part)| self.is_first_coordinator(layout, part));
         let (places, here): (Vec<usize>, Vec<BatchPart>) = here.into_iter().unzip();
-        let plan = WritePlan { wants_receipts, ..WritePlan::new(layout.clone()) };
+        let plan = WritePlan { wants_receipts, quota: self.quota, ..WritePlan::new(layout.clone()) };
         let (written, mut outcomes) = join(
             self.router.shards().write_all(&here, plan),
             join_all(elsewhere.into_iter().map(|(at, part)| commit(at, part, None))),
@@ -85,8 +87,8 @@ impl<'r> Writer<'r> {
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
-    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed the bucket's quota. A
-    /// part that only creates one item in a bucket without a quota is checked against a snapshot, which saves a round
+    /// A dry run of a batch: fails if any part would be refused, or if all parts together exceed a quota. A
+    /// part that only creates one item under no quota is checked against a snapshot, which saves a round
     /// trip to its shard.
     ///
     /// # Errors
@@ -94,7 +96,9 @@ impl<'r> Writer<'r> {
     pub(crate) async fn check_all(&self, layout: &Layout, parts: &[BatchPart]) -> Result<(), WriteError> {
         let shards = self.router.shards();
         let is_single = |part: &&BatchPart| {
-            part.writes.len() == 1 && layout.replicas(part.shard).contains(&self.router.node())
+            self.quota.is_none()
+                && part.writes.len() == 1
+                && layout.replicas(part.shard).contains(&self.router.node())
         };
         let (single, mut checked): (Vec<_>, Vec<_>) = parts.iter().partition(is_single);
         let skips = shards.can_skip_check(&single).await;
@@ -107,7 +111,7 @@ impl<'r> Writer<'r> {
             let growth = checked?.growth;
             total = total.and(Growth { bytes: growth.bytes.max(0), ..growth });
         }
-        match parts.first().and_then(|part| shards.quota_of(&part.writes)) {
+        match parts.first().and_then(|part| shards.quota_of(&part.writes, self.quota)) {
             Some(quota) => Ok(quota.check(total)?),
             None => Ok(()),
         }
@@ -167,7 +171,7 @@ impl<'r> Writer<'r> {
         part: &BatchPart,
         mode: WriteMode,
     ) -> Result<Result<Written, WriteError>, RequestError> {
-        let body = encode_request(layout, &part.writes, mode);
+        let body = encode_request(layout, &part.writes, mode, self.quota);
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer = self.router.peers().request(node, Link::Request, Subsystem::Replication, body, deadline);
         let answer = WriteAnswer::decode(&answer.await?);
@@ -185,7 +189,7 @@ impl<'r> Writer<'r> {
         let plan = write_plan(layout, self.router.node(), shard)
             .ok()
             .filter(|_| self.router.has_write_quorum(layout, shard));
-        let plan = plan.ok_or(WriteError::NoCoordinator)?;
+        let plan = WritePlan { quota: self.quota, ..plan.ok_or(WriteError::NoCoordinator)? };
         match mode {
             WriteMode::Commit { wants_receipts } => {
                 let plan = WritePlan { wants_receipts, ..plan };
@@ -200,12 +204,14 @@ impl<'r> Writer<'r> {
     }
 }
 
-fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode) -> Bytes {
+fn encode_request(layout: &Layout, writes: &[ItemWrite], mode: WriteMode, quota: Option<Quota>) -> Bytes {
     let version = layout.version().number;
     let writes = writes.iter().map(WireWrite::of).collect();
     let message = match mode {
-        WriteMode::Commit { wants_receipts } => Message::Coordinate { version, writes, wants_receipts },
-        WriteMode::DryRun => Message::Check { version, writes },
+        WriteMode::Commit { wants_receipts } => {
+            Message::Coordinate { version, writes, wants_receipts, quota }
+        }
+        WriteMode::DryRun => Message::Check { version, writes, quota },
     };
     message.encode().into()
 }

@@ -356,7 +356,7 @@ fn an_item_needs_no_dry_run_until_it_has_a_row() {
         shards.store().commit(&mut batch.writes.iter()).unwrap();
         let other = write_to("p", "other", b"v");
         assert_eq!(shards.can_skip_check(&[&part(&write), &part(&other)]).await, [false, true]);
-        let quotas = Arc::new(|_| Some(BucketQuota::default()));
+        let quotas = Arc::new(|_| Some(Quota::default()));
         let (shards, _) = start_with(memory_store(Epoch(1)), |parts| ShardParts { quotas, ..parts });
         assert_eq!(shards.can_skip_check(&[&part(&other)]).await, [false], "the bucket has a quota");
     });

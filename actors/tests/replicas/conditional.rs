@@ -38,7 +38,7 @@ pub(crate) fn write_if(key: &str, condition: Condition, value: &str) -> ItemOper
 }
 
 pub(crate) fn transaction(body: TransactionBody) -> Transaction {
-    Transaction { partition: partition("pk"), once: None, body, answer_bytes_max: 1 << 16 }
+    Transaction { partition: partition("pk"), once: None, body, answer_bytes_max: 1 << 16, quota: None }
 }
 
 impl Cluster {

@@ -27,7 +27,8 @@ use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
-use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits};
+use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas};
+use troupe_replication::quota::{CallerQuotas, QuotaScope};
 use troupe_store::range::KeyRange;
 
 /// Who signed a request.
@@ -258,6 +259,22 @@ impl Grant {
         let requester = &self.terms.requester;
         let share = requester.request.as_ref().map(|request| request.weigh(requester.account(), polls));
         share.transpose().map_err(|ShareUsedUp| ApiError::ShareUsedUp)
+    }
+
+    /// The quotas of the key and the user. `None` if only the bucket's own can apply.
+    pub(super) fn quotas(&self, control: &Control) -> Option<CallerQuotas> {
+        let (policy, key_max) = (self.terms.requester.policy.as_deref(), self.terms.key_limits.stored_bytes);
+        if policy.is_none() && key_max.is_none() {
+            return None;
+        }
+        let (control, bucket) = (control.snapshot(), self.bucket());
+        let key = key_max.and_then(|max| Some((QuotaScope::of_key(control.key_by_id(self.key)?), max.get())));
+        let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
+        let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
+        let user = user.map(|policy| {
+            (QuotaScope::of_prefix(bucket, policy.prefix()), policy.stored_bytes.map(u64::from))
+        });
+        (key.is_some() || user.is_some()).then_some(CallerQuotas { bucket, key, user })
     }
 
     /// `wait`, or less if the presigned URL or the temporary credentials expire before its end.

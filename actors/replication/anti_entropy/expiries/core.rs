@@ -65,7 +65,7 @@ impl ExpiryPass {
     pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
         let name = |partition: &Partition| [&partition.bucket.0, partition.key.as_str().as_bytes()].concat();
         self.step(snapshot, |rows| {
-            keep_outliers(rows, |row| row.partition.as_ref().map(name).unwrap_or_default())
+            keep_outliers(rows, |row| row.partition.as_ref().map(name).unwrap_or_default());
         })
     }
 

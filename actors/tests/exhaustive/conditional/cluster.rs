@@ -268,7 +268,8 @@ impl Wish {
             Wish::Read => (COUNTERS.map(|row| operation(row, None, None)).into(), None, 1),
         };
         let (partition, body) = (PARTITION.clone(), TransactionBody::Operations(operations));
-        let transaction = Arc::new(Transaction { partition, once, body, answer_bytes_max: usize::MAX });
+        let transaction =
+            Arc::new(Transaction { partition, once, body, answer_bytes_max: usize::MAX, quota: None });
         vec![QueuedTransaction { transaction, candidates: None, quota: None, may_record: true }; copies]
     }
 }

@@ -113,7 +113,8 @@ impl Conditions {
             ItemOperation { sort_key, condition, wants_values: false, action: Some(action) }
         });
         let body = TransactionBody::Operations(operations.collect());
-        let transaction = Arc::new(Transaction { partition, once: None, body, answer_bytes_max: 0 });
+        let transaction =
+            Arc::new(Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None });
         QueuedTransaction { transaction, candidates: None, quota: None, may_record: false }
     }
 

@@ -259,8 +259,13 @@ impl Cluster {
             ]),
         };
         let id = TransactionId { time_ms: self.wall(0).0, hash: (number as u128).to_be_bytes() };
-        let mut transaction =
-            Transaction { partition: BANK.clone(), once: None, body, answer_bytes_max: usize::MAX };
+        let mut transaction = Transaction {
+            partition: BANK.clone(),
+            once: None,
+            body,
+            answer_bytes_max: usize::MAX,
+            quota: None,
+        };
         transaction.once =
             transaction.writes().then_some(Idempotency { id, fingerprint: [0; 8], owner: [0; 4] });
         BankRequest { transaction: Arc::new(transaction), decided: None, answered_alone: None }

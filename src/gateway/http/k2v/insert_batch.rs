@@ -4,6 +4,7 @@
 use super::expiry::requested_expiry;
 use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
+use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
 use super::request_id::idempotency;
 use super::rules::decoded_value;
@@ -24,6 +25,7 @@ use troupe_base::cluster_time::TtlStart;
 use troupe_base::ids::{Partition, ShardIndex, SortKey};
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Expiry, TokenKey, Value};
+use troupe_replication::quota::WriteDemand;
 use troupe_replication::transact::{ItemAction, ItemOperation, Transaction};
 use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
 
@@ -49,22 +51,29 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let (layout, wants_tokens) = (request.control.layout.clone(), request.query.has_tokens);
     Outcome::later(async move {
         let _turn = replicas.admit(&parts).await?;
-        // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
-        if parts.len() > 1 {
-            replicas.check_all(&layout, &parts).await?;
-        }
-        let running = match parts.first() {
-            Some(part) if order.len() > 1 => {
-                Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
-            }
-            Some(_) | None => None,
-        };
-        grant.check(&control)?;
+        let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
+        let room = quotas::reserve(LimitedCaller::of(&grant, &control), &replicas, demand).await?;
+        let replicas = replicas.within(room.as_ref());
         let answered = if wants_tokens { parts.clone() } else { Vec::new() };
-        let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
-        if running.is_some_and(|batch| batch.was_cut_off()) {
-            return Err(ApiError::BatchCutOff);
-        }
+        let written = async {
+            // All shards are asked before the first one writes, so that a refusal that can be foreseen stores nothing.
+            if parts.len() > 1 {
+                replicas.check_all(&layout, &parts).await?;
+            }
+            let running = match parts.first() {
+                Some(part) if order.len() > 1 => {
+                    Some(replicas.begin_batch(part.writes[0].partition.bucket).await)
+                }
+                Some(_) | None => None,
+            };
+            grant.check(&control)?;
+            let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
+            if running.is_some_and(|batch| batch.was_cut_off()) {
+                return Err(ApiError::BatchCutOff);
+            }
+            Ok(receipts)
+        };
+        let receipts = quotas::settle(room, written.await)?;
         if !wants_tokens {
             return Ok(HttpResponse::NoContent().finish());
         }

@@ -18,6 +18,7 @@ mod pages;
 mod poll;
 mod poll_item;
 mod poll_range;
+mod quotas;
 mod read_batch;
 mod read_index;
 mod read_item;

@@ -2,6 +2,7 @@
 
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
+use super::quotas::{self, LimitedCaller};
 use super::request_id::idempotency;
 use super::transactor::{Transactor, set_if, transaction_of};
 use crate::budget::Budget;
@@ -26,6 +27,7 @@ use troupe_base::job::Stop;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_replication::Replicas;
+use troupe_replication::quota::WriteDemand;
 use troupe_shard::{Condition, ItemWrite, Receipt, UnknownCause, WriteError};
 
 /// The type of every answer that is not raw bytes. Clients compare it by equality.
@@ -198,8 +200,11 @@ impl Service {
         let shard = partition.shard();
         let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
         let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
+        let caller = LimitedCaller::of(&request.grant, &self.control);
         Outcome::later(async move {
-            let receipts = replicas.write(&layout, shard, Arc::clone(&writes)).await?;
+            let room = quotas::reserve(caller, &replicas, || WriteDemand::of_writes(&*writes)).await?;
+            let written = replicas.within(room.as_ref()).write(&layout, shard, Arc::clone(&writes)).await;
+            let receipts = quotas::settle(room, written.map_err(ApiError::from))?;
             // Only a faulty peer sends no receipt.
             let Receipt { context, etag } =
                 receipts.first().ok_or(WriteError::Unknown(UnknownCause::Remote))?;

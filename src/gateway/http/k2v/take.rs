@@ -88,6 +88,7 @@ impl RequestedTake {
                 will_wait,
             }),
             answer_bytes_max: (self.items_max * TAKE_BYTES_PER_ITEM).min(PAGE_BYTES_MAX),
+            quota: None,
         })
     }
 

@@ -2,6 +2,7 @@
 
 use super::expiry::push_expiry;
 use super::item_version::ItemVersion;
+use super::quotas::{self, LimitedCaller};
 use super::rules::check_serving;
 use crate::budget::Share;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
@@ -15,6 +16,7 @@ use troupe_base::ids::{Partition, SortKey};
 use troupe_causality::{TokenKey, Value};
 use troupe_control::Control;
 use troupe_replication::Replicas;
+use troupe_replication::quota::WriteDemand;
 use troupe_replication::transact::{
     Idempotency, ItemAction, ItemOperation, OperationResult, TakeKind, Transaction, TransactionBody,
 };
@@ -41,7 +43,13 @@ impl Transactor {
             let reserved = transaction.answer_bytes_max;
             let share =
                 if reserved > UNCOUNTED_BYTES_MAX { Some(self.memory.item(reserved).await?) } else { None };
-            match self.attempt(transaction).await {
+            let caller = LimitedCaller::of(&self.grant, &self.control);
+            let room =
+                quotas::reserve(caller, &self.replicas, || WriteDemand::of_transaction(transaction)).await?;
+            if let Some(room) = &room {
+                Arc::make_mut(transaction).quota = Some(room.quota());
+            }
+            match quotas::settle(room, self.attempt(transaction).await) {
                 // With some room to spare, so that an item which keeps growing does not outrun the request.
                 Err(ApiError::Write(WriteError::AnswerTooLarge { bytes })) if bytes > reserved => {
                     Arc::make_mut(transaction).answer_bytes_max = bytes.saturating_add(bytes / 8);
@@ -84,7 +92,7 @@ pub fn transaction_of(
     let estimate = operations.iter().filter(returns_bytes).count() * RESULT_BYTES_ESTIMATE;
     let (body, answer_bytes_max) =
         (TransactionBody::Operations(operations), estimate.max(UNCOUNTED_BYTES_MAX));
-    Arc::new(Transaction { partition, once, body, answer_bytes_max })
+    Arc::new(Transaction { partition, once, body, answer_bytes_max, quota: None })
 }
 
 /// A conditional write: it replaces all values that the condition was checked against.
