@@ -23,7 +23,7 @@ groups:
         annotations:
           summary: "{{ $labels.finding }}: troupe alarms says what to do"
       - alert: TroupeWarning
-        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late"}) > 0
+        expr: max by (finding) (troupe_findings{severity="warning", finding!~"node_away|data_loss|disk_low|certificate_expires|clock_off|key_expires|snapshot_failed|backup_late|garage_late|quota_low"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -34,6 +34,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
+      - alert: TroupeQuotaLow
+        expr: max(troupe_findings{finding="quota_low"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Quotas are nearly full: troupe alarms names them"
       - alert: TroupeSnapshotsFail
         expr: troupe_findings{finding="snapshot_failed"} > 0
         for: 15m

@@ -6,7 +6,7 @@
 use super::dates::rfc3339;
 use super::expiry::{ExpiringKey, next_keys};
 use super::health::{config_mismatches, version};
-use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE};
+use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE, QUOTA_NOTICE_PERCENT};
 use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerLiveness};
 use std::collections::BTreeSet;
@@ -200,6 +200,18 @@ pub(crate) enum Finding {
          node; `troupe bucket list` shows what fills it", Bytes(*.0)
     )]
     DiskLow(u64),
+    /// A bucket's quota is nearly full. Holds its name.
+    #[error(
+        "bucket {0} uses {QUOTA_NOTICE_PERCENT} % of a quota or more: `troupe bucket largest {0}` shows what fills it, and \
+         `troupe bucket set-quotas` raises it"
+    )]
+    BucketQuotaLow(String),
+    /// A key's limit of stored bytes is nearly reached. Holds its id.
+    #[error(
+        "key {0} uses {QUOTA_NOTICE_PERCENT} % of its stored bytes or more: `troupe bucket largest` shows what fills its \
+         buckets, and `troupe key set {0} --stored-bytes` raises the limit"
+    )]
+    KeyQuotaLow(String),
     /// The last automatic snapshot failed. Holds the reason.
     #[error("the automatic snapshot of this node failed, and is tried again within a minute: {0}")]
     SnapshotFailed(String),
@@ -276,7 +288,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 30] = [
+const KINDS: [(&str, Severity); 31] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -307,6 +319,7 @@ const KINDS: [(&str, Severity); 30] = [
     ("backup_late", Severity::Warning),
     ("garage_failed", Severity::Warning),
     ("garage_late", Severity::Warning),
+    ("quota_low", Severity::Warning),
 ];
 
 impl Finding {
@@ -343,6 +356,7 @@ impl Finding {
             Finding::BackupLate(_) => 27,
             Finding::GarageFailed(_) => 28,
             Finding::GarageLate(_) => 29,
+            Finding::BucketQuotaLow(_) | Finding::KeyQuotaLow(_) => 30,
         }]
     }
 
@@ -437,6 +451,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
         findings.extend(backup.failure.map(Finding::BackupFailed));
     }
     findings.extend(of_peers(admin, &snapshot));
+    findings.extend(of_quotas(admin, &snapshot));
     findings.extend(of_withdrawal(&snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));
     let unlike = config_mismatches(snapshot.layout.version(), admin.identity.configured);
@@ -523,6 +538,19 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
         }
     }
     findings
+}
+
+fn of_quotas(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
+    let is_low = |used: u64, max: u64| used.saturating_mul(100) >= max.saturating_mul(QUOTA_NOTICE_PERCENT);
+    let buckets = snapshot.buckets().into_iter().filter(|bucket| {
+        let quota = admin.view.bucket_quota(bucket.id).unwrap_or_default();
+        [quota.items, quota.bytes].into_iter().flatten().any(|limit| is_low(limit.used, limit.max))
+    });
+    let keys = snapshot.keys().into_iter().filter(|key| {
+        key.limits.stored_bytes.is_some_and(|max| is_low(admin.view.stored_bytes_of_key(key), max.get()))
+    });
+    let keys = keys.map(|key| Finding::KeyQuotaLow(key.id.to_string()));
+    buckets.map(|bucket| Finding::BucketQuotaLow(bucket.name())).chain(keys).collect()
 }
 
 fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {

@@ -39,8 +39,8 @@ pub(super) const TICKETS_MAX: usize = 512;
 /// Partitions that `ListLargestPartitions` scans at most, and by default. Beyond it, the response is not `complete`.
 pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
 
-/// Partitions that `ListLargestPartitions` returns.
-pub const LARGEST_PARTITIONS_MAX: usize = 20;
+/// The use of a quota, in percent, from which it is a finding.
+pub(crate) const QUOTA_NOTICE_PERCENT: u64 = 90;
 
 /// The largest request body. A hundred CORS rules fit. At the limit: 400.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;

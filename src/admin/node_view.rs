@@ -9,9 +9,11 @@ use troupe_backup::{BackupError, BackupRequest, BackupStatus};
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_replication::ReadError;
+use troupe_shard::Quota;
 use troupe_store::StoreError;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 
@@ -125,6 +127,12 @@ pub trait NodeView: Send + Sync + 'static {
 
     /// Why the last automatic snapshot failed; `None` if it succeeded.
     fn automatic_snapshot_failure(&self) -> Option<String>;
+
+    /// A bucket's quota with this node's estimate of its usage, if it has one.
+    fn bucket_quota(&self, bucket: BucketId) -> Option<Quota>;
+
+    /// The bytes that count towards a key's limit, as last counted.
+    fn stored_bytes_of_key(&self, key: &AccessKey) -> u64;
 
     /// How far this node's wall clock has jumped ahead, or back if negative, as long as the node distrusts it.
     fn clock_jump_ms(&self) -> Option<i64>;

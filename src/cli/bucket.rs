@@ -27,7 +27,7 @@ pub(super) enum BucketCommand {
         /// A name, an id, or the beginning of an id
         bucket: String,
     },
-    /// Show the largest partitions of a bucket
+    /// Show the largest partitions of a bucket, as quotas count them
     Largest {
         /// A name, an id, or the beginning of an id
         bucket: String,
@@ -227,12 +227,13 @@ async fn largest(client: &Client, bucket: &str) -> Result<Report, CliError> {
     // Tenants choose partition keys: their control characters must not reach the terminal.
     let rows = found.partitions.iter().map(|row| {
         vec![
-            Bytes(row.bytes).to_string(),
+            Bytes(row.stored_bytes).to_string(),
             row.entries.to_string(),
+            row.tombstones.to_string(),
             row.partition_key.escape_debug().to_string(),
         ]
     });
-    let mut text = table(&["Size", "Items", "Partition"], rows);
+    let mut text = table(&["Stored", "Items", "Tombstones", "Partition"], rows);
     if !found.complete {
         text += &format!("\n\nOnly the first {} partitions were scanned.", found.scanned);
     }

@@ -24,10 +24,13 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_base::machine;
+use troupe_control::AccessKey;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_integrity::repair::{RepairCommand, RepairKind};
 use troupe_replication::ReadError;
 use troupe_replication::anti_entropy::CompareNow;
+use troupe_replication::quota::QuotaScope;
+use troupe_shard::Quota;
 use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
 
 /// The delay between attempts to count a bucket's usage.
@@ -287,6 +290,14 @@ impl NodeView for StoreView {
 
     fn automatic_snapshot_failure(&self) -> Option<String> {
         self.upkeep.snapshots.progress().automatic_failure
+    }
+
+    fn bucket_quota(&self, bucket: BucketId) -> Option<Quota> {
+        self.shards.quota(bucket)
+    }
+
+    fn stored_bytes_of_key(&self, key: &AccessKey) -> u64 {
+        self.replicas.stored_bytes_of_key(&QuotaScope::of_key(key))
     }
 
     fn clock_jump_ms(&self) -> Option<i64> {

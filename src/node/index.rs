@@ -3,10 +3,9 @@
 use std::time::Duration;
 use tokio::time::interval;
 use troupe_admin::UsageError;
-use troupe_admin::limits::LARGEST_PARTITIONS_MAX;
 use troupe_admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
 use troupe_base::ids::BucketId;
-use troupe_base::limits::INDEX_PAGE_ROWS_MAX;
+use troupe_base::limits::SHARD_COUNT;
 use troupe_control::Control;
 use troupe_replication::index::shell::IndexEntry;
 use troupe_replication::{ReadError, Replicas};
@@ -57,36 +56,28 @@ impl Index {
         Ok(false)
     }
 
-    /// The largest of the first `scan` partitions.
+    /// The largest of the first `scan` partitions, by one replica of each shard.
     pub(super) async fn largest(
         self,
         bucket: BucketId,
         scan: u64,
     ) -> Result<ListLargestPartitionsResponse, UsageError> {
-        let mut found = ListLargestPartitionsResponse { complete: true, ..Default::default() };
-        if !self.control.snapshot().layout.is_assigned() {
-            return Ok(found);
+        let found = self.replicas.largest_partitions(bucket, scan).await;
+        if found.shards.len() < SHARD_COUNT {
+            return Err(ReadError::Unavailable.into());
         }
-        let mut pages = self.replicas.index(bucket, KeyRange::all(), Some(scan));
-        loop {
-            let (partition_key, counters) = match pages.next().await? {
-                IndexEntry::Partition(key, counters, _) => (key, counters),
-                IndexEntry::End(next) => {
-                    return Ok(ListLargestPartitionsResponse { complete: next.is_none(), ..found });
-                }
-            };
-            let at = found.partitions.partition_point(|larger| larger.bytes >= counters.bytes);
-            found.partitions.insert(
-                at,
-                PartitionSize { partition_key, entries: counters.entries, bytes: counters.bytes },
-            );
-            found.partitions.truncate(LARGEST_PARTITIONS_MAX);
-            found.scanned += 1;
-            // Local pages never wait, and this thread also answers the health probes.
-            if found.scanned.is_multiple_of(INDEX_PAGE_ROWS_MAX as u64) {
-                tokio::task::yield_now().await;
-            }
-        }
+        let sizes = found.largest.into_iter().map(|(stored_bytes, partition_key, state)| PartitionSize {
+            partition_key,
+            entries: state.counters.entries,
+            bytes: state.counters.bytes,
+            tombstones: state.tombstones(),
+            stored_bytes,
+        });
+        Ok(ListLargestPartitionsResponse {
+            partitions: sizes.collect(),
+            scanned: found.partitions,
+            complete: found.upto.is_none(),
+        })
     }
 
     /// The partitions with concurrent values, starting after the given one.

@@ -50,6 +50,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: Keys that were revoked in Garage may still work}
+  - name: a quota is nearly full
+    interval: 1m
+    input_series:
+      - {series: 'troupe_findings{instance="a",finding="quota_low",severity="warning"}', values: 1x22}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: TroupeWarning, exp_alerts: []}
+      - eval_time: 6m
+        alertname: TroupeQuotaLow
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "Quotas are nearly full: troupe alarms names them"}
   - name: a disk hangs
     interval: 1m
     input_series:

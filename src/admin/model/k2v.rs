@@ -97,7 +97,7 @@ pub struct TopRow {
 /// The largest of the partitions that were scanned.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ListLargestPartitionsResponse {
-    /// At most 20 partitions, in descending order of their bytes.
+    /// At most 20 partitions, in descending order of their stored bytes.
     pub partitions: Vec<PartitionSize>,
     /// How many partitions were scanned, in the order of their keys.
     pub scanned: u64,
@@ -115,4 +115,8 @@ pub struct PartitionSize {
     pub entries: u64,
     /// The total length of their values.
     pub bytes: u64,
+    /// Deleted items that are not collected yet.
+    pub tombstones: u64,
+    /// What quotas charge for all items.
+    pub stored_bytes: u64,
 }

@@ -201,6 +201,14 @@ impl NodeView for FixedView {
         None
     }
 
+    fn bucket_quota(&self, _: BucketId) -> Option<troupe_shard::Quota> {
+        None
+    }
+
+    fn stored_bytes_of_key(&self, _: &troupe_control::AccessKey) -> u64 {
+        0
+    }
+
     fn clock_jump_ms(&self) -> Option<i64> {
         None
     }

@@ -106,15 +106,16 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
         return Ok(card("Largest partitions", &html! { p.hint { "The bucket is empty." } }));
     };
     let (columns, rows) = (
-        [("Partition", ""), ("Items", "num"), ("Size", "num")],
+        [("Partition", ""), ("Items", "num"), ("Deleted", "num"), ("Stored", "num")],
         found.partitions.iter().take(PARTITION_ROWS),
     );
     let content = html! {
         (bounded_table(&columns, rows, (SIDE_LIST_BYTES_MAX, "troupe bucket largest"), |row| html! {
             tr {
-                td { (partition_link(visit, bucket, &row.partition_key)) (bar(row.bytes, first.bytes, Tone::Neutral)) }
+                td { (partition_link(visit, bucket, &row.partition_key)) (bar(row.stored_bytes, first.stored_bytes, Tone::Neutral)) }
                 td.num { (count(row.entries)) }
-                td.num { (size(row.bytes)) }
+                td.num { (count(row.tombstones)) }
+                td.num { (size(row.stored_bytes)) }
             }
         }))
         @if !found.complete {
