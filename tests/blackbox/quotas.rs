@@ -1,13 +1,38 @@
-//! Bucket quotas.
+//! The quotas of buckets, keys and users.
 
+use crate::transact::transact;
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Client, Home, Node, bystander, check_error, wait_for_status};
+use troupe_harness::{
+    Client, Home, Node, Response, base64, bystander, check_error, now_s, wait_for_status, wait_for_text,
+    wait_until,
+};
 
 fn set_quotas(node: &Node, quotas: &Value) {
     let admin = node.admin();
     let id = admin.bucket_id(&node.bucket);
     admin.post("/v2/UpdateBucket", &[("id", &id)], &json!({ "quotas": quotas })).expect(200);
+}
+
+/// The user with the prefix `u/NAME/`.
+fn user(node: &Node, name: &str, stored_bytes: Option<u64>) -> Client {
+    node.client().delegated(&json!({
+        "expires": now_s() + 3600, "bucket": node.bucket, "prefix": format!("u/{name}/"),
+        "read": true, "write": true, "storedBytes": stored_bytes,
+    }))
+}
+
+fn total(node: &Node, name: &str) -> u64 {
+    let id = node.admin().bucket_id(&node.bucket);
+    node.admin().get("/troupe/v1/GetBucketTotals", &[("id", &id)]).expect(200).json()[name].as_u64().unwrap()
+}
+
+/// How many calls succeed before a quota refuses one.
+#[track_caller]
+fn accepted(call: impl Fn(usize) -> Response) -> usize {
+    let (count, refusal) = (0..200).map(call).enumerate().find(|(_, answer)| answer.status >= 300).unwrap();
+    check_error(&refusal, 403, "QuotaExceeded");
+    count
 }
 
 fn refused(client: &Client, sk: &str, value: &[u8]) -> String {
@@ -122,4 +147,143 @@ fn a_collected_tombstone_frees_quota() {
     set_quotas(&node, &json!({ "maxObjects": 1, "maxSize": 100 }));
     client.delete("pk", "a", Some(&client.write("pk", "a", None, "x").token)).expect(204);
     wait_for_status("there is room again", 204, || client.put("pk", "b", None, "x"));
+}
+
+#[test]
+fn a_full_user_alone_is_refused_in_every_kind_of_write_and_can_still_delete() {
+    let node = Node::dev();
+    let [eve, ann] = ["eve", "ann"].map(|name| user(&node, name, Some(1100)));
+    // Overwriting uses nothing up.
+    let mut item = eve.write("u/eve/x", "a", None, [0; 1000]);
+    for round in 1..4 {
+        item = eve.write("u/eve/x", "a", Some(&item.token), [round; 1000]);
+    }
+    let entry = |pk| json!({ "pk": pk, "sk": "b", "v": "" });
+    for answer in [
+        eve.put("u/eve/y", "b", None, ""),
+        eve.insert_batch(&json!([entry("u/eve/x")])),
+        eve.insert_batch(&json!([entry("u/eve/y"), entry("u/eve/z")])),
+        eve.call(eve.request("PUT", Some("u/eve/x"), &[("sort_key", "b")]).with("if-none-match", "*")),
+        transact(&eve, "u/eve/x", &json!([{ "sk": "b", "add": 1 }])),
+        transact(&eve, "u/eve/x", &json!([{ "sk": "b", "enqueue": "" }])),
+        transact(&eve, "u/eve/x", &json!([{ "sk": "a", "touch": true, "ttl": 3600 }])),
+    ] {
+        let said = check_error(&answer, 403, "QuotaExceeded");
+        assert!(said.contains("credentials may hold 1100 bytes") && said.contains("holds 1072,"), "{said}");
+    }
+    ann.put("u/ann/x", "a", None, [0; 1000]).expect(204);
+
+    // A deletion may be repeated far beyond a quota, but its tombstones do not pile up.
+    let lowered = user(&node, "eve", Some(1));
+    assert_eq!(accepted(|_| lowered.delete("u/eve/x", "a", Some(&item.token))), 4);
+    eve.put("u/eve/y", "b", None, [0; 900]).expect(204);
+
+    // Only the partition of tombstones makes this too much.
+    let node = Node::dev_in(node.kill(), &[]);
+    check_error(&user(&node, "eve", Some(1100)).put("u/eve/z", "c", None, ""), 403, "QuotaExceeded");
+}
+
+#[test]
+fn concurrent_writes_through_one_node_do_not_exceed_the_quota_of_a_user() {
+    let node = Node::dev();
+    std::thread::scope(|threads| {
+        for thread in 0..16 {
+            let eve = user(&node, "eve", Some(10_000));
+            threads.spawn(move || {
+                accepted(|n| eve.put(&format!("u/eve/{thread}"), &n.to_string(), None, [0; 1000]))
+            });
+        }
+    });
+    let eve = user(&node, "eve", Some(10_000));
+    accepted(|n| eve.put("u/eve/last", &n.to_string(), None, [0; 1000]));
+    assert_eq!(total(&node, "storedItems"), 9);
+}
+
+#[test]
+fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
+    let node = Node::dev();
+    let (admin, key) = (node.admin(), node.admin().create_key("app", &node.credentials.region));
+    admin.allow(&admin.create_bucket("other"), &key, &[WRITE]);
+    admin.allow_prefix(&admin.bucket_id(&node.bucket), &key, &[WRITE], "app/");
+    node.cli.run(&["key", "set", "app", "--stored-bytes", "3300"]);
+    node.client().put("elsewhere", "a", None, [0; 5000]).expect(204);
+    let alarms = |count| {
+        wait_for_text(&format!("finding=\"quota_low\",severity=\"warning\"}} {count}"), || admin.metrics());
+    };
+    alarms(0);
+
+    let app = node.client().with_key(&key);
+    app.in_bucket("other").put("pk", "a", None, [0; 1000]).expect(204);
+    assert_eq!(accepted(|n| app.put("app/x", &n.to_string(), None, [0; 1000])), 2);
+    let policy = json!({ "expires": now_s() + 3600, "bucket": "other", "prefix": "pk", "write": true, "storedBytes": 9000 });
+    let said = refused(&app.in_bucket("other").delegated(&policy), "b", &[0; 1000]);
+    assert!(said.contains("the access key may hold 3300 bytes"), "{said}");
+    alarms(1);
+    set_quotas(&node, &json!({ "maxSize": 7500 }));
+    alarms(2);
+}
+
+#[test]
+fn a_user_who_deletes_what_never_existed_leaves_room_for_others_and_is_named() {
+    let node = Node::dev();
+    let [eve, ann] = ["eve", "ann"].map(|name| user(&node, name, None));
+    set_quotas(&node, &json!({ "maxObjects": 1000 }));
+    ann.put("u/ann/notes", "a", None, "hello").expect(204);
+    let delete = |keys: std::ops::Range<usize>| {
+        eve.insert_batch(&keys.map(|n| json!({ "pk": "u/eve/hidden", "sk": n.to_string() })).collect())
+    };
+    check_error(&delete(0..999), 403, "QuotaExceeded");
+    assert_eq!(accepted(|n| delete(n * 20..(n + 1) * 20)), 25);
+    ann.put("u/ann/notes", "b", None, "new").expect(204);
+    let largest = node.cli.run(&["bucket", "largest", &node.bucket]);
+    let first = largest.lines().find(|line| line.contains("u/")).unwrap();
+    assert!(first.split_whitespace().rev().take(3).eq(["u/eve/hidden", "500", "0"]), "{largest}");
+}
+
+#[test]
+fn a_prefix_of_several_pages_is_counted_exactly() {
+    let node = Node::dev();
+    let item = |n| json!({ "pk": format!("u/eve/{n}"), "sk": "s", "v": (n % 2 == 0).then_some("") });
+    node.client().insert_batch(&(0..1100).map(item).collect()).expect(204);
+    let said = check_error(&user(&node, "eve", Some(1)).put("u/eve/x", "s", None, ""), 403, "QuotaExceeded");
+    assert!(said.contains(&format!("holds {},", total(&node, "storedBytes"))), "{said}");
+}
+
+#[test]
+fn each_time_of_expiry_is_charged_with_its_copies_of_the_sort_key() {
+    let node = Node::dev();
+    set_quotas(&node, &json!({ "maxSize": 1 << 20 }));
+    let value =
+        |n, at| json!({ "pk": "pk", "sk": format!("{n:1024}"), "v": "", "expires": 4_000_000_000_u64 + at });
+    assert_eq!(accepted(|n| node.client().insert_batch(&(0..100).map(|at| value(n, at)).collect())), 4);
+}
+
+#[test]
+fn the_outcomes_of_a_user_are_bounded_by_its_quota() {
+    let node = Node::dev();
+    let read = |name: &str| {
+        let ops = json!([{ "sk": "large", "get": true }, { "sk": "count", "add": 1 }]);
+        transact(&user(&node, name, Some(1 << 20)), &format!("u/{name}/x"), &ops).status
+    };
+    node.client().put("u/eve/x", "large", None, vec![0; 400_000]).expect(204);
+    assert_eq!(["eve", "eve", "eve", "eve", "ann"].map(read), [200, 200, 200, 503, 200]);
+}
+
+#[test]
+fn leases_may_exceed_a_quota_fourfold_and_no_more() {
+    for (of_bucket, of_user) in [(Some(1000), None), (None, Some(1000))] {
+        let node = Node::dev();
+        let job = json!({ "sk": "job", "enqueue": base64("work") });
+        let jobs = (0..7).map(|_| transact(&node.client(), "u/eve/q", &json!([job])).status);
+        assert!(jobs.eq([200; 7]));
+        set_quotas(&node, &json!({ "maxSize": of_bucket }));
+        let client = if of_user.is_some() { user(&node, "eve", of_user) } else { node.client() };
+        let lease = client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001}"#);
+        wait_until("a lease is refused", || {
+            let refusal = (0..40).map(|_| client.call(lease.clone())).find(|answer| answer.status != 200);
+            refusal.map(|answer| check_error(&answer, 403, "QuotaExceeded")).ok_or_else(String::new)
+        });
+        assert!((3850..=4000).contains(&total(&node, "storedBytes")));
+        check_error(&transact(&client, "u/eve/q", &json!([job])), 403, "QuotaExceeded");
+    }
 }

@@ -1,6 +1,6 @@
-//! A bucket's quota holds across all nodes.
+//! Quotas hold across all nodes.
 
-use troupe_harness::{BUCKET, Cluster, check_error, wait_for_status, wait_until};
+use troupe_harness::{BUCKET, Cluster, check_error, now_s, wait_for_status, wait_for_text, wait_until};
 
 /// The most that the nodes may accept before they exchange their counts.
 const ITEMS_MAX: u64 = 60;
@@ -84,4 +84,28 @@ fn a_batch_is_judged_as_a_whole_also_where_other_nodes_coordinate_its_parts() {
     let batch = (0..=ITEMS_MAX).map(|n| serde_json::json!({ "pk": n.to_string(), "sk": "sk", "v": "" }));
     let said = check_error(&cluster.client(0).insert_batch(&batch.collect()), 403, "QuotaExceeded");
     assert!(said.contains("holds 0,"), "{said}");
+}
+
+#[test]
+fn a_user_is_held_to_its_quota_at_every_node_although_none_holds_all_of_its_partitions() {
+    let cluster = Cluster::start(4);
+    let user = |at: usize, prefix: &str| {
+        cluster.client(at % 4).delegated(&serde_json::json!({
+            "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "read": true, "write": true, "storedBytes": 21_500,
+        }))
+    };
+    // Plain and conditional writes of 1,071 bytes each.
+    let write = |n: usize| {
+        let eve = user(n, "eve/");
+        let put = eve.request("PUT", Some(&format!("eve/{n:02}")), &[("sort_key", "s")]).with_body([0; 1000]);
+        eve.call(if n.is_multiple_of(3) { put.with("if-none-match", "*") } else { put })
+    };
+    (0..20).for_each(|n| _ = write(n).expect(204));
+    for at in 0..4 {
+        wait_for_text("holds 21420,", || user(at, "eve/").put("eve/x", "s", None, [0; 30_000]).to_string());
+    }
+    (20..44).for_each(|n| _ = check_error(&write(n), 403, "QuotaExceeded"));
+    user(0, "ann/").put("ann/x", "s", None, [0; 1000]).expect(204);
+    user(1, "eve/").delete_batch(&serde_json::json!([{ "partitionKey": "eve/00" }])).expect(200);
+    wait_for_status("another node sees the room", 204, || write(46));
 }
