@@ -3,6 +3,7 @@
 mod batches;
 mod conditional;
 mod deleted_runs;
+mod expiries;
 mod hangs;
 mod holds;
 mod index;
