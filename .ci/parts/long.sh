@@ -76,6 +76,8 @@ benchmarks() {
     "${gateway[@]}" --no-disk-probe --others --cluster 3 --deleted 1000 \
         --only idle,read,insert,create,replace,batch,scatter,range,lone-read,lone-insert,deletions
     "${gateway[@]}" --no-disk-probe --cluster 3 --only insert,counter,queue --claimed 100
+    "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1
+    "${gateway[@]}" --no-disk-probe --only users --attack-percent 1 --span 0.1 --cluster 3 --attacks conditions
     "${gateway[@]}" --no-disk-probe --only backup --backup-items 2000 --partition-items 100 --span 0.1
     "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
     "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \

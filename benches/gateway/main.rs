@@ -30,6 +30,7 @@ mod shape;
 mod slow_disk;
 mod table;
 mod transactions;
+mod users;
 mod workload;
 mod ycsb;
 mod zipfian;
@@ -111,7 +112,7 @@ struct Options {
     /// Jobs that stay leased during the second half of `queue`
     #[arg(long, value_name = "JOBS", default_value_t = 50_000)]
     claimed: usize,
-    /// Seconds of one measurement of `cold` and `ycsb`, which have no rounds
+    /// Seconds of one measurement of `cold`, `users` and `ycsb`, which have no rounds
     #[arg(long = "span", value_name = "SECONDS", default_value_t = 5.0)]
     span_seconds: f64,
     /// Memory of a cold server in `cold` and `ycsb`, with its page cache
@@ -132,6 +133,13 @@ struct Options {
     /// Records of 1,000 bytes that `ycsb` stores
     #[arg(long, value_name = "COUNT", default_value = "1000000")]
     records: NonZeroUsize,
+    /// Only these attacks of `users`
+    #[arg(long, value_delimiter = ',')]
+    attacks: Option<Vec<users::Attack>>,
+    /// The size of each attack, in percent of its connections and items
+    #[arg(long, value_name = "PERCENT", default_value_t = 100)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=100))]
+    attack_percent: usize,
     /// Do not measure the disk's own speed first
     #[arg(long = "no-disk-probe")]
     skips_disk_probe: bool,
@@ -195,6 +203,7 @@ fn workloads() -> PossibleValuesParser {
         (cold::NAME, "A single node whose store is larger than its memory; only if named"),
         (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
         (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
+        (users::NAME, "What a user notices of attacks by other users of its key; only if named"),
         (ycsb::NAME, "YCSB's workloads A to F on a single node, in memory and cold; only if named"),
     ];
     let rows = Workload::value_variants().iter().filter_map(Workload::to_possible_value);
@@ -215,7 +224,7 @@ fn main() {
     if !options.skips_disk_probe {
         disk::probe(&folder).expect("the disk can be written to");
     }
-    let apart = [cold::NAME, refill::NAME, ycsb::NAME];
+    let apart = [cold::NAME, refill::NAME, users::NAME, ycsb::NAME];
     if options.only.as_ref().is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str()))) {
         compare(&options, &folder);
     }
@@ -234,6 +243,9 @@ fn main() {
     }
     if options.names(refill::NAME) {
         refill::print(&options);
+    }
+    if options.names(users::NAME) {
+        users::print(&options);
     }
     if options.names(ycsb::NAME) {
         ycsb::print(&options, &folder);
