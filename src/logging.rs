@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Under journald a line carries its priority instead of a time, which journald notes itself. `TROUPE_LOG_FORMAT=json` asks for
-//! the last form, there as well.
+//! the last form, there as well. A line that is written on behalf of a request gets the fields `request` and `traceparent`.
 
 mod limiter;
 mod limits;
@@ -15,7 +15,7 @@ mod writer;
 
 use env_logger::{Builder, Env, Logger, Target, WriteStyle};
 use limiter::{Limiter, Site, Suppressed};
-use log::kv::{Error, Key, Value, VisitSource};
+use log::kv::{Error, Key, Source, Value, VisitSource};
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use serde_json::{Map, json};
 use std::fmt::Write as _;
@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD};
 use troupe_base::clock::wall_now;
+use troupe_base::request_context::{RequestContext, current_account};
 use troupe_config::variable;
 use writer::LogWriter;
 
@@ -85,7 +86,8 @@ impl LimitedLogger {
             return true;
         }
         let text = format!("{}{}", record.args(), Fields::of(record).text);
-        self.limiter().admit(Site { module, line: record.line().unwrap_or(0), level }, text)
+        let user = current_account().filter(|account| account.is_user());
+        self.limiter().admit(Site { module, line: record.line().unwrap_or(0), level }, user, text)
     }
 }
 
@@ -95,8 +97,16 @@ impl Log for LimitedLogger {
     }
 
     fn log(&self, record: &Record<'_>) {
-        if self.output.matches(record) && self.admit(record) {
-            self.output.log(record);
+        // The limit looks at a line without the request's id, with which no two lines would be equal.
+        if !self.output.matches(record) || !self.admit(record) {
+            return;
+        }
+        match RequestContext::current().filter(|context| !context.ids().is_empty()) {
+            Some(context) => {
+                let fields = WithRequest { fields: record.key_values(), context };
+                self.output.log(&record.to_builder().key_values(&fields).build());
+            }
+            None => self.output.log(record),
         }
     }
 
@@ -115,6 +125,22 @@ impl Log for LimitedLogger {
             // If this line was dropped too, the count stays for the next window.
             let _ = self.dropped.compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
         }
+    }
+}
+
+/// The fields of a line, after those of the request that it was written for.
+struct WithRequest<'f> {
+    fields: &'f dyn Source,
+    context: RequestContext,
+}
+
+impl Source for WithRequest<'_> {
+    fn visit<'kvs>(&'kvs self, visitor: &mut dyn VisitSource<'kvs>) -> Result<(), Error> {
+        visitor.visit_pair("request".into(), Value::from_display(self.context.ids()))?;
+        if let Some(traceparent) = self.context.traceparent() {
+            visitor.visit_pair("traceparent".into(), traceparent.into())?;
+        }
+        self.fields.visit(visitor)
     }
 }
 

@@ -6,6 +6,7 @@ use actix_web::http::StatusCode;
 use troupe_backup::BackupError;
 use troupe_base::blocking::BlockingError;
 use troupe_base::ids::BucketId;
+use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
 use troupe_replication::ReadError;
 use troupe_store::StoreError;
@@ -167,6 +168,7 @@ impl AdminError {
             code: code.to_owned(),
             message: self.to_string(),
             region: region.to_owned(),
+            request_id: current_correlation_id().map(|id| id.to_string()),
             path: path.to_owned(),
         })
     }

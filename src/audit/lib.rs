@@ -1,7 +1,7 @@
 //! The audit log: one line for each change, each reading of a secret, and each access of the console to items.
 //!
 //! ```text
-//! audit who=token:3fa1… via=port from=10.0.0.7 action=DeleteKey result=ok details={"id":"GK35…","tokenName":"ci"}
+//! audit request=9c0e… who=token:3fa1… via=port from=10.0.0.7 action=DeleteKey result=ok details={"id":"GK35…","tokenName":"ci"}
 //! ```
 //!
 //! Text that a caller chose appears only in `details`, which comes last and is JSON in printable ASCII.

@@ -213,9 +213,13 @@ async fn undelete(client: &Client, name: Option<String>, alias: &str) -> Result<
     deleted.retain(|bucket| bucket.id == name || bucket.global_aliases.contains(&name));
     let [bucket] = &deleted[..] else { return Err(CliError::WhichDeleted { name, count: deleted.len() }) };
     match client.post("UndeleteBucket", &[("id", &bucket.id), ("globalAlias", alias)], &json!({})).await {
-        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, message }) => {
-            Err(ClientError::Refused { status, message: format!("{message}: choose another with --as") }
-                .into())
+        Err(ClientError::Refused { status: status @ StatusCode::CONFLICT, message, request_id }) => {
+            Err(ClientError::Refused {
+                status,
+                message: format!("{message}: choose another with --as"),
+                request_id,
+            }
+            .into())
         }
         undeleted => Ok(show(&undeleted?)),
     }

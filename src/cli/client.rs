@@ -47,8 +47,8 @@ pub(super) enum ClientError {
     Broken(#[from] hyper::Error),
     #[error("the arguments are too long for one request: {0}")]
     TooLong(#[source] InvalidUri),
-    #[error("{message}")]
-    Refused { status: StatusCode, message: String },
+    #[error("{message}{}", .request_id.as_ref().map(|id| format!(" (request {id})")).unwrap_or_default())]
+    Refused { status: StatusCode, message: String, request_id: Option<String> },
     #[error(
         "the node answered with status {status}, but this version of the command cannot parse the response"
     )]
@@ -130,10 +130,11 @@ impl Client {
             return Ok(body);
         }
         let error = serde_json::from_slice(&body.collect().await?.to_bytes());
-        let ErrorBody { message, .. } = error.map_err(|_| ClientError::UnexpectedResponse { status })?;
+        let ErrorBody { message, request_id, .. } =
+            error.map_err(|_| ClientError::UnexpectedResponse { status })?;
         // Name the call: a command makes several, and the token's scope must contain each.
         let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
-        Err(ClientError::Refused { status, message })
+        Err(ClientError::Refused { status, message, request_id })
     }
 
     pub(super) async fn connect(&self) -> Result<Box<dyn AdminStream>, ClientError> {

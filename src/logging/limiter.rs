@@ -1,9 +1,10 @@
 //! The rate limit of the log. It applies to each log statement separately, so no statement needs a limit of its own.
 
-use super::limits::{EQUAL_LINES_MAX, SITE_LINES_MAX};
+use super::limits::{EQUAL_LINES_MAX, SITE_LINES_MAX, USER_LINES_MAX};
 use log::Level;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use troupe_base::account::Account;
 
 /// A log statement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,18 +25,22 @@ pub(super) struct Suppressed {
 #[derive(Default)]
 pub(super) struct Limiter {
     hasher: RandomState,
-    /// Hashes of the lines that were written.
-    written: BTreeMap<Site, Vec<u64>>,
+    /// Hashes of the lines that were written, and their users.
+    written: BTreeMap<Site, Vec<(u64, Option<Account>)>>,
     suppressed: BTreeMap<Site, Suppressed>,
 }
 
 impl Limiter {
     /// Counts a line, and returns whether to write it.
-    pub(super) fn admit(&mut self, site: Site, text: String) -> bool {
+    pub(super) fn admit(&mut self, site: Site, user: Option<Account>, text: String) -> bool {
         let (hash, written) = (self.hasher.hash_one(&text), self.written.entry(site).or_default());
-        let equal = written.iter().filter(|earlier| **earlier == hash);
-        if written.len() < SITE_LINES_MAX && equal.count() < EQUAL_LINES_MAX {
-            written.push(hash);
+        let equal = written.iter().filter(|(earlier, _)| *earlier == hash);
+        let of_user = written.iter().filter(|(_, earlier)| user.is_some() && *earlier == user);
+        if written.len() < SITE_LINES_MAX
+            && equal.count() < EQUAL_LINES_MAX
+            && of_user.count() < USER_LINES_MAX
+        {
+            written.push((hash, user));
             return true;
         }
         let suppressed = self.suppressed.entry(site).or_default();
@@ -58,18 +63,26 @@ mod tests {
     #[test]
     fn a_repeated_line_is_counted_and_hides_no_other() {
         let mut limiter = Limiter::default();
-        assert_eq!((0..500).filter(|_| limiter.admit(SITE, "same".into())).count(), EQUAL_LINES_MAX);
-        assert!(limiter.admit(SITE, "other".into()));
+        assert_eq!((0..500).filter(|_| limiter.admit(SITE, None, "same".into())).count(), EQUAL_LINES_MAX);
+        assert!(limiter.admit(SITE, None, "other".into()));
         let suppressed = Suppressed { count: 500 - EQUAL_LINES_MAX as u64, last: "same".into() };
         assert_eq!(limiter.end_window(), BTreeMap::from([(SITE, suppressed)]));
-        assert!(limiter.admit(SITE, "same".into()));
+        assert!(limiter.admit(SITE, None, "same".into()));
         assert!(limiter.end_window().is_empty());
+    }
+
+    #[test]
+    fn the_lines_of_one_user_leave_room_for_another() {
+        let mut limiter = Limiter::default();
+        let [eve, ann] = ["eve", "ann"].map(|prefix| Some(Account::of_key([1; 12]).user("app", prefix)));
+        assert_eq!((0..500).filter(|n| limiter.admit(SITE, eve, n.to_string())).count(), USER_LINES_MAX);
+        assert!(limiter.admit(SITE, ann, "0".into()));
     }
 
     #[test]
     fn lines_that_differ_are_limited_for_their_statement_alone() {
         let mut limiter = Limiter::default();
-        assert_eq!((0..500).filter(|n| limiter.admit(SITE, n.to_string())).count(), SITE_LINES_MAX);
-        assert!(limiter.admit(Site { line: 2, ..SITE }, "0".into()));
+        assert_eq!((0..500).filter(|n| limiter.admit(SITE, None, n.to_string())).count(), SITE_LINES_MAX);
+        assert!(limiter.admit(Site { line: 2, ..SITE }, None, "0".into()));
     }
 }

@@ -11,6 +11,9 @@ pub(super) const SITE_LINES_MAX: usize = 100;
 /// Equal lines among them: enough to show that something recurs, and few enough to hide no other cause.
 pub(super) const EQUAL_LINES_MAX: usize = 5;
 
+/// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide the others.
+pub(super) const USER_LINES_MAX: usize = 10;
+
 /// How long a thread waits until its line is written. After that no thread waits until the log has caught up.
 pub(super) const WRITE_PATIENCE: Duration = Duration::from_secs(1);
 

@@ -65,12 +65,13 @@ pub fn check_error(response: &Response, status: u16, code: &str) -> String {
     let has_time = code == "RequestTimeTooSkewed";
     assert_eq!(
         (fields.len(), body["serverTime"].is_u64()),
-        (4 + usize::from(has_time), has_time),
+        (5 + usize::from(has_time), has_time),
         "{response}"
     );
-    for field in ["code", "message", "region", "path"] {
+    for field in ["code", "message", "region", "path", "requestId"] {
         assert!(body[field].is_string(), "{field}: {response}");
     }
+    assert_eq!(body["requestId"].as_str(), response.header("x-amz-request-id"), "{response}");
     assert_eq!(body["code"], code, "{response}");
     let message = body["message"].as_str().unwrap_or_default().to_owned();
     assert!(!message.is_empty(), "{response}");

@@ -18,7 +18,7 @@ use troupe_base::limits::{
     WRITE_TIMEOUT_S,
 };
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_base::request_context::current_account;
+use troupe_base::request_context::{RequestOrigin, current_account};
 use troupe_control::layout::Layout;
 use troupe_shard::{UnknownCause, WriteError};
 use troupe_transport::{Link, RequestError, Subsystem};
@@ -74,7 +74,7 @@ impl TransactionRouter<'_> {
         }
         let answered = match &transaction.body {
             TransactionBody::Operations(_) => {
-                enqueue(router, self.leaders, current_account(), transaction, None, waits_for_disk)
+                enqueue(router, self.leaders, RequestOrigin::current(), transaction, None, waits_for_disk)
             }
             TransactionBody::Take(query) => {
                 self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)?

@@ -18,16 +18,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
-use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ExpiryTime;
+use troupe_base::correlation::CorrelationIds;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
     PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
 };
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_base::request_context::on_account;
+use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
 use troupe_shard::{ProposalId, Quota, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
 use troupe_transport::{Link, Subsystem};
@@ -57,6 +57,7 @@ struct LeaderQueue {
 type Waiting = BacklogEntry<Client>;
 
 struct Client {
+    ids: CorrelationIds,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
     answer: oneshot::Sender<RequestOutcome>,
@@ -153,7 +154,7 @@ pub(crate) async fn settle(
 pub(super) fn enqueue(
     router: &Arc<Router>,
     queues: &LeaderQueues,
-    account: Option<Account>,
+    RequestOrigin { account, ids }: RequestOrigin,
     transaction: &Arc<Transaction>,
     candidates: Option<Arc<TakeCandidates>>,
     waits_for_disk: bool,
@@ -172,7 +173,7 @@ pub(super) fn enqueue(
     let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
     let (answer, answered) = oneshot::channel();
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client = Client { waits_for_disk, answer };
+        let client = Client { ids, waits_for_disk, answer };
         if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));
         }
@@ -220,7 +221,9 @@ impl Leader {
                 LeaderWork::Group(mut group) => {
                     while !group.is_empty() {
                         // The other replicas serve a group on the account whose turn it is.
-                        group = on_account(group[0].account, self.answer(group)).await;
+                        let ids = group.iter().flat_map(|waiting| waiting.client.ids.iter()).collect();
+                        let context = RequestContext::from(RequestOrigin { account: group[0].account, ids });
+                        group = context.scope(self.answer(group)).await;
                     }
                 }
                 LeaderWork::Settlement(register, answer) => {

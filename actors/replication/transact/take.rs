@@ -21,11 +21,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::limits::{CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_SEARCH_TIMEOUT_S};
-use troupe_base::request_context::{current_account, on_account};
+use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_shard::{UnknownCause, Watched, WriteError};
 use troupe_store::range::KeyRange;
@@ -46,7 +45,7 @@ pub(super) type SourceKey = (WireWatched<'static>, bool);
 pub(crate) struct TakeQueues(Arc<Mutex<BTreeMap<SourceKey, VecDeque<WaitingTake>>>>);
 
 struct WaitingTake {
-    account: Option<Account>,
+    origin: RequestOrigin,
     transaction: Arc<Transaction>,
     items_max: usize,
     waits_for_disk: bool,
@@ -154,7 +153,7 @@ impl TakeQueues {
         }
         let ((answer, answered), transaction) = (oneshot::channel(), Arc::clone(transaction));
         line.push_back(WaitingTake {
-            account: current_account(),
+            origin: RequestOrigin::current(),
             transaction,
             items_max: query.items_max,
             waits_for_disk,
@@ -168,8 +167,10 @@ impl TakeQueues {
         let (key, mut batch) = (source.key(), Vec::new());
         while let Some(wanted) = self.fill(&key, &mut batch) {
             // One account for the batch, whose takes must keep their order at the leader.
-            let account = batch[0].account;
-            let read = on_account(account, source.candidates(&router, leaders.job_time(&router), wanted));
+            let account = batch[0].origin.account;
+            let ids = batch.iter().flat_map(|take| take.origin.ids.iter()).collect();
+            let context = RequestContext::from(RequestOrigin { account, ids });
+            let read = context.scope(source.candidates(&router, leaders.job_time(&router), wanted));
             let candidates = match timeout(Duration::from_secs(TAKE_SEARCH_TIMEOUT_S), read).await {
                 Ok(Ok(candidates)) => Ok(Arc::new(candidates)),
                 Ok(Err(ReadError::Store(error))) => Err(error.into()),
@@ -180,7 +181,7 @@ impl TakeQueues {
                     shell::enqueue(
                         &router,
                         &leaders,
-                        account,
+                        RequestOrigin { account, ids: take.origin.ids.clone() },
                         &take.transaction,
                         Some(candidates),
                         take.waits_for_disk,

@@ -39,4 +39,7 @@ pub struct ErrorBody {
     pub region: String,
     /// The path of the request.
     pub path: String,
+    /// The `x-amz-request-id` of the answer, which the logs carry.
+    #[serde(rename = "requestId")]
+    pub request_id: Option<String>,
 }

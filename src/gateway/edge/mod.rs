@@ -22,6 +22,7 @@ mod bound_socket;
 mod capacity;
 mod claim;
 mod connection;
+mod correlation;
 mod descriptors;
 mod handshakes;
 pub mod http2;

@@ -2,6 +2,7 @@
 
 use super::bound_socket::BoundSocket;
 use super::capacity::Capacity;
+use super::correlation;
 use super::handshakes::Handshakes;
 use super::http2::{self, WorkerServices};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
@@ -83,6 +84,10 @@ where
     if let Some(workers) = workers {
         server = server.workers(workers);
     }
+    let check_expect = move |request: &Request| {
+        let context = correlation::context_of(request);
+        context.enter(|| check_expect(request)).map_err(|refusal| correlation::named(&context, refusal))
+    };
     let stopping = server.graceful_shutdown_signal();
     let admission = Admission { registry: Registry::start(capacity, control), requests, beats };
     match bound {
@@ -213,7 +218,7 @@ where
     })
 }
 
-/// The application, with its errors converted to responses.
+/// The application, with an id for each request, and its errors converted to responses.
 pub fn requests<Factory>(
     app: impl IntoServiceFactory<Factory, Request> + 'static,
 ) -> impl ServiceFactory<
@@ -226,8 +231,11 @@ pub fn requests<Factory>(
 where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
 {
-    map_config(app.into_factory(), |()| AppConfig::default())
-        .map_err(|error| Response::from(error.error_response()))
+    let app = map_config(app.into_factory(), |()| AppConfig::default())
+        .map_err(|error| Response::from(error.error_response()));
+    apply_fn_factory(app, |request: Request, app: &_| {
+        correlation::serve(correlation::context_of(&request), Service::call(app, request))
+    })
 }
 
 /// Serves HTTP/1.1 on a watched socket.
@@ -244,11 +252,14 @@ where
     let watched = apply_fn_factory(requests(app), |mut request: Request, app: &_| {
         let link = request.conn_data::<Arc<ClientLink>>().map(Arc::clone);
         let in_progress = link.and_then(|link| InProgress::begin(link, &mut request));
-        let begun = in_progress.map(|in_progress| (in_progress, Service::call(app, request)));
+        let begun = match in_progress {
+            Some(in_progress) => Ok((in_progress, Service::call(app, request))),
+            None => Err(shed_response(&request)),
+        };
         async move {
-            let (in_progress, response) = begun.ok_or_else(shed_response)?;
+            let (in_progress, response) = begun?;
             let response: ServiceResponse = response.await?;
-            Ok(in_progress.answer(response.into()))
+            Ok::<_, Response<BoxBody>>(in_progress.answer(response.into()))
         }
     });
     HttpService::build()
@@ -274,11 +285,11 @@ pub const NOT_APPLIED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-troupe-applied"), HeaderValue::from_static("no"));
 
 /// The response to a request that arrived after its connection was shed. The request was not applied.
-fn shed_response() -> Response<BoxBody> {
+fn shed_response(request: &Request) -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
     answer.headers_mut().insert(NOT_APPLIED.0, NOT_APPLIED.1);
-    answer
+    correlation::named(&correlation::context_of(request), answer)
 }
 
 /// Handles `Expect: 100-continue`: lets the request through, or refuses it at once.

@@ -11,9 +11,17 @@ use actix_web::http::header::{
 use troupe_control::CorsRule;
 
 /// The headers that scripts may always read. Without them a script could not replace a value, see its expiry, know
-/// whether a write may be repeated, or correct the time in its request ids.
-const ALWAYS_EXPOSED: [&str; 6] =
-    ["x-garage-causality-token", "etag", "x-troupe-etag", "x-troupe-expires", "x-troupe-applied", "date"];
+/// whether and when a write may be repeated, correct the time in its request ids, or name a request to an operator.
+const ALWAYS_EXPOSED: [&str; 8] = [
+    "x-garage-causality-token",
+    "etag",
+    "x-troupe-etag",
+    "x-troupe-expires",
+    "x-troupe-applied",
+    "date",
+    "retry-after",
+    "x-amz-request-id",
+];
 
 /// Answers an unsigned preflight request.
 pub(crate) fn preflight(rules: &[CorsRule], request: &HeaderMap) -> Result<HttpResponse, ApiError> {
@@ -66,8 +74,8 @@ fn allows(rule: &CorsRule, origin: &str, method: &str) -> bool {
 
 fn allows_header(rule: &CorsRule, name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    // An `EventSource` adds this header by itself when it reconnects.
-    name == LAST_EVENT_ID.as_str()
+    // An `EventSource` adds the first by itself when it reconnects, and tracing libraries add the others.
+    [LAST_EVENT_ID.as_str(), "traceparent", "tracestate"].contains(&name.as_str())
         || rule.allowed_headers.iter().any(|pattern| matches_pattern(&pattern.to_ascii_lowercase(), &name))
 }
 
@@ -140,7 +148,10 @@ mod tests {
         assert_eq!(header(ACCESS_CONTROL_ALLOW_HEADERS), Some("authorization, X-Amz-Date"));
         assert_eq!(
             header(ACCESS_CONTROL_EXPOSE_HEADERS),
-            Some("X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date")
+            Some(
+                "X-Garage-Causality-Token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date, retry-after, \
+                 x-amz-request-id"
+            )
         );
         assert_eq!(header(ACCESS_CONTROL_MAX_AGE), Some("60"));
     }
@@ -157,7 +168,7 @@ mod tests {
             preflight(&rules, &asked).is_ok()
         };
         assert!(check("https://app.example", "GET", ""));
-        assert!(check("https://app.example", "GET", "X-One"));
+        assert!(check("https://app.example", "GET", "X-One, traceparent, tracestate"));
         assert!(!check("https://app.example", "GET", "x-one, x-two"));
         assert!(!check("https://app.example", "PUT", ""));
         assert!(!check("https://other.example", "GET", ""));

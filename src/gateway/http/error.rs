@@ -19,6 +19,7 @@ use troupe_base::blocking::BlockingError;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::KeyError;
 use troupe_base::limits::TAKE_ITEMS_MAX;
+use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
 use troupe_replication::ReadError;
 use troupe_shard::{PollError, WriteError};
@@ -384,7 +385,7 @@ impl ApiError {
         }
     }
 
-    /// The answer: `{"code","message","region","path"}`.
+    /// The answer: `{"code","message","region","path","requestId"}`.
     pub(crate) fn response(&self, region: &str, raw_path: &str) -> HttpResponse {
         self.log("a request failed");
         let (status, code) = self.status_and_code();
@@ -397,6 +398,10 @@ impl ApiError {
         push_string(&mut body, region);
         body.extend_from_slice(br#","path":"#);
         push_string(&mut body, raw_path);
+        if let Some(id) = current_correlation_id() {
+            body.extend_from_slice(br#","requestId":"#);
+            push_string(&mut body, &id.to_string());
+        }
         if let ApiError::BatchPreconditionFailed { failed, .. } = self {
             body.extend_from_slice(br#","failed":"#);
             body.extend_from_slice(failed);

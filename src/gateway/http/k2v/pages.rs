@@ -15,10 +15,8 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use troupe_base::account::Account;
 use troupe_base::account::processor::in_turns;
 use troupe_base::limits::PAGE_BYTES_MAX;
-use troupe_base::request_context::{current_account, on_account};
 use troupe_replication::ReadError;
 
 /// Whether there is more to write.
@@ -103,7 +101,7 @@ pub(crate) fn json_response_from(
         PageEnd::More => {
             share.settle(first.len());
             let state = State::Ready(first, pages);
-            response.body(PageBody { state, memory, account: current_account(), share: Some(share) })
+            response.body(PageBody { state, memory, share: Some(share) })
         }
     }
 }
@@ -111,7 +109,6 @@ pub(crate) fn json_response_from(
 /// The body of a streamed answer.
 struct PageBody<P> {
     state: State<P>,
-    account: Option<Account>,
     memory: ResponseBudget,
     /// For the page that is being sent.
     share: Option<Share>,
@@ -158,7 +155,7 @@ impl<P: Pages> MessageBody for PageBody<P> {
                     // The previous page was sent. No share is held while waiting for one.
                     body.share = None;
                     let made = in_turns(Box::pin(make(pages, body.memory.clone())));
-                    body.state = State::Waiting(Box::pin(on_account(body.account, made)));
+                    body.state = State::Waiting(Box::pin(made));
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
                 }

@@ -19,10 +19,8 @@ use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
 use tokio::time::{Instant, sleep, timeout_at};
-use troupe_base::account::Account;
 use troupe_base::account::processor::in_turns;
 use troupe_base::job::Stop;
-use troupe_base::request_context::{current_account, on_account};
 use troupe_control::Control;
 use troupe_replication::ReadError;
 use troupe_replication::feed::{Feed, FeedEvent};
@@ -61,7 +59,6 @@ pub(super) fn respond(
         share: None,
         memory: service.response_budget(request),
         grant: request.grant.clone(),
-        account: current_account(),
         control: service.control.clone(),
         stopping: service.stopping.clone(),
         region: request.region.to_owned(),
@@ -90,7 +87,6 @@ struct EventStream<R: Render> {
     share: Option<Share>,
     memory: ResponseBudget,
     grant: Grant,
-    account: Option<Account>,
     control: Control,
     stopping: Stop,
     region: String,
@@ -145,7 +141,7 @@ impl<R: Render> EventStream<R> {
             self.state = State::Reading;
             // Boxed, so that an idle stream does not carry the memory for it.
             let page = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
-            match on_account(self.account, page).await {
+            match page.await {
                 Ok((end, mut share)) => {
                     if end == PageEnd::Last {
                         (self.state, self.failures) = (State::CaughtUp, 0);
