@@ -119,6 +119,11 @@ impl Control {
         self.shared.snapshot.load_full()
     }
 
+    /// Looks at the newest snapshot without touching its reference count, which all threads share. `look` must not wait.
+    pub fn with_snapshot<T>(&self, look: impl FnOnce(&ControlSnapshot) -> T) -> T {
+        look(&self.shared.snapshot.load())
+    }
+
     /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)

@@ -30,6 +30,8 @@ pub(super) fn recent_requests(admin: &Admin) -> RecentRequestsResp {
         bucket: noted.bucket.and_then(|id| control.bucket(id)).map(Bucket::name),
         access_key_id: noted.key.map(|id| id.to_string()),
         key_name: noted.key.and_then(|id| control.key_by_id(id)).map(|key| key.name.to_string()),
+        prefix: noted.prefix,
+        request_id: noted.id.map(|id| id.to_string()),
         milliseconds: noted.took.map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
     };
     RecentRequestsResp {

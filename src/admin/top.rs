@@ -3,7 +3,7 @@
 use super::Admin;
 use super::call::AdminCall;
 use super::error::AdminError;
-use super::model::{DiskReadsResp, TopResp, TopRow};
+use super::model::{DiskReadsResp, TopResp, TopRow, TopUser};
 use std::time::Duration;
 use troupe_control::Bucket;
 use troupe_gateway::metrics::limits::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
@@ -19,7 +19,7 @@ pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
 pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
     let (sampling, before) = (admin.view.top().begin()?, admin.view.disk_reads());
     tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
-    let Sample { partitions, buckets, keys } = sampling.finish();
+    let Sample { partitions, buckets, keys, users } = sampling.finish();
     let after = admin.view.disk_reads();
     let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
 
@@ -31,7 +31,17 @@ pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooMan
         let name = format!("{}/{}", bucket_name(partition.bucket), partition.key.as_str());
         row(partition_digest(&partition), name, counted)
     });
+    let users =
+        users.busiest().map(|((key, bucket, prefix), Operations { reads, writes, refused, .. })| TopUser {
+            access_key_id: key.to_string(),
+            bucket: bucket_name(bucket),
+            prefix,
+            reads,
+            writes,
+            refused,
+        });
     Ok(TopResp {
+        users: users.collect(),
         disk: DiskReadsResp {
             waits: rise(|reads| reads.waits),
             major_faults: rise(|reads| reads.major_faults),

@@ -53,11 +53,13 @@ fn requests(
             request.call.clone(),
             known(&request.bucket),
             known(&request.access_key_id),
+            known(&request.prefix.as_ref().map(|prefix| format!("{prefix:?}"))),
+            known(&request.request_id),
             format!("{took}{}: {detail}", request.reason),
         ]
     };
     table(
-        &["Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Reason"],
+        &["Last", "Node", "Count", "Status", "Call", "Bucket", "Key", "Prefix", "Request", "Reason"],
         requests.into_iter().map(row),
     )
 }

@@ -87,7 +87,7 @@ enum Command {
     Status,
     /// List what needs attention on any node; fails if there is a warning or worse
     Alarms,
-    /// Count requests for some seconds, and show the busiest partitions, buckets and access keys
+    /// Count requests for some seconds, and show the busiest partitions, buckets, access keys and users
     Top(top::TopArgs),
     /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
     Activity,

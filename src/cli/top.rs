@@ -8,7 +8,7 @@ use super::table::table;
 use clap::{Args, value_parser};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use troupe_admin::model::{MultiResponse, TopResp, TopRow};
+use troupe_admin::model::{MultiResponse, TopResp, TopRow, TopUser};
 use troupe_config::Bytes;
 use troupe_gateway::metrics::limits::{TOP_REPORTED_MAX, TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
@@ -28,18 +28,36 @@ pub(super) async fn run(client: &Client, args: &TopArgs) -> Result<Report, CliEr
     let seconds = args.seconds.to_string();
     let answers: MultiResponse<TopResp> = client.get("GetTop", &[nodes(true), ("seconds", &seconds)]).await?;
     let samples = || answers.success.values();
-    let text = if samples().all(|sample| sample.buckets.is_empty()) {
+    let text = if samples().all(|sample| sample.buckets.is_empty() && sample.users.is_empty()) {
         format!("No requests were counted in {seconds} s.")
     } else {
         format!(
-            "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}\n\n==== READS FROM DISKS ====\n{}",
+            "==== PARTITIONS ====\n{}\n\n==== BUCKETS ====\n{}\n\n==== ACCESS KEYS ====\n{}\n\n{}==== READS FROM DISKS ====\n{}",
             busiest(args, "Hash", samples().flat_map(|sample| &sample.partitions)),
             busiest(args, "ID", samples().flat_map(|sample| &sample.buckets)),
             busiest(args, "ID", samples().flat_map(|sample| &sample.keys)),
+            users(args, &TopUser::sums(samples())),
             disks(args, &answers.success),
         )
     };
     Ok(Report::new(&answers, text).failing(failure(&answers.error)))
+}
+
+/// The whole section, or nothing if no temporary credentials were used.
+fn users(args: &TopArgs, users: &[TopUser]) -> String {
+    if users.is_empty() {
+        return String::new();
+    }
+    let rows = users.iter().take(args.rows.into()).map(|user| {
+        let rates = [user.reads, user.writes, user.refused].map(|count| rate(args, count));
+        [rates, [user.access_key_id.clone(), user.bucket.clone(), format!("{:?}", user.prefix)]].concat()
+    });
+    let titles = ["Reads/s", "Writes/s", "Refused/s", "Key", "Bucket", "Prefix"];
+    format!("==== USERS OF TEMPORARY CREDENTIALS ====\n{}\n\n", table(&titles, rows))
+}
+
+fn rate(args: &TopArgs, count: u64) -> String {
+    format!("{:.1}", count as f64 / f64::from(args.seconds))
 }
 
 fn disks(args: &TopArgs, samples: &BTreeMap<String, TopResp>) -> String {
@@ -66,7 +84,7 @@ fn busiest<'r>(args: &TopArgs, id_title: &str, rows: impl Iterator<Item = &'r To
     }
     let mut rows: Vec<TopRow> = sums.into_values().collect();
     rows.sort_by_key(|row| Reverse(row.reads.saturating_add(row.writes)));
-    let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(args.seconds));
+    let rate = |count| rate(args, count);
     // Tenants choose partition keys: their control characters must not reach the terminal.
     let cells =
         |row: TopRow| vec![rate(row.reads), rate(row.writes), row.id, row.name.escape_debug().to_string()];

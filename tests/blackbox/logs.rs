@@ -98,7 +98,10 @@ fn a_403_is_traced_by_reason_key_and_bucket_in_log_and_metrics() {
     let check = |request: Request, reason: &str, logged: &str, counted: &str| {
         node.client().exchange(&request).expect(403);
         let (bucket, log) = (&node.bucket, node.log());
-        assert!(log.contains(&format!("reason={reason} key={logged} bucket={bucket}\n")), "{reason}: {log}");
+        assert!(
+            log.contains(&format!("reason={reason} key={logged} bucket={bucket} prefix=-\n")),
+            "{reason}: {log}"
+        );
         let metrics = node.admin().get("/metrics", &[]);
         let series = format!(r#"{{reason="{reason}",key="{counted}",bucket="{bucket}"}} 1"#);
         assert!(metrics.text().contains(&series), "{series}: {}", metrics.text());

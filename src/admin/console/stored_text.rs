@@ -43,6 +43,11 @@ pub(super) fn cell(text: &str) -> Markup {
     isolated(text, CELL_BYTES_MAX)
 }
 
+/// The prefix of temporary credentials, in a table.
+pub(super) fn user_prefix(prefix: &str) -> Markup {
+    html! { @if prefix.is_empty() { "all partitions" } @else { code { (cell(prefix)) } } }
+}
+
 /// A key in a heading, or a message.
 pub(super) fn line(text: &str) -> Markup {
     isolated(text, LINE_BYTES_MAX)

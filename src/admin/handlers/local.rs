@@ -54,7 +54,7 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
             .extension(),
         get::<TopResp>(
             "GetTop",
-            "Count operations for some seconds: the busiest partitions, buckets and access keys",
+            "Count operations for some seconds: the busiest partitions, buckets, access keys and users",
             |call| Ok(LocalCall::GetTop { seconds: top::seconds(call)? }),
         )
         .extension()

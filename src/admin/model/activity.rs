@@ -56,7 +56,7 @@ impl TrafficMinute {
 /// The last slow and refused K2V requests of one node since its start. Each list has at most 100, the newest first.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RecentRequestsResp {
-    /// Requests that got an error. Those with the same call, reason, bucket and key are listed once.
+    /// Requests that got an error. Those with the same call, reason, bucket, key and prefix are listed once.
     pub refused: Vec<RecentRequest>,
     /// Requests that took longer than the node's threshold for slow requests.
     pub slow: Vec<RecentRequest>,
@@ -84,6 +84,10 @@ pub struct RecentRequest {
     pub access_key_id: Option<String>,
     /// The name of that key.
     pub key_name: Option<String>,
+    /// The prefix of temporary credentials whose signature was verified. It is empty for all partitions.
+    pub prefix: Option<String>,
+    /// The `x-amz-request-id` of its answer, which the logs carry.
+    pub request_id: Option<String>,
     /// The duration of a slow request.
     pub milliseconds: Option<u64>,
 }

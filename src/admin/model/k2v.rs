@@ -2,6 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// The polls that wait at a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -64,9 +66,50 @@ pub struct TopResp {
     pub buckets: Vec<TopRow>,
     /// By access key.
     pub keys: Vec<TopRow>,
+    /// By the prefix of temporary credentials.
+    pub users: Vec<TopUser>,
     /// The node's reads from its disk during the sample.
     #[serde(default)]
     pub disk: DiskReadsResp,
+}
+
+/// The operations of one user: of all temporary credentials with the same key, bucket and prefix.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopUser {
+    /// The key that the credentials are derived from.
+    pub access_key_id: String,
+    /// The name of the bucket.
+    pub bucket: String,
+    /// The prefix. It is empty for all partitions.
+    pub prefix: String,
+    /// Operations that read or poll.
+    pub reads: u64,
+    /// Operations that insert or delete.
+    pub writes: u64,
+    /// Requests that got an error, other than a missing item or a failed condition.
+    pub refused: u64,
+}
+
+impl TopUser {
+    /// The users of several nodes' samples, added up, the busiest first.
+    pub fn sums<'s>(samples: impl Iterator<Item = &'s TopResp>) -> Vec<TopUser> {
+        let mut sums = BTreeMap::new();
+        for user in samples.flat_map(|sample| &sample.users) {
+            let add = |sum: &mut TopUser| {
+                sum.reads = sum.reads.saturating_add(user.reads);
+                sum.writes = sum.writes.saturating_add(user.writes);
+                sum.refused = sum.refused.saturating_add(user.refused);
+            };
+            sums.entry((&user.access_key_id, &user.bucket, &user.prefix))
+                .and_modify(add)
+                .or_insert_with(|| user.clone());
+        }
+        let mut users: Vec<TopUser> = sums.into_values().collect();
+        users
+            .sort_by_key(|user| Reverse(user.reads.saturating_add(user.writes).saturating_add(user.refused)));
+        users
+    }
 }
 
 /// A node's reads from its disk, for clients and for background work. A count is null if the kernel does not report it.

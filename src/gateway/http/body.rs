@@ -25,11 +25,11 @@ use troupe_base::blocking;
 use troupe_base::request_context::current_account;
 
 /// A body that has not been read yet.
-pub(crate) struct UnreadBody {
+pub(crate) struct UnreadBody<'b> {
     payload: Payload,
     /// The declared length, which the HTTP codec enforces. `None` for a chunked body.
     announced: Option<u64>,
-    budget: Arc<Budget>,
+    budget: &'b Arc<Budget>,
 }
 
 /// A body that was read, and its share of the budget.
@@ -75,10 +75,15 @@ pub(crate) async fn process<T: Send + 'static>(
     .await
 }
 
-impl UnreadBody {
-    pub(crate) fn new(payload: Payload, headers: &HeaderMap, budget: &Arc<Budget>) -> UnreadBody {
+impl<'b> UnreadBody<'b> {
+    pub(crate) fn new(payload: Payload, headers: &HeaderMap, budget: &'b Arc<Budget>) -> UnreadBody<'b> {
         let announced = if matches!(payload, Payload::None) { Some(0) } else { announced_length(headers) };
-        UnreadBody { payload, announced, budget: Arc::clone(budget) }
+        UnreadBody { payload, announced, budget }
+    }
+
+    /// Whether the request has no body, so that [`UnreadBody::read`] does not wait.
+    pub(crate) fn is_absent(&self) -> bool {
+        matches!(self.payload, Payload::None)
     }
 
     /// Reads the whole body, or fails with `too_large` beyond `bytes_max`. The memory is charged to the signer's account, or

@@ -2,29 +2,27 @@
 //! wrong secret; the log and the metrics do.
 
 use super::error::ApiError;
+use super::grant::Requester;
 use super::limits::DENIAL_KEY_CHARS;
+use super::request_log::LoggedPrefix;
 use super::route::Target;
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
 use crate::call::Access;
 use crate::metrics::Denials;
-use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use troupe_base::clock::wall_now;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 use troupe_shard::WriteError;
 
-/// Logs and counts `error` if it is a 403. `signer` is the key whose signature was verified, if one was.
+/// Logs and counts a 403. `requester` is known if the signature was verified.
 pub(super) fn record(
     denials: &Denials,
     control: &ControlSnapshot,
     head: &RequestHead<'_, HeaderMap>,
-    signer: Option<KeyId>,
+    requester: Option<&Requester>,
     error: &ApiError,
 ) {
-    if error.status() != StatusCode::FORBIDDEN {
-        return;
-    }
-    let id = signer.or_else(|| loggable_key_id(control, head));
+    let id = requester.map(|requester| requester.key).or_else(|| loggable_key_id(control, head));
     let known = id.and_then(|id| control.key_by_id(id));
     let key = id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
     let target = Target::parse(head.raw_path).ok().filter(|target| match known {
@@ -33,7 +31,7 @@ pub(super) fn record(
     });
     let bucket = target.as_ref().map_or("-", |target| &target.bucket);
     let reason = reason(error, known);
-    log::warn!(target: "troupe::http", reason, key, bucket; "a request was denied");
+    log::warn!(target: "troupe::http", reason, key, bucket, prefix:% = LoggedPrefix(requester); "a request was denied");
     // Invented ids would exhaust the limit of metric series.
     denials.count(reason, known.map_or("-", |key| abbreviated(&key.id)), bucket);
 }

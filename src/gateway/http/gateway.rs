@@ -8,12 +8,11 @@
 //! The second path is for requests whose signature covers the body's hash without stating it in a header. The body is
 //! not parsed and nothing happens until signature and digest are verified (invariant 11).
 //!
-//! Key and permission are checked again after the body. Each check takes its own control snapshot: one that was held
-//! while waiting for a client would miss a revocation and block a layout change.
+//! Key and permission are checked again after a body, in a new control snapshot: one that was held while waiting for a
+//! client would miss a revocation and block a layout change. A request without a body is admitted in one snapshot.
 
 use super::body::{Body, UnreadBody, announced_length, process};
 use super::cors;
-use super::denial;
 use super::error::ApiError;
 use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
@@ -24,12 +23,12 @@ use super::limits::{
 };
 use super::preconditions;
 use super::query::Query;
-use super::request_log::{self, RequestInfo};
+use super::request_log::{RequestInfo, RequestLog};
 use super::response_budget::hold;
 use super::route::{Target, route};
 use super::sigv4::{
-    self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, VerifierConfig,
-    authenticate, diagnose,
+    self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
+    VerifierConfig, authenticate, diagnose,
 };
 use super::throttle;
 use super::words;
@@ -37,20 +36,21 @@ use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
 use crate::call::{Access, Call};
 use crate::edge::{self, Purpose};
-use crate::metrics::{Activity, CallKind, Denials, Top};
+use crate::metrics::CallKind;
 use crate::rate::RateLimiter;
-use actix_http::{Request, Response};
+use actix_http::{ConnectionType, Request, Response};
 use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use actix_web::{HttpRequest, HttpResponse};
+use bytes::Bytes;
 use memchr::memchr_iter;
 use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_base::account::processor::in_turns;
-use troupe_base::clock::wall_now;
+use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
 use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
@@ -67,20 +67,16 @@ pub(crate) struct Gateway {
     pub(crate) service: Service,
     /// Once it has begun, answers ask their clients to close the connection.
     pub(crate) leaving: Stop,
-    /// Where operations are counted for `troupe top`.
-    pub(crate) top: Arc<Top>,
     /// The debts of callers that have rates.
     pub(crate) rates: Arc<RateLimiter>,
-    /// Where 403s are counted.
-    pub(crate) denials: Arc<Denials>,
-    /// Where refusals are kept for `troupe activity`.
-    pub(crate) activity: Arc<Activity>,
+    /// Where its requests are counted and logged.
+    pub(super) log: RequestLog,
     /// Region and clock window.
     pub(crate) verifier: VerifierConfig,
     /// Longest body in bytes.
     pub(crate) body_bytes_max: usize,
     /// The limits of an item, as JSON.
-    pub(crate) item_limits: bytes::Bytes,
+    pub(crate) item_limits: Bytes,
 }
 
 impl sigv4::SignerKey for AccessKey {
@@ -94,7 +90,8 @@ impl sigv4::SignerKey for AccessKey {
 struct Trail {
     call: Option<Call>,
     grant: Option<Grant>,
-    key: Option<KeyId>,
+    /// Set once the signature is verified.
+    requester: Option<Requester>,
     is_poll: bool,
     first_partition: OnceCell<Partition>,
     /// The memory of a large body stays reserved until the response is sent.
@@ -115,22 +112,10 @@ impl Trail {
     }
 }
 
-/// How a request ended, for the log.
-pub(crate) struct ServedRequest {
-    pub(crate) response: HttpResponse,
-    /// The caller and the call, as far as the head identifies them.
-    pub(super) asked: RequestInfo,
-    /// The code of the error, if it is one.
-    pub(super) refusal: Option<&'static str>,
-    /// Whether it was a poll, and so slow on purpose.
-    pub(crate) is_poll: bool,
-    /// The partition that it named; of a batch, one of them.
-    pub(super) partition: Option<Partition>,
-}
-
 impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
-    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> ServedRequest {
+    pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> HttpResponse {
+        let (started, _in_flight) = (monotonic_now(), self.log.metrics.begin());
         let mut trail = Trail::default();
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
@@ -156,16 +141,16 @@ impl Gateway {
                 let is_short =
                     matches!(trail.call, Some(Call::ReadItem | Call::InsertItem | Call::DeleteItem));
                 let answer = if is_short { later.await } else { in_turns(later).await };
-                match trail.grant.clone() {
+                match &trail.grant {
                     Some(grant) => grant.release(&self.service.control, answer),
                     None => answer,
                 }
             }
             Err(error) => Err(error),
         };
-        let refusal = outcome.as_ref().err().map(ApiError::code);
-        let mut response = outcome
-            .unwrap_or_else(|error| self.refuse(&RequestHead::of(request.request()), trail.key, &error));
+        let mut response = outcome.unwrap_or_else(|error| {
+            self.refuse(&RequestHead::of(request.request()), trail.requester.as_ref(), &error)
+        });
         if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
             && request.method() != Method::OPTIONS
         {
@@ -185,72 +170,76 @@ impl Gateway {
             None if request.method() == Method::OPTIONS => CallKind::Options,
             None => CallKind::Unknown,
         };
-        let asked = RequestInfo { call, bucket: trail.grant.as_ref().map(Grant::bucket), key: trail.key };
-        ServedRequest {
-            response,
-            asked,
-            refusal,
+        let asked = RequestInfo {
+            call,
             is_poll: trail.is_poll,
-            partition: trail.first_partition.take(),
+            requester: trail.requester.as_ref(),
+            bucket: trail.grant.as_ref().map(Grant::bucket),
+            partition: trail.first_partition.get(),
+        };
+        self.log.answered(&asked, response.status().as_u16(), started.elapsed());
+        if self.leaving.has_begun() {
+            response.head_mut().set_connection_type(ConnectionType::Close);
         }
+        response
     }
 
     /// Authenticates, authorises, reads the body and starts the call.
     async fn begin(
         &self,
         request: &HttpRequest,
-        body: &mut UnreadBody,
+        body: &mut UnreadBody<'_>,
         trail: &mut Trail,
     ) -> Result<Outcome, ApiError> {
-        if request.method() == Method::OPTIONS {
-            return self.preflight(request).map(Outcome::Now);
+        if let Some(answer) = self.serve_unsigned(request) {
+            return answer.map(Outcome::Now);
         }
-        if request.path() == super::item_limits::PATH && request.method() == Method::GET {
-            let limits = HttpResponse::Ok().content_type("application/json").body(self.item_limits.clone());
-            return Ok(Outcome::Now(limits));
-        }
-        check_serving(&self.service.control)?;
+        let mut control = self.serving_snapshot()?;
         let head = RequestHead::of(request);
         // Parsed at once, reported later: an unsigned request learns nothing of what is wrong with it.
         let routed = Routed::parse(&head);
         trail.call = routed.as_ref().ok().map(|routed| routed.call);
-        let (routed, requester, mut body, is_body_open) = match self.authenticate(&head)? {
-            Authentication::Proven(signed) => {
-                trail.key = Some(signed.key);
-                let routed = routed?;
-                let requester = self.admit(request, &routed, &signed)?;
-                let body = self.read_body(body, Some(routed.call), requester.payer()).await?;
-                let payload = signed.payload;
-                if payload != PayloadCheck::Unsigned {
-                    process(&body.bytes, move |body| Ok(payload.check(body)?)).await?;
-                }
-                let is_body_open = signed.url_expires_s.is_some() && payload == PayloadCheck::Unsigned;
-                (routed, requester, body, is_body_open)
-            }
+        let (signed, early_body) = match self.authenticate(&head, &control)? {
+            Authentication::Proven(signed) => (signed, None),
             Authentication::Unproven(unproven) => {
-                let call = routed.as_ref().ok().map(|routed| routed.call);
-                let mut body = self.read_body(body, call, Payer::STRANGER).await?;
-                let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
-                let signed = unproven
-                    .prove(hash)
-                    .map_err(|error| self.explain(error, &head, hash, &self.service.control.snapshot()))?;
-                trail.key = Some(signed.key);
-                let routed = routed?;
-                let requester = self.admit(request, &routed, &signed)?;
-                body.share.transfer_to(requester.payer()).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
-                (routed, requester, body, false)
+                drop(control);
+                // Boxed, so that the future of other requests stays small.
+                let (signed, body) = Box::pin(self.prove(unproven, &head, body, trail.call)).await?;
+                control = self.serving_snapshot()?;
+                (signed, Some(body))
             }
         };
-        check_serving(&self.service.control)?;
-        let control = self.service.control.snapshot();
-        let grant = routed.grant(&control, &requester)?;
+        let requester = &*trail.requester.insert(identify(&signed)?.of_request(edge::handle(request)));
+        let is_body_open = signed.url_expires_s.is_some()
+            && signed.payload == PayloadCheck::Unsigned
+            && early_body.is_none();
+        let routed = routed?;
+        let mut grant = self.admit(request, &routed, requester, &control)?;
+        let (body, mut share) = match early_body {
+            Some(Body { bytes, mut share }) => {
+                share.transfer_to(requester.payer()).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+                (bytes, Some(share))
+            }
+            None if body.is_absent() => signed.payload.check(b"").map(|()| (Bytes::new(), None))?,
+            None => {
+                drop(control);
+                let Body { bytes, share } =
+                    self.read_body(body, Some(routed.call), requester.payer()).await?;
+                if let payload @ PayloadCheck::Sha256(_) = signed.payload {
+                    process(&bytes, move |body| Ok(payload.check(body)?)).await?;
+                }
+                control = self.serving_snapshot()?;
+                grant = routed.grant(&control, requester)?;
+                (bytes, Some(share))
+            }
+        };
         let Routed { target, query, call } = routed;
-        throttle::received(&self.rates, &grant, request.headers(), &body.bytes);
-        words::check_body(call, head.method, &body.bytes)?;
+        throttle::received(&self.rates, &grant, request.headers(), &body);
+        words::check_body(call, head.method, &body)?;
         (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
-        let bytes = body.bytes.len() + bytes_when_parsed(call, &body.bytes);
-        if bytes > UNCOUNTED_BYTES_MAX {
-            body.share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
+        let bytes = body.len() + bytes_when_parsed(call, &body);
+        if let Some(share) = share.as_mut().filter(|_| bytes > UNCOUNTED_BYTES_MAX) {
+            share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
         }
         let admitted = Admitted {
             call,
@@ -258,17 +247,46 @@ impl Gateway {
             target,
             query,
             head: request,
-            body: &body.bytes,
+            body: &body,
             is_body_open,
             control: &control,
-            top: &self.top,
+            top: &self.log.top,
             region: &self.verifier.region,
             first_partition: &trail.first_partition,
         };
         let begun = k2v::serve(&self.service, &admitted).await;
         // A poll keeps only a short range and a marker of its body, and a watch counts what it keeps.
-        trail.share = (!call.is_poll()).then_some(body.share);
+        trail.share = share.filter(|_| !call.is_poll());
         trail.revise(begun?)
+    }
+
+    /// Answers the requests that need no signature.
+    fn serve_unsigned(&self, request: &HttpRequest) -> Option<Result<HttpResponse, ApiError>> {
+        if request.method() == Method::OPTIONS {
+            return Some(self.preflight(request));
+        }
+        let limits =
+            || Ok(HttpResponse::Ok().content_type("application/json").body(self.item_limits.clone()));
+        (request.path() == super::item_limits::PATH && request.method() == Method::GET).then(limits)
+    }
+
+    /// The newest control snapshot, unless this node is cut off from the control plane.
+    fn serving_snapshot(&self) -> Result<Arc<ControlSnapshot>, ApiError> {
+        check_serving(&self.service.control).map(|()| self.service.control.snapshot())
+    }
+
+    /// Reads the body that a signature covers without stating its hash, and verifies the signature.
+    async fn prove(
+        &self,
+        unproven: Unproven<'_, KeyId>,
+        head: &RequestHead<'_, HeaderMap>,
+        body: &mut UnreadBody<'_>,
+        call: Option<Call>,
+    ) -> Result<(Authenticated<KeyId>, Body), ApiError> {
+        let body = self.read_body(body, call, Payer::STRANGER).await?;
+        let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
+        let explain = |error| self.explain(error, head, hash, &self.service.control.snapshot());
+        Ok((unproven.prove(hash).map_err(explain)?, body))
     }
 
     /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
@@ -276,45 +294,44 @@ impl Gateway {
         &self,
         request: &HttpRequest,
         routed: &Routed<'_>,
-        signed: &Authenticated<KeyId>,
-    ) -> Result<Requester, ApiError> {
-        let requester = Requester::new(signed)?.of_request(edge::handle(request));
-        let grant = routed.grant(&self.service.control.snapshot(), &requester)?;
-        set_current_account(requester.account());
+        requester: &Requester,
+        control: &ControlSnapshot,
+    ) -> Result<Grant, ApiError> {
+        let grant = routed.grant(control, requester)?;
         throttle::admit(&self.rates, &grant, routed.call, 1, || self.announced_bytes(routed.call, request))?;
         grant.claim(routed.purpose())?;
-        Ok(requester)
+        Ok(grant)
     }
 
     /// Decides an `Expect: 100-continue`: whether the client should send its body.
     pub(crate) fn judge(&self, request: &Request) -> Result<(), Response<BoxBody>> {
-        self.check_head(request).map_err(|error| self.refuse(&head_of(request), None, &error).into())
+        let mut requester = None;
+        self.check_head(request, &mut requester)
+            .map_err(|error| self.refuse(&head_of(request), requester.as_ref(), &error).into())
     }
 
     fn refuse(
         &self,
         head: &RequestHead<'_, HeaderMap>,
-        signer: Option<KeyId>,
+        requester: Option<&Requester>,
         error: &ApiError,
     ) -> HttpResponse {
-        denial::record(&self.denials, &self.service.control.snapshot(), head, signer, error);
-        request_log::note_refusal(&self.activity, &self.service.control, head, signer, error);
+        self.log.refused(&self.service.control, head, requester, error);
         error.response(&self.verifier.region, head.raw_path)
     }
 
-    /// The checks that need no body. They are repeated after the body is read.
-    fn check_head(&self, request: &Request) -> Result<(), ApiError> {
+    /// The checks that need no body. They are repeated after the body is read. Sets `signer` once it is verified.
+    fn check_head(&self, request: &Request, signer: &mut Option<Requester>) -> Result<(), ApiError> {
         if request.method() == Method::OPTIONS {
             return Ok(());
         }
-        check_serving(&self.service.control)?;
+        let control = self.serving_snapshot()?;
         let head = head_of(request);
         let routed = Routed::parse(&head);
-        let call = match self.authenticate(&head)? {
+        let call = match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
-                let routed = routed?;
-                let requester = Requester::new(&signed)?;
-                let grant = routed.grant(&self.service.control.snapshot(), &requester)?;
+                let (requester, routed) = (signer.insert(identify(&signed)?), routed?);
+                let grant = routed.grant(&control, requester)?;
                 throttle::admit(&self.rates, &grant, routed.call, 0, || 0)?;
                 Some(routed.call)
             }
@@ -327,8 +344,11 @@ impl Gateway {
         }
     }
 
-    fn authenticate(&self, head: &RequestHead<'_, HeaderMap>) -> Result<Authentication<'_, KeyId>, ApiError> {
-        let control = &*self.service.control.snapshot();
+    fn authenticate(
+        &self,
+        head: &RequestHead<'_, HeaderMap>,
+        control: &ControlSnapshot,
+    ) -> Result<Authentication<'_, KeyId>, ApiError> {
         let now = wall_now();
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
@@ -365,7 +385,7 @@ impl Gateway {
 
     async fn read_body(
         &self,
-        body: &mut UnreadBody,
+        body: &mut UnreadBody<'_>,
         call: Option<Call>,
         payer: Payer,
     ) -> Result<Body, ApiError> {
@@ -426,6 +446,11 @@ impl Gateway {
             cors::decorate(&bucket.cors_rules, origin, request.method().as_str(), response.headers_mut());
         }
     }
+}
+
+/// The signer of a verified request. From here on the request's work is charged to its account.
+fn identify(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+    Requester::new(signed).inspect(|requester| set_current_account(requester.account()))
 }
 
 /// A copy, because a clone would keep the connection's read buffer.

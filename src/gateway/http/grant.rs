@@ -39,6 +39,7 @@ pub struct Requester {
     pub(crate) policy: Option<Arc<Policy>>,
     /// For a presigned URL: the first second in which it is refused, since 1970.
     url_expires_s: Option<u64>,
+    account: Account,
     /// The request on its connection, once it is admitted.
     request: Option<RequestHandle>,
 }
@@ -47,13 +48,19 @@ impl Requester {
     /// The signer of a verified request. Fails if its session token is no policy.
     pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
-        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, request: None })
+        let own = Account::of_key(signed.key.fingerprint());
+        let account = policy.as_ref().map_or(own, |policy| own.user(&policy.bucket, policy.prefix()));
+        Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, account, request: None })
     }
 
     /// The account that its work is charged to.
     pub(crate) fn account(&self) -> Account {
-        let key = Account::of_key(self.key.fingerprint());
-        self.policy.as_ref().map_or(key, |policy| key.user(&policy.bucket, policy.prefix()))
+        self.account
+    }
+
+    /// The prefix of temporary credentials, which is empty for all partitions. `None` for the key's own credentials.
+    pub(crate) fn user_prefix(&self) -> Option<&str> {
+        self.policy.as_deref().map(Policy::prefix)
     }
 
     /// The same signer, with the request that ends if its shares are taken away.
@@ -67,8 +74,15 @@ impl Requester {
 
     /// The access key, unless it, the temporary credentials or the presigned URL have expired or are revoked.
     fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
+        let key = control.key_by_id(self.key).ok_or(SigV4Error::AccessDenied)?;
+        // Most requests have nothing that expires, and need no clock.
+        if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
+            return Ok(key);
+        }
         let now = wall_now();
-        let key = live_key(control, self.key, now).ok_or(SigV4Error::AccessDenied)?;
+        if key.is_expired(now.0) {
+            return Err(SigV4Error::AccessDenied.into());
+        }
         if self.url_expires_s.is_some_and(|expires_s| expires_s <= now.0 / 1000) {
             return Err(SigV4Error::Expired.into());
         }
@@ -114,8 +128,6 @@ impl Requester {
 /// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
 #[derive(Debug, Clone)]
 pub struct Grant {
-    /// The admitted access key.
-    pub(crate) key: KeyId,
     terms: Arc<GrantTerms>,
 }
 
@@ -181,8 +193,13 @@ impl Grant {
     /// A grant for running parsers without a control plane. It belongs to no key, so [`Grant::check`] refuses it.
     #[cfg(test)]
     pub(crate) fn unrestricted(bucket: BucketId) -> Grant {
-        let requester =
-            Requester { key: KeyId::from_random([0; 12]), policy: None, url_expires_s: None, request: None };
+        let requester = Requester {
+            key: KeyId::from_random([0; 12]),
+            policy: None,
+            url_expires_s: None,
+            account: Account::of_key([0; 12]),
+            request: None,
+        };
         Grant::of(requester, Limits::default(), bucket, Access::Write, String::new(), Some(String::new()))
     }
 
@@ -194,9 +211,8 @@ impl Grant {
         prefix: String,
         read_prefix: Option<String>,
     ) -> Grant {
-        let (key, also_reads, used) = (requester.key, AtomicBool::new(false), Mutex::new(None));
+        let (also_reads, used) = (AtomicBool::new(false), Mutex::new(None));
         Grant {
-            key,
             terms: Arc::new(GrantTerms {
                 requester,
                 key_limits,
@@ -208,6 +224,16 @@ impl Grant {
                 used,
             }),
         }
+    }
+
+    /// The admitted access key.
+    pub(crate) fn key(&self) -> KeyId {
+        self.terms.requester.key
+    }
+
+    /// Who was admitted.
+    pub(crate) fn requester(&self) -> &Requester {
+        &self.terms.requester
     }
 
     /// The bucket that the request's name resolved to.
@@ -268,7 +294,8 @@ impl Grant {
             return None;
         }
         let (control, bucket) = (control.snapshot(), self.bucket());
-        let key = key_max.and_then(|max| Some((QuotaScope::of_key(control.key_by_id(self.key)?), max.get())));
+        let key =
+            key_max.and_then(|max| Some((QuotaScope::of_key(control.key_by_id(self.key())?), max.get())));
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
         let user = policy.filter(|policy| has_share || policy.stored_bytes.is_some());
         let user = user.map(|policy| {
@@ -343,11 +370,12 @@ impl Grant {
     /// Checks the permission against the newest snapshot and the clock, for all that was handed out.
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
         let GrantTerms { requester, bucket, access, also_reads, .. } = &*self.terms;
-        let control = control.snapshot();
-        let (key, bucket) = (requester.live_key(&control)?, control.bucket(*bucket));
-        let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
-        check(*access)?;
-        if also_reads.load(Ordering::Relaxed) { check(Access::Read) } else { Ok(()) }
+        control.with_snapshot(|control| {
+            let (key, bucket) = (requester.live_key(control)?, control.bucket(*bucket));
+            let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
+            check(*access)?;
+            if also_reads.load(Ordering::Relaxed) { check(Access::Read) } else { Ok(()) }
+        })
     }
 
     fn used(&self) -> MutexGuard<'_, Option<Vec<u8>>> {
@@ -355,12 +383,15 @@ impl Grant {
     }
 
     fn check_used(&self, prefix: &str, needed: Access) -> Result<(), ApiError> {
+        if prefix.is_empty() {
+            return Ok(());
+        }
         self.used().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
     /// Checks the permission once more before a response is returned.
     pub(crate) fn release(
-        self,
+        &self,
         control: &Control,
         answer: Result<HttpResponse, ApiError>,
     ) -> Result<HttpResponse, ApiError> {
@@ -380,14 +411,15 @@ impl Grant {
         if response.body().size() != BodySize::Stream {
             return Ok(response);
         }
-        Ok(response
-            .map_body(|_, body| BoxBody::new(Revocable { body, grant: self, control: control.clone() })))
+        Ok(response.map_body(|_, body| {
+            BoxBody::new(Revocable { body, grant: self.clone(), control: control.clone() })
+        }))
     }
 }
 
 impl Credential for GrantTerms {
     fn is_valid(self: Arc<Self>, control: &Control) -> bool {
-        Grant { key: self.requester.key, terms: self }.check(control).is_ok()
+        Grant { terms: self }.check(control).is_ok()
     }
 }
 

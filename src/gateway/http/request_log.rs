@@ -1,31 +1,178 @@
-//! Logs slow and refused requests, and keeps the last ones for `troupe activity`. Sort keys and values are never logged.
+//! Counts and logs requests, and keeps the last slow and refused ones for `troupe activity`. Sort keys and values are never
+//! logged. The logger adds the request's id to each line.
 
 use super::denial;
 use super::error::ApiError;
+use super::grant::Requester;
 use super::limits::REFUSAL_DETAIL_CHARS;
 use super::query::Query;
 use super::route::{Target, route};
 use super::sigv4::RequestHead;
 use crate::metrics::top::partition_digest;
-use crate::metrics::{Activity, CallKind, NotedRequest};
+use crate::metrics::{CallKind, CallMetrics, NotedRequest, Top};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, Partition};
-use troupe_base::request_context::RequestContext;
+use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, current_correlation_id};
 use troupe_control::{Control, KeyId};
 
-/// The caller and the call, as far as they are known.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RequestInfo {
-    pub(super) call: CallKind,
-    pub(super) bucket: Option<BucketId>,
-    pub(super) key: Option<KeyId>,
+/// Where the requests of a gateway are recorded.
+#[derive(Clone)]
+pub(super) struct RequestLog {
+    pub(super) metrics: Arc<CallMetrics>,
+    pub(super) top: Arc<Top>,
+    /// A request that takes longer is slow.
+    pub(super) slow_after: Duration,
+    /// Whether a partition is named by its key, which may be personal data, and not by its hash.
+    pub(super) shows_partition_keys: bool,
 }
 
+/// The caller and the call, as far as they are known.
+pub(super) struct RequestInfo<'r> {
+    pub(super) call: CallKind,
+    /// A poll is slow on purpose.
+    pub(super) is_poll: bool,
+    pub(super) requester: Option<&'r Requester>,
+    pub(super) bucket: Option<BucketId>,
+    /// Of a batch, one of its partitions.
+    pub(super) partition: Option<&'r Partition>,
+}
+
+/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or a line.
+pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
+
 struct OrDash<T>(Option<T>);
+
+impl RequestLog {
+    /// Records a request whose response begins now.
+    pub(super) fn answered(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
+        self.metrics.answered(asked.call, status, took);
+        self.metrics.activity.count((!asked.is_poll).then_some(took));
+        if took > self.slow_after && !asked.is_poll {
+            self.slow(asked, status, took);
+        }
+        log::debug!(
+            target: REQUEST_LOG_TARGET,
+            call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(key_of(asked.requester)),
+            partition:% = OrDash(self.partition_name(asked)), status, ms = ms(took), prefix:% = LoggedPrefix(asked.requester);
+            "answered a client"
+        );
+    }
+
+    /// Records an error with its reason. `requester` is known if the signature was verified.
+    pub(super) fn refused(
+        &self,
+        control: &Control,
+        head: &RequestHead<'_, HeaderMap>,
+        requester: Option<&Requester>,
+        error: &ApiError,
+    ) {
+        // A missing item and a failed condition are ordinary answers.
+        if error.code() == "NoSuchKey" || error.status() == StatusCode::PRECONDITION_FAILED {
+            return;
+        }
+        let control = control.snapshot();
+        let id = key_of(requester).or_else(|| denial::loggable_key_id(&control, head));
+        let key = id.and_then(|id| control.key_by_id(id));
+        let target = Target::parse(head.raw_path).ok();
+        let bucket = target.as_ref().and_then(|target| match key {
+            Some(key) => control.resolve_bucket(&target.bucket, key),
+            None => control.resolve_global(&target.bucket),
+        });
+        let call = || route(head.method, target.as_ref()?, &Query::parse(head.raw_query).ok()?).ok();
+        let call =
+            if head.method == "OPTIONS" { Some(CallKind::Options) } else { call().map(CallKind::Call) };
+        let (call, status) = (call.unwrap_or(CallKind::Unknown).name(), error.status().as_u16());
+        let (bucket, prefix) = (bucket.map(|bucket| bucket.id), requester.and_then(Requester::user_prefix));
+        let reason = if error.status() == StatusCode::FORBIDDEN {
+            denial::record(&self.metrics.denials, &control, head, requester, error);
+            denial::reason(error, key)
+        } else {
+            log::warn!(
+                target: "troupe::http",
+                code = error.code(), call, bucket:% = OrDash(bucket), key:% = OrDash(key_of(requester)), status,
+                prefix:% = LoggedPrefix(requester);
+                "a request was refused"
+            );
+            error.code()
+        };
+        if let (Some(key), Some(prefix), Some(bucket)) = (&id, prefix, bucket) {
+            self.top.count_refusal(key, prefix, bucket);
+        }
+        self.metrics.activity.note_refusal(NotedRequest {
+            at: wall_now(),
+            id: current_correlation_id(),
+            call,
+            status,
+            reason,
+            detail: detail(error, reason, id, bucket.is_some()).chars().take(REFUSAL_DETAIL_CHARS).collect(),
+            bucket,
+            key: key.map(|key| key.id),
+            account: requester.map(Requester::account),
+            prefix: prefix.map(str::to_owned),
+            took: None,
+            count: 1,
+        });
+    }
+
+    fn slow(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
+        let (context, partition) =
+            (RequestContext::current().unwrap_or_default(), self.partition_name(asked));
+        log::warn!(
+            target: "troupe::http",
+            call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(key_of(asked.requester)),
+            partition:% = OrDash(partition.as_ref()), status, ms = ms(took), queue_ms = ms(context.queue()),
+            disk_ms = ms(context.disk()), journal_ms = ms(context.journal()), peers_ms = ms(context.peers()),
+            peer:% = OrDash(context.slowest_peer()), prefix:% = LoggedPrefix(asked.requester);
+            "slow request"
+        );
+        let waits = [
+            ("queue", context.queue()),
+            ("disk", context.disk()),
+            ("journal", context.journal()),
+            ("peers", context.peers()),
+        ];
+        let longest = waits.iter().max_by_key(|(_, wait)| *wait).filter(|(_, wait)| *wait > took / 4);
+        let waits = waits.map(|(name, wait)| format!("{name} {} ms", ms(wait))).join(", ");
+        let peer = context.slowest_peer().map(|peer| format!("; slowest peer {peer}")).unwrap_or_default();
+        let partition = partition.map(|name| format!("; partition {name}")).unwrap_or_default();
+        self.metrics.activity.note_slow(NotedRequest {
+            at: wall_now(),
+            id: current_correlation_id(),
+            call: asked.call.name(),
+            status,
+            reason: longest.map_or("other", |(name, _)| name),
+            detail: format!("{waits}{peer}{partition}").chars().take(REFUSAL_DETAIL_CHARS).collect(),
+            bucket: asked.bucket,
+            key: key_of(asked.requester),
+            account: asked.requester.map(Requester::account),
+            prefix: asked.requester.and_then(Requester::user_prefix).map(str::to_owned),
+            took: Some(took),
+            count: 1,
+        });
+    }
+
+    fn partition_name(&self, asked: &RequestInfo<'_>) -> Option<String> {
+        asked.partition.map(|partition| match self.shows_partition_keys {
+            // Quoted, so that a key cannot forge a field or a line.
+            true => format!("{:?}", partition.key.as_str()),
+            false => partition_digest(partition),
+        })
+    }
+}
+
+impl fmt::Display for LoggedPrefix<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.and_then(Requester::user_prefix) {
+            Some(prefix) => write!(f, "{prefix:?}"),
+            None => f.write_str("-"),
+        }
+    }
+}
 
 impl<T: fmt::Display> fmt::Display for OrDash<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,113 +183,12 @@ impl<T: fmt::Display> fmt::Display for OrDash<T> {
     }
 }
 
+fn key_of(requester: Option<&Requester>) -> Option<KeyId> {
+    requester.map(|requester| requester.key)
+}
+
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The log of slow requests.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SlowLog {
-    /// A request that takes longer is slow.
-    pub(super) after: Duration,
-    /// Whether a partition is named by its key, which may be personal data, and not by its hash.
-    pub(super) shows_partition_keys: bool,
-}
-
-impl SlowLog {
-    pub(super) fn write(
-        self,
-        activity: &Activity,
-        asked: RequestInfo,
-        partition: Option<&Partition>,
-        status: u16,
-        took: Duration,
-        timing: &RequestContext,
-    ) {
-        let partition = partition.map(|partition| match self.shows_partition_keys {
-            // Quoted, so that a key cannot forge a field or a line.
-            true => format!("{:?}", partition.key.as_str()),
-            false => partition_digest(partition),
-        });
-        log::warn!(
-            target: "troupe::http",
-            call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key),
-            partition:% = OrDash(partition.as_ref()), status, ms = ms(took), queue_ms = ms(timing.queue()),
-            disk_ms = ms(timing.disk()), journal_ms = ms(timing.journal()), peers_ms = ms(timing.peers()), peer:% = OrDash(timing.slowest_peer());
-            "slow request"
-        );
-        let waits = [
-            ("queue", timing.queue()),
-            ("disk", timing.disk()),
-            ("journal", timing.journal()),
-            ("peers", timing.peers()),
-        ];
-        let longest = waits.iter().max_by_key(|(_, wait)| *wait).filter(|(_, wait)| *wait > took / 4);
-        let waits = waits.map(|(name, wait)| format!("{name} {} ms", ms(wait))).join(", ");
-        let peer = timing.slowest_peer().map(|peer| format!("; slowest peer {peer}")).unwrap_or_default();
-        let partition = partition.map(|name| format!("; partition {name}")).unwrap_or_default();
-        activity.note_slow(NotedRequest {
-            at: wall_now(),
-            call: asked.call.name(),
-            status,
-            reason: longest.map_or("other", |(name, _)| name),
-            detail: format!("{waits}{peer}{partition}").chars().take(REFUSAL_DETAIL_CHARS).collect(),
-            bucket: asked.bucket,
-            key: asked.key,
-            took: Some(took),
-            count: 1,
-        });
-    }
-}
-
-/// A request was refused, or failed.
-pub(super) fn refused(asked: RequestInfo, status: u16, code: &'static str) {
-    // A missing item and a lost race are ordinary answers, and a 403 has a line of its own (`denial.rs`).
-    if code == "NoSuchKey" || status == 412 || status == 403 {
-        return;
-    }
-    log::warn!(
-        target: "troupe::http",
-        code, call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(asked.key), status;
-        "a request was refused"
-    );
-}
-
-/// Keeps a refusal with its reason. `signer` is the key whose signature was verified, if one was.
-pub(super) fn note_refusal(
-    activity: &Activity,
-    control: &Control,
-    head: &RequestHead<'_, HeaderMap>,
-    signer: Option<KeyId>,
-    error: &ApiError,
-) {
-    // A missing item and a failed condition are ordinary answers.
-    if error.code() == "NoSuchKey" || error.status() == StatusCode::PRECONDITION_FAILED {
-        return;
-    }
-    let control = control.snapshot();
-    let id = signer.or_else(|| denial::loggable_key_id(&control, head));
-    let key = id.and_then(|id| control.key_by_id(id));
-    let target = Target::parse(head.raw_path).ok();
-    let bucket = target.as_ref().and_then(|target| match key {
-        Some(key) => control.resolve_bucket(&target.bucket, key),
-        None => control.resolve_global(&target.bucket),
-    });
-    let call = || route(head.method, target.as_ref()?, &Query::parse(head.raw_query).ok()?).ok();
-    let call = if head.method == "OPTIONS" { Some(CallKind::Options) } else { call().map(CallKind::Call) };
-    let is_denial = error.status() == StatusCode::FORBIDDEN;
-    let reason = if is_denial { denial::reason(error, key) } else { error.code() };
-    activity.note_refusal(NotedRequest {
-        at: wall_now(),
-        call: call.unwrap_or(CallKind::Unknown).name(),
-        status: error.status().as_u16(),
-        reason,
-        detail: detail(error, reason, id, bucket.is_some()).chars().take(REFUSAL_DETAIL_CHARS).collect(),
-        bucket: bucket.map(|bucket| bucket.id),
-        key: key.map(|key| key.id),
-        took: None,
-        count: 1,
-    });
 }
 
 /// The cause of a refusal. It is more precise than the client's message where that hides something, and less precise

@@ -1,16 +1,16 @@
-//! The HTTP server around the gateway: the log of requests, the stop.
+//! The HTTP server around the gateway: its start and its stop.
 
-use super::gateway::{Gateway, ServedRequest};
+use super::gateway::Gateway;
 use super::k2v::Service;
 use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
-use super::request_log::{self, SlowLog};
+use super::request_log::RequestLog;
 use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
 use crate::edge::{self, AcceptGate, BoundSocket, Capacity, Certificate, Listener};
 use crate::metrics::{CallMetrics, Top};
 use crate::rate::RateLimiter;
 use crate::watchdog::Beats;
-use actix_http::{ConnectionType, Request};
+use actix_http::Request;
 use actix_web::App;
 use actix_web::dev::{Server, ServerHandle, ServiceRequest, ServiceResponse, fn_service};
 use std::io;
@@ -19,9 +19,7 @@ use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::sync::Arc;
 use troupe_base::account::processor::take_turns;
-use troupe_base::clock::monotonic_now;
 use troupe_base::job::Stop;
-use troupe_base::request_context::RequestContext;
 use troupe_base::wake::batch_wakes;
 use troupe_config::{Config, ListenAddr};
 use troupe_control::Control;
@@ -110,10 +108,13 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             requests: Arc::clone(&budgets.requests),
         },
         leaving: leaving.clone(),
-        top: parts.top,
         rates: Arc::new(RateLimiter::new()),
-        denials: Arc::clone(&parts.metrics.denials),
-        activity: Arc::clone(&parts.metrics.activity),
+        log: RequestLog {
+            metrics: parts.metrics,
+            top: parts.top,
+            slow_after: config.requests.slow_request,
+            shows_partition_keys: config.requests.log_partition_keys,
+        },
         verifier: VerifierConfig {
             region: config.k2v.region.clone(),
             clock_window: config.requests.clock_window,
@@ -121,25 +122,20 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         body_bytes_max: config.requests.body_bytes_max,
         item_limits: super::item_limits::document(config),
     };
-    let slow = SlowLog {
-        after: config.requests.slow_request,
-        shows_partition_keys: config.requests.log_partition_keys,
-    };
     let judge = {
         let gateway = gateway.clone();
         move |request: &Request| gateway.judge(request)
     };
-    let metrics = parts.metrics;
     let app = move || {
         tokio::spawn(batch_wakes());
         actix_rt::spawn(take_turns());
         // One gateway per worker, so that requests do not contend for its reference count.
-        let shared = Rc::new((gateway.clone(), Arc::clone(&metrics)));
-        let serve = move |request: ServiceRequest| {
-            let shared = Rc::clone(&shared);
+        let gateway = Rc::new(gateway.clone());
+        let serve = move |mut request: ServiceRequest| {
+            let gateway = Rc::clone(&gateway);
             async move {
-                let (gateway, metrics) = &*shared;
-                Ok::<_, actix_web::Error>(serve(gateway, request, slow, metrics).await)
+                let response = gateway.serve(&mut request).await;
+                Ok::<_, actix_web::Error>(ServiceResponse::new(request.into_parts().0, response))
             }
         };
         App::new().default_service(fn_service(serve))
@@ -161,32 +157,4 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
     let stop =
         K2vStop { handle: server.handle(), leaving, stopping, capacity: parts.capacity, gate: closing };
     Ok(K2vServer { addrs, server, gate, stop })
-}
-
-async fn serve(
-    gateway: &Gateway,
-    mut request: ServiceRequest,
-    slow: SlowLog,
-    metrics: &CallMetrics,
-) -> ServiceResponse {
-    let started = monotonic_now();
-    let (in_flight, timing) = (metrics.begin(), RequestContext::default());
-    let ServedRequest { mut response, asked, refusal, is_poll, partition } =
-        timing.scope(gateway.serve(&mut request)).await;
-    drop(in_flight);
-    if gateway.leaving.has_begun() {
-        response.head_mut().set_connection_type(ConnectionType::Close);
-    }
-    let took = started.elapsed();
-    let status = response.status().as_u16();
-    metrics.answered(asked.call, status, took);
-    metrics.activity.count((!is_poll).then_some(took));
-    if took > slow.after && !is_poll {
-        slow.write(&metrics.activity, asked, partition.as_ref(), status, took, &timing);
-    }
-    if let Some(code) = refusal {
-        request_log::refused(asked, status, code);
-    }
-    log::debug!("{} {} {status} {} µs", request.method(), request.uri().path(), took.as_micros());
-    ServiceResponse::new(request.into_parts().0, response)
 }

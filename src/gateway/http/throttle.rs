@@ -87,7 +87,7 @@ impl ThrottledStream {
         }
         loop {
             let mut allowance = self.grant.allowance();
-            if let Some(key) = self.control.snapshot().key_by_id(self.grant.key) {
+            if let Some(key) = self.control.snapshot().key_by_id(self.grant.key()) {
                 allowance.key = key.limits;
             }
             let Some(rate) = allowance.rates(Measure::Bytes).map(|(_, rate)| rate.get()).min() else {

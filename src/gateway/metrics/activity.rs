@@ -4,11 +4,13 @@
 
 use super::histogram::{BOUNDS_US, bucket_of};
 use super::limits::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::correlation::CorrelationId;
 use troupe_base::ids::BucketId;
 use troupe_control::KeyId;
 
@@ -45,6 +47,8 @@ pub struct MinuteCounts {
 pub struct NotedRequest {
     /// When it was answered.
     pub at: WallMs,
+    /// Its id in the logs.
+    pub id: Option<CorrelationId>,
     /// The name of the K2V call.
     pub call: &'static str,
     /// The HTTP status.
@@ -57,6 +61,10 @@ pub struct NotedRequest {
     pub bucket: Option<BucketId>,
     /// A key that exists.
     pub key: Option<KeyId>,
+    /// Who signed it, if the signature was verified.
+    pub account: Option<Account>,
+    /// The prefix of its temporary credentials; empty for all partitions.
+    pub prefix: Option<String>,
     /// The duration of a slow request.
     pub took: Option<Duration>,
     /// How many requests it stands for.
@@ -72,19 +80,17 @@ impl Activity {
     /// Keeps a refusal. It replaces an earlier one of the same kind, so that a flood does not displace all others.
     pub(crate) fn note_refusal(&self, mut new: NotedRequest) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        let kind = |noted: &NotedRequest| (noted.call, noted.status, noted.reason, noted.bucket, noted.key);
+        let kind =
+            |noted: &NotedRequest| (noted.account, noted.status, noted.call, noted.reason, noted.bucket);
         let mut refusals = lock(&self.refusals);
-        if let Some(at) = refusals.iter().position(|old| kind(old) == kind(&new)) {
+        if let Some(at) = refusals.iter().position(|old| kind(old) == kind(&new) && old.key == new.key) {
             new.count += refusals.remove(at).map_or(0, |old| old.count);
         }
-        refusals.truncate(RECENT_REQUESTS_MAX - 1);
-        refusals.push_front(new);
+        keep(&mut refusals, new);
     }
 
     pub(crate) fn note_slow(&self, new: NotedRequest) {
-        let mut slow = lock(&self.slow);
-        slow.truncate(RECENT_REQUESTS_MAX - 1);
-        slow.push_front(new);
+        keep(&mut lock(&self.slow), new);
     }
 
     /// The last refusals, the newest first.
@@ -133,6 +139,23 @@ impl Activity {
     }
 }
 
+/// Adds a request to a list. A full one drops the oldest request of the user with the most, within the key with the most.
+/// All unverified requests count as those of one key.
+fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
+    list.push_front(new);
+    if list.len() <= RECENT_REQUESTS_MAX {
+        return;
+    }
+    let (mut of_keys, mut of_accounts) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    for NotedRequest { account, .. } in &*list {
+        *of_keys.entry(account.map(Account::key)).or_default() += 1;
+        *of_accounts.entry(*account).or_default() += 1;
+    }
+    let held = |account: Option<Account>| (of_keys[&account.map(Account::key)], of_accounts[&account]);
+    let dropped = (0..list.len()).max_by_key(|at| (held(list[*at].account), *at));
+    list.remove(dropped.unwrap_or_default());
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -151,6 +174,9 @@ mod tests {
             detail,
             bucket: None,
             key: None,
+            id: None,
+            account: None,
+            prefix: None,
             took: None,
             count: 1,
         }
@@ -171,6 +197,28 @@ mod tests {
         assert_eq!(lock(&activity.minutes).len(), 60);
         activity.close(200);
         assert_eq!(activity.last_hour(WallMs(260 * MINUTE_MS)), []);
+    }
+
+    #[test]
+    fn one_user_displaces_no_other_and_the_users_of_one_key_displace_no_other_key() {
+        let (activity, key, other_key) =
+            (Activity::default(), Account::of_key([1; 12]), Account::of_key([2; 12]));
+        let note = |account, status| {
+            activity.note_refusal(NotedRequest { account: Some(account), ..refusal(status) });
+            activity.note_slow(NotedRequest { account: Some(account), ..refusal(status) });
+        };
+        let is_kept = |account| {
+            [activity.refusals(), activity.slow()]
+                .iter()
+                .all(|list| list.iter().any(|noted| noted.account == Some(account)))
+        };
+        note(other_key, 429);
+        note(key.user("app", "ann"), 429);
+        (300..600).for_each(|status| note(key.user("app", "eve"), status));
+        assert!(is_kept(key.user("app", "ann")));
+        (0..300).for_each(|user| note(key.user("app", &user.to_string()), 429));
+        assert!(is_kept(other_key) && is_kept(key.user("app", "299")));
+        assert_eq!(activity.slow().len(), RECENT_REQUESTS_MAX);
     }
 
     #[test]

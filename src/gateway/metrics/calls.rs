@@ -1,7 +1,7 @@
-use super::{Activity, Denials, Exposition, histogram};
+use super::histogram::Histogram;
+use super::{Activity, Denials, Exposition};
 use crate::call::Call;
-use prometheus_client::metrics::counter::{ConstCounter, Counter};
-use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::metrics::counter::ConstCounter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -71,7 +71,7 @@ const ERROR_STATUSES: usize = 200;
 #[derive(Debug, Default)]
 pub struct CallMetrics {
     /// The 403s among them.
-    pub(crate) denials: Arc<Denials>,
+    pub(crate) denials: Denials,
     /// The recent past.
     pub activity: Arc<Activity>,
     kinds: [OfKind; NAMES.len()],
@@ -80,7 +80,6 @@ pub struct CallMetrics {
 
 #[derive(Debug)]
 struct OfKind {
-    requests: Counter,
     /// By status.
     errors: [AtomicU64; ERROR_STATUSES],
     took: Histogram,
@@ -88,11 +87,7 @@ struct OfKind {
 
 impl Default for OfKind {
     fn default() -> OfKind {
-        OfKind {
-            requests: Counter::default(),
-            errors: std::array::from_fn(|_| AtomicU64::default()),
-            took: histogram::of_seconds(),
-        }
+        OfKind { errors: std::array::from_fn(|_| AtomicU64::default()), took: Histogram::default() }
     }
 }
 
@@ -115,8 +110,7 @@ impl CallMetrics {
     /// Records the status and duration of a request.
     pub(crate) fn answered(&self, kind: CallKind, status: u16, took: Duration) {
         let of_kind = &self.kinds[kind.index()];
-        of_kind.requests.inc();
-        of_kind.took.observe(took.as_secs_f64());
+        of_kind.took.observe(took);
         if let Some(errors) =
             status.checked_sub(ERROR_FIRST).and_then(|at| of_kind.errors.get(usize::from(at)))
         {
@@ -127,7 +121,7 @@ impl CallMetrics {
     /// Writes the metrics under Garage's names.
     pub fn write(&self, out: &mut Exposition) {
         let kinds = || NAMES.iter().map(|name| ("api_endpoint", (*name).to_owned())).zip(&self.kinds);
-        let requests = kinds().map(|(call, kind)| ([call], kind.requests.clone()));
+        let requests = kinds().map(|(call, kind)| ([call], ConstCounter::new(kind.took.read().count())));
         out.family("api_k2v_request_counter", "Requests to the K2V API, by call.", requests);
         let errors = kinds().flat_map(|(call, kind)| {
             let counts = (ERROR_FIRST..).zip(kind.errors.iter().map(|count| count.load(Ordering::Relaxed)));
@@ -137,7 +131,7 @@ impl CallMetrics {
         });
         out.family("api_k2v_error_counter", "Requests to the K2V API that were refused or failed.", errors);
         self.denials.write(out);
-        let took = kinds().map(|(call, kind)| ([call], kind.took.clone()));
+        let took = kinds().map(|(call, kind)| ([call], kind.took.read()));
         out.family("api_k2v_request_duration", "Seconds until the head of the answer.", took);
         out.gauge(
             "troupe_requests_in_flight",
@@ -172,6 +166,8 @@ mod tests {
             "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"0.0005\"} 0\n",
             "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"0.001\"} 2\n",
             "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"10\"} 2\n",
+            "api_k2v_request_duration_bucket{api_endpoint=\"ReadItem\",le=\"+Inf\"} 2\n",
+            "api_k2v_request_duration_sum{api_endpoint=\"ReadItem\"} 0.002\n",
             "api_k2v_request_duration_count{api_endpoint=\"ReadItem\"} 2\n",
             "troupe_requests_in_flight 1\n",
         ] {

@@ -7,7 +7,7 @@ pub(super) const TOP_COUNTED_MAX: usize = 1024;
 /// Rows of each table that a node reports.
 pub const TOP_REPORTED_MAX: usize = 100;
 
-/// Samples that a node takes at the same time: each costs every operation three lookups. One more is refused.
+/// Samples that a node takes at the same time: each costs every operation four lookups. One more is refused.
 pub(super) const TOP_SAMPLES_MAX: usize = 4;
 
 /// The longest sample, in seconds: proxies end a call that is silent for much longer. Beyond it: 400.
@@ -19,7 +19,7 @@ pub const TOP_SECONDS_DEFAULT: u8 = 3;
 /// Minutes of traffic that a node keeps. Older ones are dropped.
 pub const TRAFFIC_MINUTES: u64 = 60;
 
-/// Slow requests that a node keeps, and kinds of refusals. The oldest is dropped for a new one.
+/// Slow requests that a node keeps, and kinds of refusals. For a new one, the caller with the most loses its oldest.
 pub(super) const RECENT_REQUESTS_MAX: usize = 100;
 
 /// Combinations of reason, key and bucket by which 403s are counted. Further ones are counted by reason alone.

@@ -1,7 +1,7 @@
-use super::{Exposition, histogram};
+use super::Exposition;
+use super::histogram::Histogram;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::histogram::Histogram;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl CountedPeers {
     pub fn new(peers: Peers) -> Arc<CountedPeers> {
         let counts = |_| {
             let (requests, errors, timeouts) = Default::default();
-            RpcCounts { requests, errors, timeouts, took: histogram::of_seconds() }
+            RpcCounts { requests, errors, timeouts, took: Histogram::default() }
         };
         Arc::new(CountedPeers { peers, counts: Arc::new(std::array::from_fn(counts)) })
     }
@@ -72,7 +72,7 @@ impl CountedPeers {
         for (metric, help, of) in counters {
             out.family(metric, help, counts().map(|(labels, counts)| (labels, of(counts).clone())));
         }
-        let took = counts().map(|(labels, counts)| (labels, counts.took.clone()));
+        let took = counts().map(|(labels, counts)| (labels, counts.took.read()));
         out.family("rpc_duration", "Seconds until another node answered.", took);
     }
 }
@@ -97,7 +97,7 @@ impl Transport for CountedPeers {
             let of_subsystem = of(&counts, subsystem);
             of_subsystem.requests.inc();
             match &outcome {
-                Ok(_) => of_subsystem.took.observe(began.elapsed().as_secs_f64()),
+                Ok(_) => of_subsystem.took.observe(began.elapsed()),
                 Err(RequestError::Unknown(UnknownOutcome::Deadline)) => {
                     of_subsystem.timeouts.inc();
                 }

@@ -1,4 +1,4 @@
-//! The busiest partitions, buckets and access keys of a gateway.
+//! The busiest partitions, buckets, access keys and users of a gateway.
 //!
 //! Operations are counted only while an operator takes a sample. At other times an operation costs one atomic load.
 
@@ -34,6 +34,8 @@ pub struct Sample {
     pub buckets: HeavyHitters<BucketId>,
     /// By access key.
     pub keys: HeavyHitters<KeyId>,
+    /// By the key, bucket and prefix of temporary credentials.
+    pub users: HeavyHitters<(KeyId, BucketId, String)>,
 }
 
 /// A sample that is being taken. Dropping it ends the counting.
@@ -43,18 +45,30 @@ pub struct Sampling<'t> {
 }
 
 impl Top {
-    /// Counts one operation: a call, or one element of a batch.
-    pub(crate) fn count(&self, key: KeyId, bucket: BucketId, partition: Option<&Partition>, access: Access) {
-        if self.running.load(Ordering::Relaxed) == 0 {
-            return;
-        }
-        for sample in self.samples().iter_mut().flatten() {
-            sample.keys.count(&key, access);
-            sample.buckets.count(&bucket, access);
-            if let Some(partition) = partition {
-                sample.partitions.count(partition, access);
+    /// Counts one operation: a call, or one element of a batch. `prefix` is that of temporary credentials.
+    pub(crate) fn count(
+        &self,
+        key: &KeyId,
+        prefix: Option<&str>,
+        bucket: BucketId,
+        partition: Option<&Partition>,
+        access: Access,
+    ) {
+        self.each_sample(|sample| {
+            sample.keys.count(*key, access);
+            sample.buckets.count(bucket, access);
+            if let Some(prefix) = prefix {
+                sample.users.count((*key, bucket, prefix.to_owned()), access);
             }
-        }
+            if let Some(partition) = partition {
+                sample.partitions.count(partition.clone(), access);
+            }
+        });
+    }
+
+    /// Counts a refused request of temporary credentials. A user beyond its rate may have hardly any operation.
+    pub(crate) fn count_refusal(&self, key: &KeyId, prefix: &str, bucket: BucketId) {
+        self.each_sample(|sample| sample.users.hit((*key, bucket, prefix.to_owned())).refused += 1);
     }
 
     /// Begins to count operations.
@@ -67,6 +81,12 @@ impl Top {
         samples[slot] = Some(Sample::default());
         self.running.fetch_add(1, Ordering::Relaxed);
         Ok(Sampling { top: self, slot })
+    }
+
+    fn each_sample(&self, count: impl FnMut(&mut Sample)) {
+        if self.running.load(Ordering::Relaxed) > 0 {
+            self.samples().iter_mut().flatten().for_each(count);
+        }
     }
 
     fn samples(&self) -> MutexGuard<'_, [Option<Sample>; TOP_SAMPLES_MAX]> {
@@ -100,7 +120,9 @@ pub struct Operations {
     pub reads: u64,
     /// Operations that wrote.
     pub writes: u64,
-    /// Reads plus writes, minus the decrements. The key leaves the table at zero.
+    /// Requests that were refused. They are counted only for users.
+    pub refused: u64,
+    /// The sum of these, minus the decrements. The key leaves the table at zero.
     weight: u64,
 }
 
@@ -110,24 +132,28 @@ impl<K> Default for HeavyHitters<K> {
     }
 }
 
-impl<K: Clone + Eq + Hash> HeavyHitters<K> {
+impl<K: Eq + Hash> HeavyHitters<K> {
     /// The busiest keys, in descending order.
     pub fn busiest(self) -> impl Iterator<Item = (K, Operations)> {
         let mut rows: Vec<_> = self.0.into_iter().collect();
-        rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes));
+        rows.sort_unstable_by_key(|(_, row)| Reverse(row.reads + row.writes + row.refused));
         rows.into_iter().take(TOP_REPORTED_MAX)
     }
 
-    fn count(&mut self, key: &K, access: Access) {
+    fn count(&mut self, key: K, access: Access) {
+        match access {
+            Access::Read => self.hit(key).reads += 1,
+            Access::Write => self.hit(key).writes += 1,
+        }
+    }
+
+    fn hit(&mut self, key: K) -> &mut Operations {
         if self.0.len() >= TOP_COUNTED_MAX {
             self.decrement();
         }
-        let row = self.0.entry(key.clone()).or_default();
+        let row = self.0.entry(key).or_default();
         row.weight += 1;
-        match access {
-            Access::Read => row.reads += 1,
-            Access::Write => row.writes += 1,
-        }
+        row
     }
 
     fn decrement(&mut self) {
@@ -153,9 +179,9 @@ mod tests {
     fn a_busy_key_that_comes_late_is_found_among_more_keys_than_fit() {
         let mut table = HeavyHitters::default();
         for key in 1..=50_000 {
-            table.count(&key, Access::Read);
+            table.count(key, Access::Read);
             if key > 20_000 && key % 100 == 0 {
-                table.count(&0, Access::Write);
+                table.count(0, Access::Write);
             }
             assert!(table.0.len() <= TOP_COUNTED_MAX);
         }
@@ -165,9 +191,23 @@ mod tests {
     }
 
     #[test]
+    fn a_user_who_is_only_refused_is_found_among_ten_thousand() {
+        let (top, key, bucket) = (Top::default(), KeyId::from_random([1; 12]), BucketId([2; 32]));
+        let sampling = top.begin().unwrap();
+        for user in 0..10_000 {
+            top.count(&key, Some(&format!("u/{user}/")), bucket, None, Access::Read);
+            if user % 100 == 0 {
+                top.count_refusal(&key, "u/eve/", bucket);
+            }
+        }
+        let ((_, _, prefix), counted) = sampling.finish().users.busiest().next().unwrap();
+        assert_eq!((&*prefix, counted.refused), ("u/eve/", 100));
+    }
+
+    #[test]
     fn each_sample_counts_its_own_time_and_frees_its_slot() {
         let top = Top::default();
-        let read = || top.count(KeyId::from_random([1; 12]), BucketId([2; 32]), None, Access::Read);
+        let read = || top.count(&KeyId::from_random([1; 12]), None, BucketId([2; 32]), None, Access::Read);
         read();
         let first = top.begin().unwrap();
         read();

@@ -5,7 +5,7 @@ use crate::console::fields::url;
 use crate::console::format::{count, counted, latency, short_id, when};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
-use crate::console::stored_text::cell;
+use crate::console::stored_text::{cell, user_prefix};
 use crate::console::visit::{ALL_NODES, Visit};
 use crate::console::widgets::{Tone, badge, bounded_table, card, empty, field, filter, sentence};
 use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp};
@@ -42,7 +42,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         empty("No slow requests", "A slow request appears here with what it waited for."),
     );
     let body = html! {
-        (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket or key", "q", visit.query.text("q"), "any")))
+        (filter(&url("/activity", &[]), &[], &field("Reason, status, call, bucket, key, prefix or request id", "q", visit.query.text("q"), "any")))
         div.sections id="list" data-live {
             @if !recent.error.is_empty() {
                 p.note.warning { "The requests of " (counted(recent.error.len() as u64, "node")) " are missing: no answer came." }
@@ -56,7 +56,10 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
 fn matches(request: &RecentRequest, search: &str) -> bool {
     let status = request.status.to_string();
-    let optional = [&request.bucket, &request.access_key_id, &request.key_name].into_iter().flatten();
+    let optional =
+        [&request.bucket, &request.access_key_id, &request.key_name, &request.prefix, &request.request_id]
+            .into_iter()
+            .flatten();
     optional.chain([&request.reason, &request.call, &status]).any(|text| text.to_lowercase().contains(search))
 }
 
@@ -79,8 +82,12 @@ fn row(node: &str, request: &RecentRequest) -> Markup {
                 @if let Some(id) = &request.access_key_id {
                     a href=(url("/key", &[("id", id)])) { (cell(request.key_name.as_deref().filter(|name| !name.is_empty()).unwrap_or(id))) }
                 } @else { span.faint { "none" } }
+                @if let Some(prefix) = &request.prefix { small { "for " (user_prefix(prefix)) } }
             }
-            td.num.wide { (when(&request.time)) small { "on " (short_id(node)) } }
+            td.num.wide {
+                (when(&request.time)) small { "on " (short_id(node)) }
+                @if let Some(id) = &request.request_id { small title="Request id" { code { (cell(id)) } } }
+            }
         }
     }
 }

@@ -6,14 +6,14 @@ use crate::console::fields::{Fields, url};
 use crate::console::format::{count, counted, size, when};
 use crate::console::frame::Page;
 use crate::console::limits::{PARTITIONS_SCANNED, SIDE_LIST_BYTES_MAX};
-use crate::console::stored_text::cell;
+use crate::console::stored_text::{cell, user_prefix};
 use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
     Tone, bar, bounded_table, card, confirmed, field, or_reason, popup, stat, usage_bar,
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{
-    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp,
+    ApiBucketQuotas, GetBucketInfoResponse, ListLargestPartitionsResponse, MultiResponse, TopResp, TopUser,
     UpdateBucketRequestBody,
 };
 use crate::{BucketUsage, CallFailure};
@@ -132,8 +132,11 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
 async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Markup, CallFailure> {
     visit.api.require("GetTop")?;
     let mut sums: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    let mut users = Vec::new();
     if visit.query.has("sample") {
         let samples: MultiResponse<TopResp> = visit.api.get("GetTop", ALL_NODES).await?;
+        users = TopUser::sums(samples.success.values());
+        users.retain(|user| user.bucket == address(&bucket.global_aliases, &bucket.id));
         let prefix = format!("{}/", address(&bucket.global_aliases, &bucket.id));
         for row in samples.success.values().flat_map(|sample| &sample.partitions) {
             if let Some(key) = row.name.strip_prefix(&prefix) {
@@ -146,6 +149,7 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     rows.sort_by_key(|(_, (reads, writes))| Reverse(reads.saturating_add(*writes)));
     let rate = |count: u64| format!("{:.1}", count as f64 / f64::from(TOP_SECONDS_DEFAULT));
     let columns = [("Partition", ""), ("Reads/s", "num"), ("Writes/s", "num")];
+    let user_columns = [("Temporary credentials for", ""), ("Operations/s", "num"), ("Refused/s", "num")];
     let content = html! {
         @if !rows.is_empty() {
             (bounded_table(&columns, rows.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |(key, (reads, writes))| html! {
@@ -155,6 +159,14 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
             p.hint { "No partition of this bucket was among the hundred busiest of any node." }
         } @else {
             p.hint { "Nodes count requests by partition only while you take a sample." }
+        }
+        @if !users.is_empty() {
+            (bounded_table(&user_columns, users.iter().take(PARTITION_ROWS), (SIDE_LIST_BYTES_MAX, "troupe top"), |user| html! {
+                tr {
+                    td { (user_prefix(&user.prefix)) small { (cell(&user.access_key_id)) } }
+                    td.num { (rate(user.reads.saturating_add(user.writes))) } td.num { (rate(user.refused)) }
+                }
+            }))
         }
         div.buttons { a.button href=(visit.query.url("/bucket", &["id"], &[("sample", "1")])) { "Sample for " (TOP_SECONDS_DEFAULT) " seconds" } }
     };

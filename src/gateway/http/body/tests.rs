@@ -3,11 +3,14 @@ use actix_web::error::PayloadError;
 use futures_util::stream;
 use troupe_base::account::Account;
 
-fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody {
+fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody<'static> {
     let pieces =
         stream::iter(chunks.iter().map(|chunk| Ok::<_, PayloadError>(Bytes::from_static(chunk.as_bytes()))));
-    UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced, budget: budget() }
+    UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced, budget: &BUDGET }
 }
+
+/// For bodies that are too small to be counted.
+static BUDGET: LazyLock<Arc<Budget>> = LazyLock::new(budget);
 
 const PAYER: Payer = Payer { account: Account::of_key([1; 12]), request: None };
 
@@ -35,7 +38,7 @@ async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(never) },
         announced: Some(5),
-        budget: budget(),
+        budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
 }
@@ -47,7 +50,7 @@ async fn a_body_that_stops_coming_is_given_up() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(stalls) },
         announced: Some(4),
-        budget: budget(),
+        budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTimeout)));
 }
@@ -58,19 +61,15 @@ async fn a_body_that_breaks_off_is_no_body() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(broken) },
         announced: Some(4),
-        budget: budget(),
+        budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyIncomplete)));
 }
 
-fn large(budget: &Arc<Budget>) -> UnreadBody {
+fn large(budget: &Arc<Budget>) -> UnreadBody<'_> {
     let piece = Bytes::from(vec![0; 1 << 20]);
     let pieces = stream::iter([piece.clone(), piece].map(Ok::<_, PayloadError>));
-    UnreadBody {
-        payload: Payload::Stream { payload: Box::pin(pieces) },
-        announced: None,
-        budget: Arc::clone(budget),
-    }
+    UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced: None, budget }
 }
 
 #[actix_web::test]
@@ -101,6 +100,6 @@ async fn a_refusal_does_not_wait_for_a_body() {
     let never = stream::pending::<Result<Bytes, PayloadError>>();
     let payload: Payload = Payload::Stream { payload: Box::pin(never) };
     let begun = Instant::now();
-    UnreadBody { payload, announced: Some(5), budget: budget() }.drain().await;
+    UnreadBody { payload, announced: Some(5), budget: &BUDGET }.drain().await;
     assert_eq!(begun.elapsed(), Duration::ZERO);
 }

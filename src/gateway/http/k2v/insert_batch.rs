@@ -207,7 +207,7 @@ pub fn parse_insert_batch(
         last = Some(partition);
     }
     let Some(partition) = last.filter(|_| is_conditional) else { return Ok(InsertBatch::Plain(batch)) };
-    let once = idempotency(id, grant.key, partition.hash, &[b"InsertBatch", body])?;
+    let once = idempotency(id, grant.key(), partition.hash, &[b"InsertBatch", body])?;
     Ok(InsertBatch::Conditional(transaction_of(partition, once, operations)))
 }
 

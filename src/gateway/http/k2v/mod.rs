@@ -54,7 +54,7 @@ pub use watch::{BucketEventId, WatchQuery};
 use super::error::ApiError;
 use crate::call::Call;
 
-/// Serves a request, or begins to.
+/// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those of the others stay small.
 pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     rules::check_layout(request.control)?;
     match request.call {
@@ -63,13 +63,13 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Call::InsertItem => insert_item::serve(service, request),
         Call::DeleteItem => delete_item::serve(service, request),
         Call::ReadIndex => read_index::serve(service, request),
-        Call::InsertBatch => insert_batch::serve(service, request).await,
-        Call::ReadBatch => read_batch::serve(service, request).await,
-        Call::DeleteBatch => delete_batch::serve(service, request).await,
+        Call::InsertBatch => Box::pin(insert_batch::serve(service, request)).await,
+        Call::ReadBatch => Box::pin(read_batch::serve(service, request)).await,
+        Call::DeleteBatch => Box::pin(delete_batch::serve(service, request)).await,
         Call::Revoke => revoke::serve(service, request),
         Call::Take => take::serve(service, request),
-        Call::Transact => transact::serve(service, request).await,
+        Call::Transact => Box::pin(transact::serve(service, request)).await,
         Call::Watch => watch::serve(service, request),
-        Call::PollRange => poll_range::serve(service, request).await,
+        Call::PollRange => Box::pin(poll_range::serve(service, request)).await,
     }
 }

@@ -103,7 +103,8 @@ impl Admitted<'_> {
 
     /// [`Admitted::count`] for a call that may read or write.
     pub(super) fn count_as(&self, partition: Option<&Partition>, access: Access) {
-        self.top.count(self.grant.key, self.grant.bucket(), partition, access);
+        let requester = self.grant.requester();
+        self.top.count(&requester.key, requester.user_prefix(), self.grant.bucket(), partition, access);
         if let Some(partition) = partition {
             self.first_partition.get_or_init(|| partition.clone());
         }
@@ -236,7 +237,7 @@ impl Service {
             [&query.ttl, &query.expires].map(|word| word.as_deref().unwrap_or_default().as_bytes());
         let method = request.head.method().as_str().as_bytes();
         let content = [method, sort_key.as_str().as_bytes(), expected, ttl, expires, &request.body[..]];
-        let once = idempotency(query.id.as_deref(), request.grant.key, hash, &content)?;
+        let once = idempotency(query.id.as_deref(), request.grant.key(), hash, &content)?;
         let mut transaction =
             transaction_of(partition, once, vec![set_if(sort_key.clone(), condition, value)]);
         let (transactor, tokens) = (self.transactor(&request.grant), request.control.token_key.clone());

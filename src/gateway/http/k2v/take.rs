@@ -164,7 +164,7 @@ pub fn parse_take(body: &[u8], grant: &Grant, partition: Partition) -> Result<Re
     let items_max =
         items_max.filter(|items| (1..=TAKE_ITEMS_MAX).contains(items)).ok_or(ApiError::TakeLimit)?;
     let wait_ms = take.wait.map_or(Ok(0), |wait| wait.ms_within("wait", 0..=POLL_TIMEOUT_S_MAX * 1000))?;
-    let once = idempotency(take.id.as_deref(), grant.key, partition.hash, &[b"Take", body])?;
+    let once = idempotency(take.id.as_deref(), grant.key(), partition.hash, &[b"Take", body])?;
     let wait_ms = wait_ms.min(once.map_or(u64::MAX, wait_ms_max));
     Ok(RequestedTake { partition, once, kind, items_max, wait: Duration::from_millis(wait_ms) })
 }

@@ -123,7 +123,7 @@ pub fn parse_transact(
     });
     let operations = operations.collect::<Result<Vec<_>, _>>()?;
     let id = id.as_ref().filter(|_| operations.iter().any(|operation| operation.action.is_some()));
-    let once = idempotency(id.map(|id| &*id.0), grant.key, partition.hash, &[b"Transact", body])?;
+    let once = idempotency(id.map(|id| &*id.0), grant.key(), partition.hash, &[b"Transact", body])?;
     Ok(transaction_of(partition, once, operations))
 }
 
