@@ -4,6 +4,9 @@
 //! again. So a [`LogPosition`] either names everything that was committed here since, or is recognised as unusable. A
 //! bucket without a log costs a commit one lookup.
 
+mod overflow;
+
+use overflow::Overflow;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -11,6 +14,7 @@ use tokio::sync::Notify;
 use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 use troupe_base::limits::{
     CHANGE_BYTES_FIXED, CHANGE_LOG_BYTES_MAX, CHANGE_LOG_SCAN_MAX, CHANGE_LOGS_BYTES_MAX,
+    CHANGE_OVERFLOW_DIVISOR,
 };
 use troupe_store::Write;
 
@@ -59,6 +63,8 @@ struct ChangeLog {
     first: u64,
     changes: VecDeque<(PartitionKey, SortKey)>,
     bytes: usize,
+    /// What is left of the changes before `first`.
+    overflow: Overflow,
     /// A `watch` channel would wake them in random order, and no seed would repeat a run.
     subscribers: Vec<Weak<Notify>>,
     /// Whether it had a subscriber since the last [`ChangeLogs::drop_if_unused`].
@@ -84,7 +90,15 @@ impl ChangeLogs {
         }
         let (id, subscribers) = (LogId(table.next_id), vec![Arc::downgrade(&signals)]);
         table.next_id = table.next_id.wrapping_add(1);
-        let log = ChangeLog { id, first: 0, changes: VecDeque::new(), bytes: 0, subscribers, was_used: true };
+        let log = ChangeLog {
+            id,
+            first: 0,
+            changes: VecDeque::new(),
+            bytes: 0,
+            overflow: Overflow::default(),
+            subscribers,
+            was_used: true,
+        };
         table.logs.insert(bucket, Mutex::new(log));
         for log in table.logs.values() {
             lock(log).trim(table.log_bytes_max());
@@ -179,8 +193,10 @@ impl ChangeLog {
             && let Some(oldest) = self.changes.pop_front()
         {
             self.bytes -= change_bytes(&oldest);
+            self.overflow.push(self.first, oldest);
             self.first += 1;
         }
+        self.overflow.trim(bytes_max / CHANGE_OVERFLOW_DIVISOR, self.first);
         if self.changes.capacity() > 4 * self.changes.len().max(1) {
             self.changes.shrink_to_fit();
         }
@@ -188,16 +204,16 @@ impl ChangeLog {
 
     fn read(&self, from: Option<LogPosition>, prefix: &str, bytes_max: usize) -> LogPage {
         let end = LogPosition { log: self.id, offset: self.first + self.changes.len() as u64 };
-        let skipped = from
-            .filter(|from| from.log == self.id && from.offset <= end.offset)
-            .and_then(|from| usize::try_from(from.offset.checked_sub(self.first)?).ok());
-        let Some(skipped) = skipped else {
+        let from = from.filter(|from| from.log == self.id && from.offset <= end.offset);
+        let older = from.and_then(|from| self.overflow.since(from.offset, prefix));
+        let Some((from, older)) = from.zip(older) else {
             return LogPage { is_continuous: false, changes: Vec::new(), reached: end, is_end: true };
         };
+        let start = from.offset.max(self.first);
+        let newer = (start..).zip(self.changes.range((start - self.first) as usize..));
+        let mut unread = older.iter().map(|(offset, change)| (*offset, change)).chain(newer);
         let (mut changes, mut bytes) = (Vec::new(), 0);
-        let mut reached = LogPosition { offset: self.first + skipped as u64, ..end };
-        for change in self.changes.range(skipped..).take(CHANGE_LOG_SCAN_MAX) {
-            reached.offset += 1;
+        for (_, change) in unread.by_ref().take(CHANGE_LOG_SCAN_MAX) {
             if change.0.as_str().starts_with(prefix) {
                 changes.push(change.clone());
                 bytes += change_bytes(change);
@@ -206,6 +222,7 @@ impl ChangeLog {
                 }
             }
         }
+        let reached = unread.next().map_or(end, |(offset, _)| LogPosition { offset, ..end });
         LogPage { is_continuous: true, changes, reached, is_end: reached == end }
     }
 }

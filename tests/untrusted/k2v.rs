@@ -9,7 +9,7 @@ use troupe_causality::TokenKey;
 use troupe_control::ControlSnapshot;
 use troupe_gateway::call::Access;
 use troupe_gateway::http::k2v::{
-    Accept, BucketEventId, WatchQuery, parse_delete_batch, parse_insert_batch, parse_poll_range,
+    Accept, BucketEventIds, WatchQuery, parse_delete_batch, parse_insert_batch, parse_poll_range,
     parse_read_batch, parse_read_index, parse_revoke, parse_take, parse_transact,
 };
 use troupe_gateway::http::sigv4::{Authenticated, PayloadCheck};
@@ -50,7 +50,8 @@ pub(crate) fn parse_request_line(raw_path: &str, raw_query: &str, accept: &str) 
 fn check_watch(watch: Result<WatchQuery, ApiError>) {
     let Ok(watch) = watch.map_err(|error| error.to_string()) else { return };
     let _ = watch.keys().map_err(|error| error.to_string());
-    let _ = watch.last_event_id.as_deref().map(BucketEventId::parse);
+    let ids = BucketEventIds::new(TokenKey::new(&[0; 32]), troupe_base::ids::BucketId([0; 32]), "");
+    let _ = watch.last_event_id.map(|id| ids.open(&id));
 }
 
 /// The permission to write and read a whole bucket.

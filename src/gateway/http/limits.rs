@@ -88,6 +88,9 @@ pub(crate) const WATCHED_PARTITION_BYTES: usize = 3 << 10;
 /// nodes, a client that resumes may get a `reset`.
 pub(crate) const WATCH_LOGS_MAX: usize = 256;
 
+/// Logs in one sealed part of that id. With a nonce they fit a seen marker.
+pub(crate) const WATCH_LOGS_PER_SEAL: usize = 60;
+
 /// Items whose last event a bucket's watch remembers, at 8 bytes each. An item that it has forgotten may be sent once
 /// for each replica.
 pub(crate) const WATCH_SENT_ITEMS: usize = 1024;

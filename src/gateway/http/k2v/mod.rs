@@ -49,7 +49,7 @@ pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
 pub use transact::parse_transact;
 pub use transactor::{set_if, transaction_of};
-pub use watch::{BucketEventId, WatchQuery};
+pub use watch::{BucketEventIds, WatchQuery};
 
 use super::error::ApiError;
 use crate::call::Call;

@@ -206,7 +206,13 @@ async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
     for query in [json!({}), json!({ "partitions": ["p"] })] {
         let (mut stream, _) = scene.watch(&query).await;
         for _ in 0..3 {
-            assert_eq!(next_chunk(&mut stream).await, (15, ": keep-alive\n\n".to_owned()), "{query}");
+            let (silence_s, chunk) = next_chunk(&mut stream).await;
+            assert!(silence_s == 15 && chunk.ends_with(": keep-alive\n\n"), "{silence_s} {chunk}");
+            assert_eq!(
+                chunk.starts_with("id: "),
+                query == json!({}),
+                "a bucket's id comes whether or not others wrote"
+            );
         }
         streams.push(stream);
     }

@@ -8,7 +8,7 @@ mod events;
 mod partitions;
 mod stream;
 
-pub use bucket::BucketEventId;
+pub use bucket::BucketEventIds;
 
 use super::request::parse;
 use super::service::{Admitted, Outcome, Service};

@@ -30,6 +30,9 @@ pub(super) trait Render: Send + Unpin + 'static {
     type Feed: Feed + Unpin;
 
     fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, <Self::Feed as Feed>::Position>);
+
+    /// Writes the id that goes with a comment, if the feed needs one.
+    fn renew_id(&self, _out: &mut Vec<u8>) {}
 }
 
 /// A feed as pages of text. [`PageEnd::Last`] means that nothing is left for now, and no error is final.
@@ -159,6 +162,7 @@ impl<R: Render> EventStream<R> {
                 Err(error) => return Err(error),
             }
             if Instant::now() >= keep_alive_at {
+                self.source.events.renew_id(out);
                 push_comment(out);
                 return Ok(());
             }
