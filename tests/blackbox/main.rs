@@ -26,6 +26,7 @@ mod garage_setup;
 mod garage_tokens;
 mod guide;
 mod held;
+mod hoarding;
 mod hostile;
 mod http2;
 mod http_semantics;
