@@ -99,11 +99,7 @@ mod tests {
 
     fn transaction(body: TransactionBody) -> Transaction {
         let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap());
-        let once = Idempotency {
-            id: TransactionId { time_ms: 5, hash: [8; 16] },
-            fingerprint: [8; 8],
-            owner: [8; 4],
-        };
+        let once = Idempotency { id: TransactionId { time_ms: 5, hash: [8; 16] }, fingerprint: [8; 8] };
         Transaction { partition, once: Some(once), body, answer_bytes_max: 300, quota: None }
     }
 
@@ -131,7 +127,7 @@ mod tests {
         ] {
             let sent = transaction(body);
             let encoded = encode(&WireTransaction::of(&sent));
-            let expected = format!("{}02706b0105{}{bytes}ac0200", "07".repeat(32), "08".repeat(28));
+            let expected = format!("{}02706b0105{}{bytes}ac0200", "07".repeat(32), "08".repeat(24));
             assert_eq!(hex::encode(&encoded), expected);
             assert_eq!(decode::<WireTransaction<'_>>(&encoded).unwrap().open(), Ok(sent));
         }

@@ -4,58 +4,77 @@
 
 use super::request::{Transaction, TransactionBody};
 use std::collections::{BTreeMap, VecDeque};
+use troupe_base::account::{Account, Ledger};
 use troupe_base::ids::BucketId;
-use troupe_base::limits::{OUTCOME_BYTES_MAX, OUTCOME_KEPT_MS, OUTCOME_QUOTA_BYTES_MIN};
+use troupe_base::limits::{
+    OUTCOME_BYTES_MAX, OUTCOME_BYTES_PER_FREE, OUTCOME_KEPT_MS, OUTCOME_USER_BYTES_ASSURED,
+};
 
 /// Outcomes are counted together for this long.
 const PERIOD_MS: u64 = 60_000;
 
-/// The bytes of outcomes that are not purged yet. An account may hold at most as many as remain free.
-#[derive(Debug, Default)]
+/// The size of each ledger.
+const LEDGER_BYTES: u64 = OUTCOME_BYTES_MAX / 2;
+
+/// The bytes of outcomes that are not purged yet.
+#[derive(Debug)]
 pub(super) struct OutcomeBudget {
     /// When each period began, and what was recorded in it. The oldest comes first.
     periods: VecDeque<(u64, BTreeMap<OutcomeAccount, u64>)>,
-    total: u64,
+    /// For outcomes without and with values, so that large jobs leave room for acknowledgements and locks.
+    ledgers: [Ledger; 2],
 }
 
-/// An access key has two accounts in each bucket, so that large jobs leave room for acknowledgements and locks.
+/// The outcomes of one kind that an account has in a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct OutcomeAccount {
     bucket: BucketId,
-    owner: Option<[u8; 4]>,
+    owner: Account,
     has_values: bool,
 }
 
 impl OutcomeAccount {
-    pub(super) fn of(transaction: &Transaction) -> OutcomeAccount {
+    pub(super) fn of(owner: Option<Account>, transaction: &Transaction) -> OutcomeAccount {
         let has_values = matches!(transaction.body, TransactionBody::Take(_))
             || transaction.operations().iter().any(|operation| operation.wants_values);
-        OutcomeAccount {
-            bucket: transaction.partition.bucket,
-            owner: transaction.once.map(|once| once.owner),
-            has_values,
-        }
+        let owner = owner.unwrap_or(Account::of_key([0; 12]));
+        OutcomeAccount { bucket: transaction.partition.bucket, owner, has_values }
+    }
+}
+
+impl Default for OutcomeBudget {
+    fn default() -> OutcomeBudget {
+        let ledgers = std::array::from_fn(|_| Ledger::new(LEDGER_BYTES, OUTCOME_BYTES_PER_FREE));
+        OutcomeBudget { periods: VecDeque::new(), ledgers }
     }
 }
 
 impl OutcomeBudget {
-    /// Whether the account may record more. `now_ms` is monotonic, and `quota` the bucket's quota of bytes.
+    /// Whether the account may record more. `now_ms` is monotonic, and `quota` the bytes that its quotas allow.
     pub(super) fn has_room(&mut self, now_ms: u64, account: OutcomeAccount, quota: Option<u64>) -> bool {
         let is_purged = |(began, _): &mut (u64, _)| *began + PERIOD_MS + OUTCOME_KEPT_MS <= now_ms;
         while let Some((_, purged)) = self.periods.pop_front_if(is_purged) {
-            self.total -= purged.values().sum::<u64>();
+            purged
+                .into_iter()
+                .for_each(|(account, bytes)| self.ledger(account).release(account.owner, bytes));
         }
         let held: u64 = self.periods.iter().filter_map(|(_, accounts)| accounts.get(&account)).sum();
-        held < OUTCOME_BYTES_MAX.saturating_sub(self.total)
-            && quota.is_none_or(|quota| held < quota.max(OUTCOME_QUOTA_BYTES_MIN))
+        let ledger = self.ledger(account);
+        let is_assured =
+            ledger.held(account.owner) < OUTCOME_USER_BYTES_ASSURED && ledger.total() < LEDGER_BYTES;
+        (is_assured || ledger.fits(account.owner, 1)) && quota.is_none_or(|quota| held < quota)
     }
 
     pub(super) fn charge(&mut self, now_ms: u64, account: OutcomeAccount, bytes: u64) {
-        self.total += bytes;
+        self.ledger(account).charge(account.owner, bytes);
         match self.periods.back_mut().filter(|(began, _)| now_ms < began + PERIOD_MS) {
             Some((_, accounts)) => *accounts.entry(account).or_default() += bytes,
             None => self.periods.push_back((now_ms, [(account, bytes)].into())),
         }
+    }
+
+    fn ledger(&mut self, account: OutcomeAccount) -> &mut Ledger {
+        &mut self.ledgers[usize::from(account.has_values)]
     }
 }
 
@@ -64,18 +83,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_leaves_room_for_others_and_gets_its_own_back_after_the_purge() {
-        let [greedy, other] = [true, false].map(|has_values| OutcomeAccount {
-            bucket: BucketId([1; 32]),
-            owner: None,
-            has_values,
-        });
+    fn greedy_users_leave_room_for_others_and_get_their_own_back_after_the_purge() {
+        let key =
+            OutcomeAccount { bucket: BucketId([1; 32]), owner: Account::of_key([1; 12]), has_values: true };
+        let user =
+            |number: u8| OutcomeAccount { owner: key.owner.user("bucket", &number.to_string()), ..key };
         let mut budget = OutcomeBudget::default();
-        budget.charge(0, greedy, OUTCOME_QUOTA_BYTES_MIN);
-        assert_eq!((budget.has_room(0, greedy, None), budget.has_room(0, greedy, Some(1))), (true, false));
-        budget.charge(1, greedy, OUTCOME_BYTES_MAX / 2);
-        assert!(!budget.has_room(OUTCOME_KEPT_MS, greedy, None));
-        assert!(budget.has_room(OUTCOME_KEPT_MS, other, Some(1)));
-        assert!(budget.has_room(OUTCOME_KEPT_MS + PERIOD_MS, greedy, Some(1)));
+        budget.charge(0, key, 1 << 20);
+        for greedy in (0..30).map(user) {
+            while budget.has_room(1, greedy, None) {
+                budget.charge(1, greedy, 1 << 20);
+            }
+        }
+        let accounts = [user(0), OutcomeAccount { has_values: false, ..user(0) }, user(30), key];
+        assert_eq!(
+            accounts.map(|account| budget.has_room(OUTCOME_KEPT_MS, account, None)),
+            [false, true, true, true]
+        );
+        assert!(!budget.has_room(OUTCOME_KEPT_MS, key, Some(1 << 20)));
+        assert!(budget.has_room(OUTCOME_KEPT_MS + PERIOD_MS, user(0), Some(1)));
     }
 }

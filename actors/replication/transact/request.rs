@@ -35,8 +35,6 @@ pub struct Idempotency {
     /// A hash of the request as the client sent it. The transaction itself differs between copies, because each gateway
     /// turns a time to live into an expiry.
     pub fingerprint: [u8; 8],
-    /// A hash of the access key, to which the outcome is charged.
-    pub owner: [u8; 4],
 }
 
 /// The operations of a transaction, or the rule by which the leader finds them.

@@ -122,7 +122,11 @@ impl LeaderQueues {
                 Err(_) => 0,
             };
             let (mut budget, now_ms) = self.budget();
-            budget.charge(now_ms, OutcomeAccount::of(transaction), (OUTCOME_PART_BYTES + bytes) as u64);
+            budget.charge(
+                now_ms,
+                OutcomeAccount::of(waiting.account, transaction),
+                (OUTCOME_PART_BYTES + bytes) as u64,
+            );
         }
         // The client may have hung up.
         let _ = waiting.client.answer.send(outcome);
@@ -166,7 +170,7 @@ pub(super) fn enqueue(
         let (mut budget, now_ms) = queues.budget();
         budget.has_room(
             now_ms,
-            OutcomeAccount::of(transaction),
+            OutcomeAccount::of(account, transaction),
             quota.and_then(|quota| quota.outcome_bytes_max),
         )
     };

@@ -49,7 +49,7 @@ fn lease(will_wait: bool) -> TransactionBody {
 
 fn once(number: u8, body: TransactionBody) -> Transaction {
     let id = TransactionId { time_ms: wall_now().0, hash: [number; 16] };
-    Transaction { once: Some(Idempotency { id, fingerprint: [0; 8], owner: [0; 4] }), ..transaction(body) }
+    Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..transaction(body) }
 }
 
 fn key_of(job: &OperationResult) -> &str {
@@ -158,8 +158,7 @@ fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_
         let id =
             TransactionId { time_ms: wall_now().0 - OUTCOME_KEPT_MS + 1500 * pass.as_secs(), hash: [1; 16] };
         let addition = transaction(TransactionBody::Operations(vec![add("n", 1)]));
-        let request =
-            Transaction { once: Some(Idempotency { id, fingerprint: [0; 8], owner: [0; 4] }), ..addition };
+        let request = Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..addition };
         let first = cluster.send(0, &request).await.expect("the id is young enough");
         sleep(pass).await;
         assert_eq!(cluster.send(0, &request).await, Ok(first));

@@ -263,7 +263,7 @@ impl Wish {
                 let add = ItemAction::Add { amount: 1, min: None, max: None, expiry: None };
                 let mut operations = Vec::from(COUNTERS.map(|row| operation(row, None, Some(add.clone()))));
                 operations.extend(condition.map(|_| operation(ITEM, condition, None)));
-                (operations, Some(Idempotency { id: ID, fingerprint: [0; 8], owner: [0; 4] }), copies)
+                (operations, Some(Idempotency { id: ID, fingerprint: [0; 8] }), copies)
             }
             Wish::Read => (COUNTERS.map(|row| operation(row, None, None)).into(), None, 1),
         };

@@ -266,8 +266,7 @@ impl Cluster {
             answer_bytes_max: usize::MAX,
             quota: None,
         };
-        transaction.once =
-            transaction.writes().then_some(Idempotency { id, fingerprint: [0; 8], owner: [0; 4] });
+        transaction.once = transaction.writes().then_some(Idempotency { id, fingerprint: [0; 8] });
         BankRequest { transaction: Arc::new(transaction), decided: None, answered_alone: None }
     }
 

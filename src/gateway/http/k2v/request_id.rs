@@ -32,11 +32,7 @@ pub(super) fn idempotency(
     }
     let key = key.to_string();
     let hash = hash_of(&[key.as_bytes(), &partition.0, random.as_bytes()]);
-    Ok(Some(Idempotency {
-        id: TransactionId { time_ms, hash },
-        fingerprint: hash_of(content),
-        owner: hash_of(&[key.as_bytes()]),
-    }))
+    Ok(Some(Idempotency { id: TransactionId { time_ms, hash }, fingerprint: hash_of(content) }))
 }
 
 /// How long a request may still wait, so that its last attempt comes before its id expires.
