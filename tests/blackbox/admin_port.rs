@@ -78,7 +78,8 @@ fn a_short_token_gets_a_warning_and_works_beside_a_guesser_at_the_same_address()
     for mut guess in guesses {
         guess.receive().unwrap().expect(403);
     }
-    assert!(node.log().contains("token was presented from=127."), "{}", node.log());
+    let names_guesser = |line: &str| line.contains("token was presented") && line.contains("from=127.");
+    assert!(node.log().lines().any(names_guesser), "{}", node.log());
 
     let asks_first = with_token("POST", "/v2/CreateKey", "aa").with("expect", "100-continue").with_body("{}");
     let mut connection = Connection::open_at(node.admin_addr()).unwrap();

@@ -14,6 +14,7 @@ mod concurrent;
 mod conditions;
 mod configuration;
 mod connections;
+mod correlation;
 mod cors;
 mod delete_batch;
 mod dropped_polls;

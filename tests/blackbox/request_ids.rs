@@ -49,7 +49,7 @@ fn a_repetition_gets_the_first_outcome_and_changes_nothing_also_after_a_crash() 
         let answers = requests.iter().map(|(request, status)| {
             let request = request.clone().without("host").with("host", &client.addr.to_string());
             let answer = client.call(request).expect(*status);
-            format!("{:?} {}", answer.header("etag"), answer.text())
+            format!("{:?} {}", answer.header("etag"), answer.repeatable_text())
         });
         (answers.collect::<Vec<_>>(), client.list(&json!({ "partitionKey": "p" })))
     };

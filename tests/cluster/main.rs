@@ -14,6 +14,7 @@ mod cold;
 mod collected_tombstones;
 mod control;
 mod copies;
+mod correlation;
 mod duplicates;
 mod expiry;
 mod faults;

@@ -114,11 +114,15 @@ class Node:
         self.admin("AllowBucketKey", {"bucketId": bucket, "accessKeyId": self.key[0], "permissions": {"read": True, "write": True}})
         return bucket
 
-    def k2v(self, method, bucket, body, key=None):
-        """A signed call on a bucket."""
+    def k2v(self, method, bucket, body, key=None, prefix=None):
+        """A signed call on a bucket. With `prefix`, it uses temporary credentials that may read there."""
         key_id, secret = key or self.key
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         headers = {"host": self.k2v_origin, "x-amz-content-sha256": "UNSIGNED-PAYLOAD", "x-amz-date": now}
+        if prefix:
+            policy = json.dumps({"expires": int(time.time()) + 3600, "bucket": bucket, "prefix": prefix, "read": True})
+            token = headers["x-amz-security-token"] = base64.urlsafe_b64encode(policy.encode()).decode().rstrip("=")
+            secret = hmac.digest(secret.encode(), f"troupe-delegation-v1\n{token}".encode(), "sha256").hex()
         names, scope = ";".join(headers), f"{now[:8]}/garage/k2v/aws4_request"
         request = "\n".join([method, f"/{bucket}", "", *(f"{name}:{value}" for name, value in headers.items()), "", names, "UNSIGNED-PAYLOAD"])
         signature = f"AWS4{secret}".encode()

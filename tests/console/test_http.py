@@ -1,6 +1,7 @@
 """The console over plain HTTP: who gets in, what a scope allows, and what a page may weigh."""
 
 import concurrent.futures
+import json
 import os
 import pathlib
 import re
@@ -247,6 +248,15 @@ class Contents(unittest.TestCase):
             while not concurrent.futures.wait([page], timeout=0.1).done:
                 node.k2v("SEARCH", "busy", [{"partitionKey": key} for key in ["cold", "hot", "hot", "hot"]])
         self.assertRegex(page.result().text, "Busiest partitions.*>hot<.*>cold<")
+
+    def test_a_refused_user_is_named_in_a_sample_and_found_by_the_id_of_its_request(self):
+        bucket = node.bucket("users")
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            page = pool.submit(operator.get, page_path("/bucket", id=bucket, sample=1))
+            while not concurrent.futures.wait([page], timeout=0.1).done:
+                refusal = node.k2v("SEARCH", "users", [{"partitionKey": "ann"}], prefix="<eve>")
+        self.assertRegex(page.result().text, "Temporary credentials for.*&lt;eve&gt;")
+        self.assertRegex(operator.get(page_path("/activity", q=json.loads(refusal.body)["requestId"])).text, "outside_prefix.*&lt;eve&gt;")
 
     def test_the_largest_partitions_come_first(self):
         bucket = node.bucket("sizes")

@@ -87,6 +87,11 @@ impl Response {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
 
+    /// The text without the id that an error has for the logs, which differs between repetitions of a request.
+    pub fn repeatable_text(&self) -> String {
+        self.text().replace(self.header("x-amz-request-id").unwrap_or_default(), "")
+    }
+
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self}"))
     }

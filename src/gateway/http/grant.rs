@@ -9,6 +9,7 @@ use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
 use super::limits::GRANT_CHECK_PAUSE;
+use super::request_log;
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::budget::{Payer, Share};
 use crate::call::Access;
@@ -464,7 +465,10 @@ impl MessageBody for Revocable {
         // Checked after the page was read, so that it holds nothing that was written after a revocation.
         match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
-            Err(error) => Poll::Ready(Some(Err(error.into()))),
+            Err(error) => {
+                request_log::stream_failed(&self.grant, &error);
+                Poll::Ready(Some(Err(error.into())))
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::denial;
 use super::error::ApiError;
-use super::grant::Requester;
+use super::grant::{Grant, Requester};
 use super::limits::REFUSAL_DETAIL_CHARS;
 use super::query::Query;
 use super::route::{Target, route};
@@ -163,6 +163,15 @@ impl RequestLog {
             false => partition_digest(partition),
         })
     }
+}
+
+/// Logs the error that ends a response after its status was sent. It is no warning, because credentials expire all the time.
+pub(super) fn stream_failed(grant: &Grant, error: &ApiError) {
+    log::info!(
+        target: "troupe::http",
+        code = error.code(), bucket:% = grant.bucket(), key:% = grant.key(), prefix:% = LoggedPrefix(Some(grant.requester()));
+        "a stream ended with an error"
+    );
 }
 
 impl fmt::Display for LoggedPrefix<'_> {

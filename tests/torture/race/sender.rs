@@ -156,7 +156,7 @@ impl Sender {
     fn record(&mut self, id: &str, answer: &Response, delivery: Delivery) {
         let [etag, token] =
             ["etag", "x-garage-causality-token"].map(|name| answer.header(name).unwrap_or("-"));
-        let answer = format!("{} {etag} {token} {}", answer.status, answer.text());
+        let answer = format!("{} {etag} {token} {}", answer.status, answer.repeatable_text());
         self.records.push(Record::Answer { id: id.to_owned(), delivery, answer });
     }
 
