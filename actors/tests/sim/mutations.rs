@@ -84,9 +84,9 @@ pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::FilterBeforeMerge, 393),
     (Mutation::LaterCommitIgnored, 545),
     (Mutation::LostNodeVotes, 376),
-    (Mutation::StrippedByAClockNotStored, 397),
+    (Mutation::StrippedByAClockNotStored, 425),
     (Mutation::UndecidedNodeVotes, 1_870),
-    (Mutation::UnknownTombstoneDropped, 422),
+    (Mutation::UnknownTombstoneDropped, 430),
 ];
 
 /// Mutations that take dozens of runs of a cluster to catch, each with a seed that catches it. Unlike the rare ones, they are part of a
@@ -220,11 +220,11 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 118),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 139),
     (Mutation::AcceptedBelowThePromise, 174),
     (Mutation::RefusedWithoutTheRepair, 102),
     (Mutation::OpenProposalIgnored, 178),
     (Mutation::ProposalKnownByItsBallot, 202),
     (Mutation::AnsweredBeforeTheStore, 10),
-    (Mutation::OutcomeReadAtTheLeaderOnly, 17),
+    (Mutation::OutcomeReadAtTheLeaderOnly, 21),
 ];
