@@ -219,6 +219,9 @@ pub const JOB_DELAY_MS_MAX: u64 = 3650 * 86_400_000;
 /// worked off. Beyond it: `QuotaExceeded`.
 pub const JOB_QUOTA_FACTOR: u64 = 4;
 
+/// A user's moves leave free what the others do not use of a common quota, divided by this. Beyond it: `QuotaExceeded`.
+pub const JOB_QUOTA_LEFT_DIVISOR: u64 = 4;
+
 /// If the cluster's time goes back by less than this many milliseconds, the time of jobs waits for it. Estimates of other
 /// clocks vary with the delay of their reports, which would otherwise hide and reorder new jobs.
 pub const JOB_TIME_SETBACK_MS_MAX: u64 = 5000;
@@ -234,7 +237,7 @@ pub const REQUEST_ID_AHEAD_MS_MAX: u64 = 5 * 60_000;
 pub const KEY_RESERVE_DIVISOR: u64 = 16;
 
 /// Bytes of the outcomes that one leader records within [`OUTCOME_KEPT_MS`], half of them for outcomes with values. Beyond
-/// it: 503 for new requests with an id.
+/// it: 429 for new requests with an id.
 pub const OUTCOME_BYTES_MAX: u64 = 16 << 30;
 
 /// Bytes of outcomes that a key may hold for each free one. A single key gets 7 MB or 50,000 small requests a second.
@@ -244,7 +247,7 @@ pub const OUTCOME_BYTES_PER_FREE: u64 = 3;
 /// small requests.
 pub const OUTCOME_USER_BYTES_ASSURED: u64 = 64 << 10;
 
-/// A bucket with a quota of bytes gets as many for each kind of outcomes, and at least this many. Beyond it: the same 503.
+/// A bucket with a quota of bytes gets as many for each kind of outcomes, and at least this many. Beyond it: the same 429.
 pub const OUTCOME_QUOTA_BYTES_MIN: u64 = 1 << 30;
 
 /// What an outcome and each of its results count towards [`OUTCOME_BYTES_MAX`], beside keys and values.
@@ -741,9 +744,9 @@ pub const QUOTA_PAGE_PAUSE_MS: u64 = 50;
 /// What a lease reserves for the key of each job, which only the leader knows. Bytes.
 pub const QUOTA_JOB_KEY_BYTES: usize = 64;
 
-/// A user with a quota of bytes gets as many for each kind of outcomes, and at least this many: 8,000 small requests.
-/// Beyond it: 503 for that user's new requests with an id.
-pub const QUOTA_USER_OUTCOME_BYTES_MIN: u64 = 1 << 20;
+/// A user with a quota of bytes gets as many for each kind of outcomes, and at least this many: enough for a steady 20 requests
+/// a second, each with 100 operations or 6 kB of returned values. Beyond it: 429 for that user's new requests with an id.
+pub const QUOTA_USER_OUTCOME_BYTES_MIN: u64 = 128 << 20;
 
 /// The largest partitions that a count names.
 pub const LARGEST_PARTITIONS_MAX: usize = 20;

@@ -7,7 +7,7 @@
 use super::{FailedCondition, QuotaExceeded};
 use serde::{Deserialize, Serialize};
 use std::error::Error;
-use troupe_base::limits::WRITE_TIMEOUT_S;
+use troupe_base::limits::{OUTCOME_KEPT_MS, WRITE_TIMEOUT_S};
 use troupe_store::StoreError;
 use troupe_store::lane::PersistError;
 
@@ -107,9 +107,10 @@ pub enum WriteError {
          the client's clock, and repeat requests within ten minutes"
     )]
     IdExpired,
-    /// The outcomes of the access key's recent requests have filled their budget.
+    /// The outcomes of the caller's recent requests have filled their budget.
     #[error(
-        "the key's recent requests with an id fill the space for their answers, nothing was stored: try again later"
+        "the requests with an id that these credentials sent in the last {} minutes fill their space for answers, nothing \
+         was stored: send fewer or smaller ones", OUTCOME_KEPT_MS / 60_000
     )]
     TooManyOutcomes,
 }

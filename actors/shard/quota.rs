@@ -48,16 +48,37 @@ pub type QuotaLookup = Arc<dyn Fn(BucketId) -> Option<Quota> + Send + Sync>;
 pub enum QuotaExceeded {
     /// Too many items.
     #[error(
-        "{} may hold {} items and holds {}, nothing was stored: have the quota raised, or delete items \
-         and wait until their tombstones are forgotten (a day by default)", .0.owner.name(), .0.max, .0.used
+        "{}, nothing was stored: have the quota raised, or delete items and wait. {}", .0.describe("items"), TOMBSTONES
     )]
     Items(QuotaLimit),
     /// Too many bytes.
     #[error(
-        "{} may hold {} bytes of keys and values and holds {}, nothing was stored: delete items, or have the quota \
-         raised", .0.owner.name(), .0.max, .0.used
+        "{}, nothing was stored: have the quota raised, or delete values. {}, each with its keys and some overhead",
+        .0.describe("bytes of keys and values"), TOMBSTONES
     )]
     Bytes(QuotaLimit),
+    /// The quota of the bucket or the key, as a user sees it.
+    #[error(
+        "a quota that these credentials share with others has too little room, nothing was stored: have it raised, or \
+         delete values. {}",
+        TOMBSTONES
+    )]
+    Common,
+}
+
+const TOMBSTONES: &str =
+    "Deleted items and moved jobs count until their tombstones are collected (after a day by default)";
+
+impl QuotaExceeded {
+    /// The refusal for a user, whose message must not tell what others store.
+    #[must_use]
+    pub fn for_user(self) -> QuotaExceeded {
+        let (QuotaExceeded::Items(limit) | QuotaExceeded::Bytes(limit)) = self else { return self };
+        match limit.owner {
+            QuotaOwner::Bucket | QuotaOwner::Key => QuotaExceeded::Common,
+            QuotaOwner::User | QuotaOwner::UserShare => self,
+        }
+    }
 }
 
 impl Quota {
@@ -96,16 +117,19 @@ impl QuotaLimit {
     pub fn room(self) -> i64 {
         i64::try_from(self.max.saturating_sub(self.used)).unwrap_or(i64::MAX)
     }
-}
 
-impl QuotaOwner {
-    fn name(self) -> &'static str {
-        match self {
+    fn describe(self, unit: &str) -> String {
+        let QuotaLimit { max, used, owner } = self;
+        let name = match owner {
             QuotaOwner::Bucket => "the bucket",
             QuotaOwner::Key => "the access key",
-            QuotaOwner::User => "the prefix of these credentials",
-            QuotaOwner::UserShare => "as its share of a common quota, the prefix of these credentials",
+            QuotaOwner::User | QuotaOwner::UserShare => "the prefix of these credentials",
+        };
+        // The size of a share follows from what the others store.
+        if owner == QuotaOwner::UserShare {
+            return format!("{name} holds {used} {unit} and would exceed its share of a common quota");
         }
+        format!("{name} may hold {max} {unit} and holds {used}")
     }
 }
 

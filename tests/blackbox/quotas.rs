@@ -35,6 +35,14 @@ fn accepted(call: impl Fn(usize) -> Response) -> usize {
     count
 }
 
+fn lease_until_refused(client: &Client) {
+    let lease = client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001}"#);
+    wait_until("a lease is refused", || {
+        let refusal = (0..40).map(|_| client.call(lease.clone())).find(|answer| answer.status != 200);
+        refusal.map(|answer| check_error(&answer, 403, "QuotaExceeded")).ok_or_else(String::new)
+    });
+}
+
 fn refused(client: &Client, sk: &str, value: &[u8]) -> String {
     check_error(&client.put("pk", sk, None, value), 403, "QuotaExceeded")
 }
@@ -49,7 +57,7 @@ fn a_bucket_takes_what_fits_and_everything_that_makes_it_smaller() {
     let said = refused(&client, "d", b"");
     assert!(said.contains("may hold 3 items and holds 3"), "{said}");
     let said = check_error(&client.put("pk", "c", Some(&c.token), [1; 101]), 403, "QuotaExceeded");
-    assert!(said.contains("may hold 300 bytes"), "{said}");
+    assert!(said.contains("may hold 300 bytes") && said.contains("Deleted items"), "{said}");
     let batch = json!([{ "pk": "x", "sk": "1", "v": "" }, { "pk": "x", "sk": "2", "v": "" }]);
     check_error(&client.insert_batch(&batch), 403, "QuotaExceeded");
     client.get("x", "1").expect(404);
@@ -217,6 +225,8 @@ fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
     assert_eq!(accepted(|n| app.put("app/x", &n.to_string(), None, [0; 1000])), 2);
     let policy = json!({ "expires": now_s() + 3600, "bucket": "other", "prefix": "pk", "write": true, "storedBytes": 9000 });
     let said = refused(&app.in_bucket("other").delegated(&policy), "b", &[0; 1000]);
+    assert!(said.contains("share with others"), "{said}");
+    let said = refused(&app.in_bucket("other"), "b", &[0; 1000]);
     assert!(said.contains("the access key may hold 3300 bytes"), "{said}");
     alarms(1);
     set_quotas(&node, &json!({ "maxSize": 7500 }));
@@ -259,14 +269,14 @@ fn each_time_of_expiry_is_charged_with_its_copies_of_the_sort_key() {
 }
 
 #[test]
-fn the_outcomes_of_a_user_are_bounded_by_its_quota() {
+fn the_outcomes_of_a_user_may_be_larger_than_its_small_quota() {
     let node = Node::dev();
     let read = |name: &str| {
         let ops = json!([{ "sk": "large", "get": true }, { "sk": "count", "add": 1 }]);
         transact(&user(&node, name, Some(1 << 20)), &format!("u/{name}/x"), &ops).status
     };
     node.client().put("u/eve/x", "large", None, vec![0; 400_000]).expect(204);
-    assert_eq!(["eve", "eve", "eve", "eve", "ann"].map(read), [200, 200, 200, 503, 200]);
+    assert_eq!(["eve"; 5].map(read), [200; 5]);
 }
 
 #[test]
@@ -278,12 +288,63 @@ fn leases_may_exceed_a_quota_fourfold_and_no_more() {
         assert!(jobs.eq([200; 7]));
         set_quotas(&node, &json!({ "maxSize": of_bucket }));
         let client = if of_user.is_some() { user(&node, "eve", of_user) } else { node.client() };
-        let lease = client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001}"#);
-        wait_until("a lease is refused", || {
-            let refusal = (0..40).map(|_| client.call(lease.clone())).find(|answer| answer.status != 200);
-            refusal.map(|answer| check_error(&answer, 403, "QuotaExceeded")).ok_or_else(String::new)
-        });
+        lease_until_refused(&client);
         assert!((3850..=4000).contains(&total(&node, "storedBytes")));
         check_error(&transact(&client, "u/eve/q", &json!([job])), 403, "QuotaExceeded");
+    }
+}
+
+#[test]
+fn the_leases_of_a_user_leave_room_for_others() {
+    for (is_of_key, of_user) in [(true, None), (false, Some(6000))] {
+        let node = Node::dev();
+        if is_of_key {
+            node.cli.run(&["key", "set", &node.credentials.key_id, "--stored-bytes", "20000"]);
+        } else {
+            set_quotas(&node, &json!({ "maxSize": 20_000 }));
+        }
+        let eve = user(&node, "eve", of_user);
+        transact(&eve, "u/eve/q", &json!([{ "sk": "x".repeat(900), "enqueue": "" }])).expect(200);
+        lease_until_refused(&eve);
+        let stored = total(&node, "storedBytes");
+        assert!((12_000..=15_000).contains(&stored), "{stored} with {of_user:?}");
+        user(&node, "ann", None).put("u/ann/x", "a", None, [0; 2000]).expect(204);
+    }
+}
+
+#[test]
+fn concurrent_users_do_not_overfill_a_bucket() {
+    let node = Node::dev();
+    set_quotas(&node, &json!({ "maxSize": 10_000 }));
+    let start = &std::sync::Barrier::new(12);
+    std::thread::scope(|threads| {
+        for number in 0..12 {
+            let client = user(&node, &number.to_string(), None);
+            threads.spawn(move || {
+                start.wait();
+                client.put(&format!("u/{number}/x"), "a", None, [0; 4500]).status
+            });
+        }
+    });
+    assert_eq!(total(&node, "storedItems"), 1);
+}
+
+#[test]
+fn a_refusal_shows_a_user_only_its_own_numbers() {
+    let node = Node::dev();
+    set_quotas(&node, &json!({ "maxSize": 2000 }));
+    node.client().put("u/ann/x", "a", None, [0; 1234]).expect(204);
+    for (stored_bytes, digits) in [(None, "0"), (Some(5000), "")] {
+        let eve = user(&node, "eve", stored_bytes);
+        let value = base64("v".repeat(900));
+        let entry = |pk| json!({ "pk": pk, "sk": "a", "v": value });
+        for answer in [
+            eve.put("u/eve/x", "a", None, [0; 900]),
+            eve.insert_batch(&json!([entry("u/eve/x"), entry("u/eve/y")])),
+            transact(&eve, "u/eve/x", &json!([{ "sk": "a", "set": value }])),
+        ] {
+            let said = check_error(&answer, 403, "QuotaExceeded");
+            assert_eq!(said.matches(char::is_numeric).collect::<String>(), digits, "{said}");
+        }
     }
 }

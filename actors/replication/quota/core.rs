@@ -3,8 +3,9 @@
 use crate::transact::{ItemAction, ItemOperation, TakeKind, TakeQuery, Transaction, TransactionBody};
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_base::limits::{
-    OUTCOME_QUOTA_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR, QUOTA_JOB_KEY_BYTES,
-    QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS, QUOTA_USER_OUTCOME_BYTES_MIN,
+    JOB_QUOTA_LEFT_DIVISOR, OUTCOME_QUOTA_BYTES_MIN, QUOTA_COUNT_AGE_MS_MAX, QUOTA_CREDIT_DIVISOR,
+    QUOTA_JOB_KEY_BYTES, QUOTA_PAGE_PAUSE_MS, QUOTA_PAGE_ROWS, QUOTA_USER_OUTCOME_BYTES_MIN,
+    SORT_KEY_BYTES_MAX,
 };
 use troupe_causality::Value;
 use troupe_control::AccessKey;
@@ -83,38 +84,52 @@ impl QuotaScope {
 }
 
 impl CallerQuotas {
-    /// The quotas of the key and of the user, given their usage and the bucket's quota.
-    pub(super) fn quotas(&self, bucket: Quota, [key, user]: [ScopeUsage; 2], factor: u64) -> [Quota; 2] {
+    /// The quotas of the key, the user and the bucket, given their usage. The shards count the bucket, so only its writes in
+    /// flight are added to `bucket`.
+    pub(super) fn quotas(
+        &self,
+        bucket: Quota,
+        [key, user, in_bucket]: [ScopeUsage; 3],
+        factor: u64,
+    ) -> [Quota; 3] {
+        let bucket = in_bucket.with_writes_in_flight(bucket);
         let of_bytes = |max: u64, usage: ScopeUsage, owner| {
             let bytes = Some(QuotaLimit { max, used: usage.estimate().bytes.unsigned_abs(), owner });
             Quota { items: None, bytes, outcome_bytes_max: Some(max.max(OUTCOME_QUOTA_BYTES_MIN)) }
         };
         let of_key =
             self.key.as_ref().map(|(_, max)| of_bytes(*max, key, QuotaOwner::Key)).unwrap_or_default();
-        let Some((scope, bytes_max)) = &self.user else { return [of_key.times(factor), Quota::default()] };
-        let own = bytes_max.map(|max| of_bytes(max, user, QuotaOwner::User)).unwrap_or_default();
-        // Credentials for all partitions have no neighbours to leave room for.
-        let has_prefix = scope.0.iter().all(|(_, prefix)| !prefix.is_empty());
-        let common =
-            if has_prefix { bucket.times(factor).and(of_key.times(factor)) } else { Quota::default() };
-        let (counted, used) = (user.counted(), user.estimate());
+        let unshared = |of_user: Quota| [of_key, of_user, bucket].map(|quota| quota.times(factor));
+        let Some((scope, bytes_max)) = &self.user else { return unshared(Quota::default()) };
+        let mut own = bytes_max.map(|max| of_bytes(max, user, QuotaOwner::User)).unwrap_or_default();
         let smallest = [bucket, of_key, own].into_iter().filter_map(|quota| Some(quota.bytes?.max)).min();
-        let of_user = Quota {
-            items: common.items.map(|common| share(common, counted.items, used.items)),
-            bytes: own
-                .times(factor)
-                .bytes
-                .or(common.bytes.map(|common| share(common, counted.bytes, used.bytes))),
-            outcome_bytes_max: smallest.map(|max| max.max(QUOTA_USER_OUTCOME_BYTES_MIN)),
-        };
-        [of_key.times(factor), of_user]
+        own.outcome_bytes_max = smallest.map(|max| max.max(QUOTA_USER_OUTCOME_BYTES_MIN));
+        // Credentials for all partitions have no neighbours to leave room for.
+        if scope.0.iter().any(|(_, prefix)| prefix.is_empty()) {
+            return unshared(own);
+        }
+        [of_key, own.times(factor).and(share(bucket.and(of_key), user, *bytes_max, factor > 1)), bucket]
     }
 }
 
-/// A user may hold as much of a common quota as then remains free.
-fn share(common: QuotaLimit, counted: i64, used: i64) -> QuotaLimit {
-    let max = common.room().saturating_add(counted).unsigned_abs().div_ceil(2);
-    QuotaLimit { max, used: used.unsigned_abs(), owner: QuotaOwner::UserShare }
+/// A user's part of the `common` quotas: half of what the others leave, and more for moves of jobs. It is at least the
+/// user's own limit of bytes.
+fn share(common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool) -> Quota {
+    let part = |common: QuotaLimit, counted: i64| {
+        let available = common.room().saturating_add(counted).unsigned_abs();
+        available - if is_move { available.div_ceil(JOB_QUOTA_LEFT_DIVISOR) } else { available / 2 }
+    };
+    let limit = |max, used: i64| QuotaLimit { max, used: used.unsigned_abs(), owner: QuotaOwner::UserShare };
+    // A lease reserves room for short keys, but the jobs that no count includes may have had the longest.
+    let unreserved =
+        if is_move { user.admitted().items.unsigned_abs() * SORT_KEY_BYTES_MAX as u64 } else { 0 };
+    let (counted, used) = (user.counted(), user.estimate());
+    let bytes = |common| part(common, counted.bytes).max(bytes_max.unwrap_or(0)).saturating_sub(unreserved);
+    Quota {
+        items: common.items.map(|common| limit(part(common, counted.items), used.items)),
+        bytes: common.bytes.map(|common| limit(bytes(common), used.bytes)),
+        outcome_bytes_max: None,
+    }
 }
 
 impl WriteDemand {
@@ -231,6 +246,17 @@ impl ScopeUsage {
         }
     }
 
+    fn with_writes_in_flight(&self, quota: Quota) -> Quota {
+        let add = |limit: Option<QuotaLimit>, more| {
+            limit.map(|limit| QuotaLimit { used: limit.used.saturating_add_signed(more), ..limit })
+        };
+        Quota {
+            items: add(quota.items, self.in_flight.items),
+            bytes: add(quota.bytes, self.in_flight.bytes),
+            ..quota
+        }
+    }
+
     fn admitted(&self) -> Growth {
         self.in_flight.and(self.being_counted).and(self.ended)
     }
@@ -294,16 +320,37 @@ mod tests {
         );
     }
 
+    /// The quota of a user who holds 1,000 of the 3,000 bytes in a bucket for 10,000.
+    fn of_user(prefix: &str, max: Option<u64>, factor: u64, [own, all]: [Growth; 2]) -> Quota {
+        let bucket = BucketId([1; 32]);
+        let caller =
+            CallerQuotas { bucket, key: None, user: Some((QuotaScope::of_prefix(bucket, prefix), max)) };
+        let mut usage = [ScopeUsage::default(), counted(1000, 1), ScopeUsage::default()];
+        usage[1].begin_write(own);
+        usage[2].begin_write(all);
+        caller.quotas(quota(10_000, 3000), usage, factor).into_iter().fold(Quota::default(), Quota::and)
+    }
+
     #[test]
     fn a_user_without_a_limit_of_its_own_leaves_as_much_as_it_holds() {
-        let of_user = |prefix, max| {
-            let bucket = BucketId([1; 32]);
-            let caller =
-                CallerQuotas { bucket, key: None, user: Some((QuotaScope::of_prefix(bucket, prefix), max)) };
-            caller.quotas(quota(1000, 300), [ScopeUsage::default(), counted(100, 1)], 1)[1]
-        };
-        let max = |prefix, max| of_user(prefix, max).bytes.map(|bytes| bytes.max);
-        assert_eq!([max("u/", None), max("u/", Some(900)), max("", None)], [Some(400), Some(900), None]);
-        assert_eq!(of_user("u/", None).outcome_bytes_max, Some(QUOTA_USER_OUTCOME_BYTES_MIN));
+        let room = |prefix, max| of_user(prefix, max, 1, [bytes(0); 2]).bytes.unwrap().room();
+        assert_eq!([room("u/", None), room("u/", Some(7000)), room("", None)], [3000, 6000, 7000]);
+        assert_eq!(
+            of_user("u/", None, 1, [bytes(0); 2]).outcome_bytes_max,
+            Some(QUOTA_USER_OUTCOME_BYTES_MIN)
+        );
+    }
+
+    #[test]
+    fn the_moves_of_a_user_leave_a_quarter_even_if_its_jobs_have_the_longest_keys() {
+        let room = |max, items| of_user("u/", max, 4, [Growth { items, bytes: 0 }; 2]).bytes.unwrap().room();
+        assert_eq!([room(None, 0), room(Some(3000), 0), room(Some(1000), 0)], [5000, 5000, 3000]);
+        assert_eq!([room(None, 5), room(Some(3000), 5)], [0, 0]);
+    }
+
+    #[test]
+    fn the_writes_in_flight_of_other_users_count_against_the_bucket() {
+        let room = |max| of_user("u/", max, 1, [bytes(0), bytes(4000)]).bytes.unwrap().room();
+        assert_eq!([room(None), room(Some(7000))], [1000, 3000]);
     }
 }

@@ -3,12 +3,13 @@
 use super::core::{CallerQuotas, QuotaScope, Recount, ScopeCount, ScopeUsage, WriteDemand};
 use crate::router::Router;
 use crate::totals;
+use crate::transact::OperationResult;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedMutexGuard;
 use troupe_base::clock::monotonic_now;
-use troupe_base::limits::{QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
+use troupe_base::limits::{QUOTA_JOB_KEY_BYTES, QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
 use troupe_base::request_context::{current_account, on_account};
 use troupe_shard::Quota;
 use troupe_store::totals::Growth;
@@ -18,13 +19,15 @@ use troupe_store::totals::Growth;
 pub(crate) struct QuotaScopes {
     keys: ScopeTable,
     users: ScopeTable,
+    /// For their writes in flight. They are never counted here.
+    buckets: ScopeTable,
 }
 
-/// Room in the quotas of a key and a user, for one write. If it is dropped, the write's outcome counts as unknown.
+/// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's outcome counts as unknown.
 #[must_use]
 pub struct QuotaReservation {
     router: Arc<Router>,
-    scopes: [Option<Arc<TrackedScope>>; 2],
+    scopes: [Option<Arc<TrackedScope>>; 3],
     reserved: Growth,
     quota: Quota,
 }
@@ -35,7 +38,7 @@ struct ScopeTable(Mutex<BTreeMap<Arc<QuotaScope>, Arc<TrackedScope>>>);
 struct TrackedScope {
     scope: Arc<QuotaScope>,
     created: Instant,
-    /// A key's is locked before a user's.
+    /// A key's is locked before a user's, and that before a bucket's.
     usage: Mutex<ScopeUsage>,
     /// Held by the running count.
     counting: Arc<tokio::sync::Mutex<()>>,
@@ -52,12 +55,17 @@ impl QuotaScopes {
         let scopes = [
             caller.key.as_ref().map(|(scope, _)| self.keys.get(scope)),
             caller.user.as_ref().map(|(scope, _)| self.users.get(scope)),
+            router
+                .shards()
+                .quota(caller.bucket)
+                .map(|_| self.buckets.get(&QuotaScope::of_prefix(caller.bucket, ""))),
         ];
         let quotas = |usage| {
             caller.quotas(router.shards().quota(caller.bucket).unwrap_or_default(), usage, demand.factor)
         };
         let nodes = router.layout().version().roles.len();
-        for (at, scope) in scopes.iter().enumerate() {
+        let [counted @ .., _bucket] = &scopes;
+        for (at, scope) in counted.iter().enumerate() {
             let Some(scope) = scope.as_ref().filter(|_| demand.growth != Growth::default()) else { continue };
             let usage =
                 scopes.each_ref().map(|scope| scope.as_ref().map(|scope| *scope.usage()).unwrap_or_default());
@@ -69,9 +77,9 @@ impl QuotaScopes {
             }
         }
         let locked = scopes.each_ref().map(|scope| scope.as_deref().map(TrackedScope::usage));
-        let [of_key, of_user] =
+        let [of_key, of_user, of_bucket] =
             quotas(locked.each_ref().map(|usage| usage.as_deref().copied().unwrap_or_default()));
-        let quota = of_key.and(of_user);
+        let quota = of_key.and(of_user).and(of_bucket);
         let reserved = demand.within(quota);
         locked.into_iter().flatten().for_each(|mut usage| usage.begin_write(reserved));
         QuotaReservation { router: Arc::clone(router), scopes, reserved, quota }
@@ -92,6 +100,20 @@ impl QuotaReservation {
     /// The quota that the write has to bring to its coordinator.
     pub fn quota(&self) -> Quota {
         self.quota
+    }
+
+    /// Whether the caller has temporary credentials.
+    pub fn is_of_user(&self) -> bool {
+        matches!(self.scopes, [_, Some(_), _])
+    }
+
+    /// Adds the bytes by which the keys of leased jobs were longer than their lease assumed.
+    pub fn add_leased(&mut self, jobs: &[OperationResult]) {
+        let keys = jobs.iter().filter_map(|job| job.sort_key.as_ref());
+        let bytes: usize = keys.map(|key| key.as_str().len().saturating_sub(QUOTA_JOB_KEY_BYTES)).sum();
+        let more = Growth { items: 0, bytes: (bytes as u64).cast_signed() };
+        self.scopes.iter().flatten().for_each(|scope| scope.usage().begin_write(more));
+        self.reserved = self.reserved.and(more);
     }
 
     /// Ends the reservation of a write that has been stored, or that certainly never will be.

@@ -31,6 +31,8 @@ pub(super) struct OutcomeAccount {
     bucket: BucketId,
     owner: Account,
     has_values: bool,
+    /// Deletions have a quota of their own, so that an account which has written too much can still delete.
+    only_deletes: bool,
 }
 
 impl OutcomeAccount {
@@ -38,7 +40,8 @@ impl OutcomeAccount {
         let has_values = matches!(transaction.body, TransactionBody::Take(_))
             || transaction.operations().iter().any(|operation| operation.wants_values);
         let owner = owner.unwrap_or(Account::of_key([0; 12]));
-        OutcomeAccount { bucket: transaction.partition.bucket, owner, has_values }
+        let only_deletes = !has_values && transaction.adds_no_value();
+        OutcomeAccount { bucket: transaction.partition.bucket, owner, has_values, only_deletes }
     }
 }
 
@@ -81,11 +84,32 @@ impl OutcomeBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use troupe_base::limits::{OUTCOME_PART_BYTES, QUOTA_USER_OUTCOME_BYTES_MIN};
+
+    #[test]
+    fn a_steady_user_always_has_room_and_one_without_room_can_delete() {
+        let owner = Account::of_key([1; 12]).user("bucket", "u/");
+        let writes =
+            OutcomeAccount { bucket: BucketId([1; 32]), owner, has_values: false, only_deletes: false };
+        let (mut budget, quota) = (OutcomeBudget::default(), Some(QUOTA_USER_OUTCOME_BYTES_MIN));
+        let end_ms = 3 * OUTCOME_KEPT_MS;
+        for now_ms in (0..end_ms).step_by(1000) {
+            assert!(budget.has_room(now_ms, writes, quota));
+            budget.charge(now_ms, writes, 20 * (1 + 100) * OUTCOME_PART_BYTES as u64);
+        }
+        budget.charge(end_ms, writes, QUOTA_USER_OUTCOME_BYTES_MIN / 2);
+        assert!(!budget.has_room(end_ms, writes, quota));
+        assert!(budget.has_room(end_ms, OutcomeAccount { only_deletes: true, ..writes }, quota));
+    }
 
     #[test]
     fn greedy_users_leave_room_for_others_and_get_their_own_back_after_the_purge() {
-        let key =
-            OutcomeAccount { bucket: BucketId([1; 32]), owner: Account::of_key([1; 12]), has_values: true };
+        let key = OutcomeAccount {
+            bucket: BucketId([1; 32]),
+            owner: Account::of_key([1; 12]),
+            has_values: true,
+            only_deletes: false,
+        };
         let user =
             |number: u8| OutcomeAccount { owner: key.owner.user("bucket", &number.to_string()), ..key };
         let mut budget = OutcomeBudget::default();

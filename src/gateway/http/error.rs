@@ -18,7 +18,7 @@ use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::KeyError;
-use troupe_base::limits::TAKE_ITEMS_MAX;
+use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::request_context::current_correlation_id;
 use troupe_causality::{MarkerError, TokenError};
 use troupe_replication::ReadError;
@@ -418,6 +418,9 @@ impl ApiError {
         if let ApiError::SlowDown(exceeded) = self {
             response.insert_header((RETRY_AFTER, exceeded.retry_after_s()));
         }
+        if matches!(self, ApiError::Write(WriteError::TooManyOutcomes)) {
+            response.insert_header((RETRY_AFTER, OUTCOME_PURGE_INTERVAL_S));
+        }
         if self.is_safe_to_repeat() {
             response.insert_header(NOT_APPLIED);
         }
@@ -455,11 +458,11 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
         WriteError::BatchTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge"),
         WriteError::InsufficientStorage(_) => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
         WriteError::Unreadable(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+        WriteError::TooManyOutcomes => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
         WriteError::IdReused => (StatusCode::BAD_REQUEST, "RequestIdReused"),
         WriteError::IdExpired => (StatusCode::CONFLICT, "RequestIdExpired"),
         WriteError::Overloaded
         | WriteError::AnswerTooLarge { .. }
-        | WriteError::TooManyOutcomes
         | WriteError::NotHere
         | WriteError::Stopping
         | WriteError::NoLayout
@@ -514,6 +517,13 @@ fn access_verb(access: Access) -> &'static str {
 mod tests {
     use super::*;
     use troupe_shard::UnknownCause;
+
+    #[test]
+    fn a_caller_without_room_for_outcomes_is_told_to_slow_down() {
+        let error = ApiError::from(WriteError::TooManyOutcomes);
+        assert_eq!((error.status().as_u16(), error.code()), (429, "SlowDown"));
+        assert_eq!(error.response("region", "/").headers().get(RETRY_AFTER).unwrap(), "60");
+    }
 
     #[test]
     fn only_a_503_that_stored_nothing_is_marked_as_not_applied() {

@@ -5,6 +5,7 @@ use crate::http::grant::Grant;
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_replication::quota::{CallerQuotas, QuotaReservation, WriteDemand};
+use troupe_shard::WriteError;
 
 /// A caller whose key or prefix is under a quota.
 pub(super) struct LimitedCaller {
@@ -34,12 +35,17 @@ pub(super) async fn reserve(
     }
 }
 
-/// Ends a reservation as the outcome of its write requires.
+/// Ends a reservation as the outcome of its write requires. A user's refusal loses the numbers of others.
 pub(super) fn settle<T>(
     reservation: Option<QuotaReservation>,
-    outcome: Result<T, ApiError>,
+    mut outcome: Result<T, ApiError>,
 ) -> Result<T, ApiError> {
     let Some(reservation) = reservation else { return outcome };
+    if let Err(ApiError::Write(WriteError::QuotaExceeded(refusal))) = &mut outcome
+        && reservation.is_of_user()
+    {
+        *refusal = refusal.for_user();
+    }
     match &outcome {
         Ok(_) => reservation.end(true),
         Err(ApiError::Write(error)) if error.is_certainly_not_stored() => reservation.end(false),
