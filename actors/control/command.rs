@@ -1,7 +1,7 @@
 //! Operators' commands to the control plane. The caller generates ids and secrets, as the core has no randomness.
 
 use super::cors::{CorsError, CorsRule};
-use super::entities::{Limits, Quotas};
+use super::entities::{LimitChanges, Limits, Quotas};
 use super::key_id::KeyId;
 use super::limits::TOKEN_CREATORS_MAX;
 use super::merge::Stamp;
@@ -159,8 +159,8 @@ pub enum Command {
         expires_ms: Option<Option<u64>>,
         /// Whether it may create buckets.
         may_create_buckets: Option<bool>,
-        /// All of its new limits.
-        limits: Option<Limits>,
+        /// The limits that change.
+        limits: LimitChanges,
     },
     /// Revokes temporary credentials. No command undoes it.
     Revoke {

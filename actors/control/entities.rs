@@ -120,6 +120,29 @@ pub struct Limits {
     pub stored_bytes: Option<NonZeroU64>,
 }
 
+/// A change of [`Limits`]. `None` keeps a limit, and `Some(None)` removes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LimitChanges {
+    /// See [`Limits::requests_per_second`].
+    pub requests_per_second: Option<Option<NonZeroU64>>,
+    /// See [`Limits::bytes_per_second`].
+    pub bytes_per_second: Option<Option<NonZeroU64>>,
+    /// See [`Limits::stored_bytes`].
+    pub stored_bytes: Option<Option<NonZeroU64>>,
+}
+
+impl Limits {
+    /// These limits after the changes.
+    #[must_use]
+    pub fn with(self, changes: LimitChanges) -> Limits {
+        Limits {
+            requests_per_second: changes.requests_per_second.unwrap_or(self.requests_per_second),
+            bytes_per_second: changes.bytes_per_second.unwrap_or(self.bytes_per_second),
+            stored_bytes: changes.stored_bytes.unwrap_or(self.stored_bytes),
+        }
+    }
+}
+
 /// An access key. Its bucket permissions, limits and revocations are separate rows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyState {

@@ -61,7 +61,7 @@ pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{
     AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, Imported, ItemPermission, KeyState,
-    Limits, PermissionState, Quotas, Secrets,
+    LimitChanges, Limits, PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
 pub use key_id::KeyId;

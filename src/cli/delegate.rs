@@ -10,9 +10,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use serde_json::json;
-use troupe_admin::model::{
-    ApiKeyLimits, GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest,
-};
+use troupe_admin::model::{GetKeyInfoResponse, KeyInfoBucketResponse, RevokeCredentialsRequest};
 use troupe_base::clock::wall_now;
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::session_secret;
@@ -121,8 +119,7 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
     }
     let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
     let (prefix, all_partitions) = (args.scope.prefix.clone(), args.scope.all_partitions);
-    let ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes } =
-        args.limits.change(ApiKeyLimits::default()).unwrap_or_default();
+    let limits = args.limits.changes().unwrap_or_default();
     Ok(Policy {
         expires,
         bucket: bucket.id.clone(),
@@ -131,8 +128,8 @@ fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy,
         read,
         write,
         issued: Some(wall_now().0),
-        requests_per_second,
-        bytes_per_second,
-        stored_bytes,
+        requests_per_second: limits.requests_per_second.flatten(),
+        bytes_per_second: limits.bytes_per_second.flatten(),
+        stored_bytes: limits.stored_bytes.flatten(),
     })
 }

@@ -15,7 +15,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use std::io;
 use troupe_admin::model::{
-    ApiKeyLimits, GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
+    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
 };
 use troupe_config::{Bytes, cleaned};
 
@@ -128,7 +128,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
             let request = UpdateKeyRequestBody {
                 name: args.name,
                 expiration: args.expiration.date(),
-                limits: args.limits.change(ApiKeyLimits::default()),
+                limits: args.limits.changes(),
                 ..UpdateKeyRequestBody::default()
             };
             Ok(show(&client.post("CreateKey", &[], &request).await?))
@@ -138,7 +138,7 @@ pub(super) async fn run(client: &Client, command: KeyCommand) -> Result<Report, 
         }
         KeyCommand::Set(args) => {
             let (expiration, never_expires) = args.expiration.change();
-            let limits = args.limits.change(find_key(client, &args.key).await?.limits.unwrap_or_default());
+            let limits = args.limits.changes();
             let change = UpdateKeyRequestBody { expiration, never_expires, limits, ..Default::default() };
             update(client, &args.key, change).await
         }

@@ -3,7 +3,7 @@
 use super::bucket::{Bound, bound};
 use clap::Args;
 use std::num::NonZeroU64;
-use troupe_admin::model::ApiKeyLimits;
+use troupe_admin::model::ApiKeyLimitChanges;
 use troupe_config::Bytes;
 
 #[derive(Debug, Args)]
@@ -20,14 +20,14 @@ pub(super) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// `present` with the given options; `None` if they change nothing.
-    pub(super) fn change(&self, present: ApiKeyLimits) -> Option<ApiKeyLimits> {
-        let limits = ApiKeyLimits {
-            requests_per_second: self.requests_per_second.map_or(present.requests_per_second, |max| max.0),
-            bytes_per_second: self.bytes_per_second.map_or(present.bytes_per_second, |max| max.0),
-            stored_bytes: self.stored_bytes.map_or(present.stored_bytes, |max| max.0),
+    /// `None` if no option is given.
+    pub(super) fn changes(&self) -> Option<ApiKeyLimitChanges> {
+        let changes = ApiKeyLimitChanges {
+            requests_per_second: self.requests_per_second.map(|max| max.0),
+            bytes_per_second: self.bytes_per_second.map(|max| max.0),
+            stored_bytes: self.stored_bytes.map(|max| max.0),
         };
-        (limits != present).then_some(limits)
+        (changes != ApiKeyLimitChanges::default()).then_some(changes)
     }
 }
 

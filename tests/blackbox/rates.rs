@@ -58,7 +58,7 @@ fn answers_and_chunked_bodies_use_up_only_their_senders_part_of_the_keys_bytes()
     master.get(OWN, "large").expect(200);
     probe(master, OWN).expect(429);
     master.revoke(&json!({ "prefix": "u/bob/" })).expect(204);
-    limit_key(&tenants, &json!({})).expect(200);
+    limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
     probe(&ann, OWN).expect(200);
 }
 
@@ -85,7 +85,7 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
     limit_key(&tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
     master.put(OWN, "large", None, vec![1; 300_000]).expect(204);
     wait_for_status("the watch uses the rate", 429, || probe(&ann, OWN));
-    limit_key(&tenants, &json!({})).expect(200);
+    limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
     follower.until("item u/ann/a/large");
 
     let slow = delegate(master, &json!({ "prefix": ANN, "bytesPerSecond": 300_000 }));
@@ -93,4 +93,19 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
     let listing = slow.search(&query).expect(200);
     assert_eq!(listing.header("transfer-encoding"), Some("chunked"));
     assert!(listing.json() == master.search(&query).json());
+}
+
+#[test]
+fn a_change_of_one_limit_keeps_the_others() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let (cli, key) = (&node.cli, &tenants.master.credentials.key_id);
+    std::thread::scope(|threads| {
+        for option in ["--requests-per-second", "--bytes-per-second", "--stored-bytes"] {
+            threads.spawn(move || cli.run(&["key", "set", key, option, "7"]));
+        }
+    });
+    limit_key(&tenants, &json!({ "bytePerSecond": null })).expect(400);
+    let info = limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200).json();
+    assert_eq!(info["limits"], json!({ "requestsPerSecond": 7, "bytesPerSecond": null, "storedBytes": 7 }));
 }

@@ -64,10 +64,10 @@ pub(super) fn with_limits(
     state: &ControlState,
     stamp: Stamp,
     id: KeyId,
-    limits: Option<Limits>,
+    limits: Limits,
     mut delta: ControlState,
 ) -> ControlState {
-    if let Some(limits) = limits.filter(|limits| *limits != state.limits_of(id)) {
+    if limits != state.limits_of(id) {
         delta.key_limits.insert(id, Latest::after(state.key_limits.get(&id), stamp, limits));
     }
     delta

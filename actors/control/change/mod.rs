@@ -53,11 +53,11 @@ pub(super) fn delta_of(
         }
         Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits } => {
             let delta = access_key::create(state, stamp, id, secret, name, expires_ms, may_create_buckets)?;
-            Ok(access_key::with_limits(state, stamp, id, Some(limits), delta))
+            Ok(access_key::with_limits(state, stamp, id, limits, delta))
         }
         Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits } => {
             let delta = access_key::update(state, stamp, id, name, expires_ms, may_create_buckets)?;
-            Ok(access_key::with_limits(state, stamp, id, limits, delta))
+            Ok(access_key::with_limits(state, stamp, id, state.limits_of(id).with(limits), delta))
         }
         Command::Revoke { key, revocations } => access_key::revoke(state, stamp, key, revocations),
         Command::DeleteKey { id } => access_key::delete(state, stamp, id),

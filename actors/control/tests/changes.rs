@@ -103,7 +103,7 @@ fn a_key_is_renamed_expires_and_is_made_immortal_again() {
         name: name.map(|name| name.parse().unwrap()),
         expires_ms,
         may_create_buckets: None,
-        limits: None,
+        limits: LimitChanges::default(),
     };
     plane.run(update(Some("renamed"), Some(Some(5_000)))).unwrap();
     let key = plane.snapshot.key(&KEY.to_string()).unwrap().clone();

@@ -47,7 +47,10 @@ fn limits_and_revocations_outlast_an_import_of_their_key_and_a_restart() {
             name: None,
             expires_ms: None,
             may_create_buckets: None,
-            limits: Some(limits),
+            limits: LimitChanges {
+                requests_per_second: Some(limits.requests_per_second),
+                ..LimitChanges::default()
+            },
         },
         Command::Revoke { key: KEY, revocations: vec![revocation("a", 1), revocation("b", 2)] },
         Command::Revoke { key: KEY, revocations: vec![revocation("b", 3)] },

@@ -84,7 +84,7 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
         name: asked.name.as_deref().unwrap_or(NAME_DEFAULT).parse()?,
         expires_ms: expiration(asked.expiration.as_deref(), asked.never_expires)?.flatten(),
         may_create_buckets: may(asked.allow) && !may(asked.deny),
-        limits: asked.limits.unwrap_or_default().into(),
+        limits: Limits::default().with(asked.limits.unwrap_or_default().into()),
     };
     call.change(admin, command).await?;
     info_by_id(admin, id, SecretVisibility::Included, call.now)
@@ -117,7 +117,7 @@ async fn update(admin: &Admin, call: &AdminCall) -> AdminResult {
     };
     let name: Option<FreeText> = asked.name.map(|name| name.parse()).transpose()?;
     let expires_ms = expiration(asked.expiration.as_deref(), asked.never_expires)?;
-    let limits = asked.limits.map(Limits::from);
+    let limits = asked.limits.unwrap_or_default().into();
     call.change(admin, Command::UpdateKey { id, name, expires_ms, may_create_buckets, limits }).await?;
     info_by_id(admin, id, SecretVisibility::Omitted, call.now)
 }

@@ -1,7 +1,7 @@
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::num::NonZeroU64;
-use troupe_control::Limits;
+use troupe_control::{LimitChanges, Limits};
 
 /// One access key in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -56,7 +56,7 @@ pub struct GetKeyInfoResponse {
     pub all_revoked_up_to: Option<String>,
 }
 
-/// What an access key and its temporary credentials may use together. A limit that is null or omitted does not apply.
+/// What an access key and its temporary credentials may use together. A limit that is null does not apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiKeyLimits {
@@ -66,6 +66,21 @@ pub struct ApiKeyLimits {
     pub bytes_per_second: Option<NonZeroU64>,
     /// Bytes that are stored where the key may write.
     pub stored_bytes: Option<NonZeroU64>,
+}
+
+/// Changes the limits of an access key. A limit that is omitted stays unchanged, and null removes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ApiKeyLimitChanges {
+    /// Requests a second, at each node.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<Option<NonZeroU64>>,
+    /// Bytes a second in the bodies of requests and responses, at each node.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub bytes_per_second: Option<Option<NonZeroU64>>,
+    /// Bytes that are stored where the key may write.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<Option<NonZeroU64>>,
 }
 
 /// Revoked temporary credentials.
@@ -144,9 +159,9 @@ pub struct UpdateKeyRequestBody {
     /// The permissions to revoke.
     #[serde(default)]
     pub deny: Option<KeyPerm>,
-    /// Troupe extension: replaces all limits of the key.
+    /// Troupe extension: the limits that change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limits: Option<ApiKeyLimits>,
+    pub limits: Option<ApiKeyLimitChanges>,
 }
 
 /// Imports an access key from another server.
@@ -198,9 +213,14 @@ impl From<Limits> for ApiKeyLimits {
     }
 }
 
-impl From<ApiKeyLimits> for Limits {
-    fn from(limits: ApiKeyLimits) -> Limits {
-        let ApiKeyLimits { requests_per_second, bytes_per_second, stored_bytes } = limits;
-        Limits { requests_per_second, bytes_per_second, stored_bytes }
+impl From<ApiKeyLimitChanges> for LimitChanges {
+    fn from(changes: ApiKeyLimitChanges) -> LimitChanges {
+        let ApiKeyLimitChanges { requests_per_second, bytes_per_second, stored_bytes } = changes;
+        LimitChanges { requests_per_second, bytes_per_second, stored_bytes }
     }
+}
+
+/// Tells a field that is null from one that is omitted.
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(field).map(Some)
 }

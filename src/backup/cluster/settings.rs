@@ -4,7 +4,9 @@ use crate::catalog::{BucketEntry, KeyEntry};
 use crate::error::BackupError;
 use crate::limits::DECREE_REVOCATIONS_MAX;
 use troupe_base::ids::BucketId;
-use troupe_control::{Command, Control, ControlError, ImportChange, Limits, NameError, Permissions, Quotas};
+use troupe_control::{
+    Command, Control, ControlError, ImportChange, LimitChanges, Limits, NameError, Permissions, Quotas,
+};
 
 /// Returns whether the bucket exists now.
 pub(super) async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
@@ -39,7 +41,11 @@ pub(super) async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<()
     let id = key.id.parse()?;
     let Some(present) = control.snapshot().key_by_id(id).map(|present| present.limits) else { return Ok(()) };
     if present == Limits::default() && key.limits != present {
-        let limits = Some(key.limits);
+        let limits = LimitChanges {
+            requests_per_second: Some(key.limits.requests_per_second),
+            bytes_per_second: Some(key.limits.bytes_per_second),
+            stored_bytes: Some(key.limits.stored_bytes),
+        };
         control
             .change(Command::UpdateKey { id, name: None, expires_ms: None, may_create_buckets: None, limits })
             .await?;

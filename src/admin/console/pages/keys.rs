@@ -14,7 +14,8 @@ use crate::console::widgets::{
     Tone, badge, bounded_table, card, confirmed, empty, field, filter, paged_table, popup,
 };
 use crate::model::{
-    ApiKeyLimits, ApiRevocation, GetKeyInfoResponse, ListKeysResponseItem, UpdateKeyRequestBody,
+    ApiKeyLimitChanges, ApiKeyLimits, ApiRevocation, GetKeyInfoResponse, ListKeysResponseItem,
+    UpdateKeyRequestBody,
 };
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
@@ -169,10 +170,10 @@ pub(super) async fn set_limits(visit: &Visit<'_>, form: &Fields) -> Result<Done,
     let positive =
         |Bytes(bytes)| NonZeroU64::new(bytes).ok_or_else(|| invalid("a limit must be above 0, or empty"));
     let bytes = |name| form.parsed(name, "a size such as 10MiB, or empty")?.map(positive).transpose();
-    let limits = Some(ApiKeyLimits {
-        requests_per_second: form.parsed("requests", "a number above 0, or empty")?,
-        bytes_per_second: bytes("bytes")?,
-        stored_bytes: bytes("stored")?,
+    let limits = Some(ApiKeyLimitChanges {
+        requests_per_second: Some(form.parsed("requests", "a number above 0, or empty")?),
+        bytes_per_second: Some(bytes("bytes")?),
+        stored_bytes: Some(bytes("stored")?),
     });
     visit
         .api
