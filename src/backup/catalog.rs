@@ -86,6 +86,21 @@ impl Catalog {
     }
 }
 
+impl KeyEntry {
+    /// Whether it has a restriction that `troupe key import` does not give it.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.expires_ms.is_some()
+            || self.is_imported
+            || self.limits != Limits::default()
+            || !self.revocations.is_empty()
+    }
+
+    /// Its expiry, if that is earlier than `other_ms`, where `None` is never.
+    pub(crate) fn expiry_before(&self, other_ms: Option<u64>) -> Option<u64> {
+        self.expires_ms.filter(|own_ms| other_ms.is_none_or(|other_ms| *own_ms < other_ms))
+    }
+}
+
 impl BucketEntry {
     /// A bucket that has nothing but a name.
     pub(crate) fn new(id: BucketId, alias: String) -> BucketEntry {

@@ -44,7 +44,7 @@ pub(crate) enum Request {
     CreateKey(KeyEntry),
     /// Gives a bucket the settings that it lacks, and its names last. Answered by the names that are taken.
     Configure(BucketEntry),
-    /// Gives a key its revocations, and its limits unless it has some.
+    /// Gives a key the restrictions that it lacks. The answer is whether the key exists.
     RestrictKey(KeyEntry),
 }
 
@@ -167,7 +167,7 @@ impl BackupRequest {
             }
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
             Request::CreateKey(key) => format!("create key {}", key.id),
-            Request::RestrictKey(key) => format!("restore the limits and revocations of key {}", key.id),
+            Request::RestrictKey(key) => format!("restore the restrictions of key {}", key.id),
             Request::Configure(bucket) => {
                 format!("restore the names, grants and settings of bucket {}", bucket.id)
             }

@@ -3,9 +3,10 @@
 use crate::catalog::{BucketEntry, KeyEntry};
 use crate::error::BackupError;
 use crate::limits::DECREE_REVOCATIONS_MAX;
+use std::num::NonZeroU64;
 use troupe_base::ids::BucketId;
 use troupe_control::{
-    Command, Control, ControlError, ImportChange, LimitChanges, Limits, NameError, Permissions, Quotas,
+    Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions, Quotas,
 };
 
 /// Returns whether the bucket exists now.
@@ -36,24 +37,46 @@ pub(super) async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool
     }
 }
 
-/// Adds the revocations of a key, and its limits unless it has some. A key that does not exist is skipped.
-pub(super) async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<(), BackupError> {
-    let id = key.id.parse()?;
-    let Some(present) = control.snapshot().key_by_id(id).map(|present| present.limits) else { return Ok(()) };
-    if present == Limits::default() && key.limits != present {
-        let limits = LimitChanges {
-            requests_per_second: Some(key.limits.requests_per_second),
-            bytes_per_second: Some(key.limits.bytes_per_second),
-            stored_bytes: Some(key.limits.stored_bytes),
-        };
-        control
-            .change(Command::UpdateKey { id, name: None, expires_ms: None, may_create_buckets: None, limits })
-            .await?;
+/// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
+pub(super) async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
+    let Some(commands) = restrictions(control, key) else { return Ok(false) };
+    for command in commands {
+        control.change(command).await?;
+    }
+    Ok(true)
+}
+
+fn restrictions(control: &Control, key: &KeyEntry) -> Option<Vec<Command>> {
+    let (control, mut commands) = (control.snapshot(), Vec::new());
+    let present = control.key(&key.id)?;
+    let id = present.id;
+    // Without the mark, the key would outlive its deletion in Garage.
+    if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
+        let changes = vec![ImportChange::Key {
+            id,
+            secret: present.secret.clone(),
+            name: present.name.clone(),
+            expires_ms: present.expires_ms,
+            may_create_buckets: present.may_create_buckets,
+        }];
+        commands.push(Command::Import { revision: control.import_revision, changes });
+    }
+    let lacking = |present: Option<NonZeroU64>, wanted: Option<NonZeroU64>| {
+        wanted.filter(|_| present.is_none()).map(Some)
+    };
+    let limits = LimitChanges {
+        requests_per_second: lacking(present.limits.requests_per_second, key.limits.requests_per_second),
+        bytes_per_second: lacking(present.limits.bytes_per_second, key.limits.bytes_per_second),
+        stored_bytes: lacking(present.limits.stored_bytes, key.limits.stored_bytes),
+    };
+    let expires_ms = key.expiry_before(present.expires_ms).map(Some);
+    if expires_ms.is_some() || limits != LimitChanges::default() {
+        commands.push(Command::UpdateKey { id, name: None, expires_ms, may_create_buckets: None, limits });
     }
     for revocations in key.revocations.chunks(DECREE_REVOCATIONS_MAX) {
-        control.change(Command::Revoke { key: id, revocations: revocations.to_vec() }).await?;
+        commands.push(Command::Revoke { key: id, revocations: revocations.to_vec() });
     }
-    Ok(())
+    Some(commands)
 }
 
 /// Returns the aliases that belong to other buckets.
@@ -73,8 +96,12 @@ pub(super) async fn configure(control: &Control, wanted: &BucketEntry) -> Result
 fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, BackupError> {
     let (control, id, mut commands) = (control.snapshot(), wanted.id, Vec::new());
     let present = control.bucket(id).ok_or(ControlError::NoSuchBucket(id))?;
-    if present.quotas == Quotas::default() && wanted.quotas != present.quotas {
-        commands.push(Command::SetQuotas { id, quotas: wanted.quotas });
+    let quotas = Quotas {
+        bytes_max: present.quotas.bytes_max.or(wanted.quotas.bytes_max),
+        items_max: present.quotas.items_max.or(wanted.quotas.items_max),
+    };
+    if quotas != present.quotas {
+        commands.push(Command::SetQuotas { id, quotas });
     }
     if present.cors_rules.is_empty() && !wanted.cors_rules.is_empty() {
         commands.push(Command::SetCorsRules { id, rules: wanted.cors_rules.clone() });

@@ -21,7 +21,6 @@ use std::pin::pin;
 use troupe_base::ids::{BucketId, ClusterId};
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
-use troupe_control::Limits;
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
@@ -78,7 +77,7 @@ pub struct Restore<'a> {
     present: Catalog,
     parts: Vec<Part>,
     keys: Vec<KeyEntry>,
-    /// The keys with limits or revocations, also those that an operator or an interrupted restore has created.
+    /// The keys with restrictions, also those that an operator or an interrupted restore has created.
     restricted_keys: Vec<KeyEntry>,
     sorter: Sorter,
     report: RestoreReport,
@@ -192,7 +191,7 @@ impl<'a> Restore<'a> {
             }
             // Before any permission, so that revoked credentials never work.
             for key in &self.restricted_keys {
-                self.cluster.ask::<()>(Request::RestrictKey(key.clone())).await?;
+                self.cluster.ask::<bool>(Request::RestrictKey(key.clone())).await?;
             }
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
@@ -237,9 +236,17 @@ impl<'a> Restore<'a> {
             return;
         }
         if !is_origin {
-            let is_restricted =
-                |key: &&KeyEntry| key.limits != Limits::default() || !key.revocations.is_empty();
-            self.restricted_keys = keys.iter().filter(is_restricted).cloned().collect();
+            self.restricted_keys = keys.iter().filter(|key| key.is_restricted()).cloned().collect();
+        }
+        for key in &self.restricted_keys {
+            let present = self.present.keys.iter().find(|present| present.id == key.id);
+            if let Some(expires_ms) = present.and_then(|present| key.expiry_before(present.expires_ms)) {
+                self.report.warnings.push(format!(
+                    "The key {} gets its expiration from the backup: {}. `troupe key set` changes it.",
+                    key.id,
+                    BackupTime(expires_ms)
+                ));
+            }
         }
         for key in keys.into_iter().filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
         {

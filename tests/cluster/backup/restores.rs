@@ -154,18 +154,27 @@ fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() 
 }
 
 #[test]
-fn a_key_that_was_imported_by_hand_gets_its_limits_and_revocations_back() {
+fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
     let ([old, new], repository) =
         ([(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[])), Repository::folder());
     let key = old.admin(0).create_key("app", "garage");
     old.admin(0).allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
-    old.command(0, &["key", "set", "app", "--requests-per-second", "50"]);
+    old.command(0, &["key", "set", "app", "--requests-per-second", "50", "--stored-bytes", "5"]);
+    let expired = old.admin(0).create_key("expired", "garage");
+    old.admin(0).allow(&old.admin(0).bucket_id("mail"), &expired, &["read"]);
+    let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
+    old.admin(0).post("/v2/UpdateKey", &[("id", &expired.key_id)], &past).expect(200);
     old.command(0, &["key", "revoke", "app", "--prefix", "u/ann/"]);
     repository.run(&old.members[0].cli, "create");
-    new.command(0, &["key", "import", "--yes", &key.key_id, &key.secret]);
-    repository.run(&new.members[0].cli, "restore --yes");
+    for key in [&key, &expired] {
+        new.command(0, &["key", "import", "--yes", &key.key_id, &key.secret]);
+    }
+    new.command(0, &["key", "set", &key.key_id, "--stored-bytes", "9"]);
+    let report = repository.run(&new.members[0].cli, "restore --yes");
+    assert!(report["warnings"].to_string().contains("expiration from the backup: 2020-"), "{report}");
+    new.client(0).with_key(&expired).in_bucket("mail").index(&[]).expect(403);
     let info = new.admin(0).get("/v2/GetKeyInfo", &[("id", &key.key_id)]).json();
-    assert_eq!(info["limits"]["requestsPerSecond"], 50);
+    assert_eq!(info["limits"], json!({ "requestsPerSecond": 50, "bytesPerSecond": null, "storedBytes": 9 }));
     for (prefix, status) in [("u/ann/", 403), ("u/bob/", 200)] {
         let policy = json!({ "expires": now_s() + 3600, "bucket": "mail", "prefix": prefix, "read": true });
         new.client(0).with_key(&key).in_bucket("mail").delegated(&policy).index(&[]).expect(status);
