@@ -147,7 +147,10 @@ pub trait NodeView: Send + Sync + 'static {
     fn backup(&self) -> Option<BackupStatus>;
 
     /// Answers a request of `troupe backup`.
-    fn serve_backup(&self, request: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>>;
+    fn serve_backup<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
 
     /// The background workers.
     fn workers(&self) -> Vec<WorkerInfoResp>;

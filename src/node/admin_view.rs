@@ -338,8 +338,11 @@ impl NodeView for StoreView {
         Some(self.upkeep.backup.as_ref()?.get())
     }
 
-    fn serve_backup(&self, request: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>> {
-        Box::pin(async move { self.upkeep.backup_service.call(&request).await })
+    fn serve_backup<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+        Box::pin(async move { self.upkeep.backup_service.call(request).await })
     }
 
     fn workers(&self) -> Vec<WorkerInfoResp> {

@@ -1,6 +1,7 @@
 //! The two calls behind `troupe backup`. Their bodies are a protocol between programs of one version.
 
 use crate::Admin;
+use crate::audit::APPLIED;
 use crate::call::AdminCall;
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
@@ -34,5 +35,9 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     if request.is_write() && call.endpoint != RESTORE {
         return Err(BackupError::Refused(format!("only {RESTORE} takes a request that writes")).into());
     }
-    Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(admin.view.serve_backup(request).await?))
+    let answer = admin.view.serve_backup(&request).await?;
+    if request.has_changed_settings(&answer) {
+        call.audit.note(APPLIED, true);
+    }
+    Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(answer))
 }

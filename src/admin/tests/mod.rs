@@ -225,7 +225,7 @@ impl NodeView for FixedView {
         None
     }
 
-    fn serve_backup(&self, _: BackupRequest) -> LocalBoxFuture<'_, Result<Vec<u8>, BackupError>> {
+    fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async { Ok(Vec::new()) })
     }
 

@@ -150,6 +150,17 @@ impl BackupRequest {
         }
     }
 
+    /// Whether `answer` confirms a change of buckets or keys.
+    pub fn has_changed_settings(&self, answer: &[u8]) -> bool {
+        match self.0 {
+            Request::CreateBucket(_) | Request::CreateKey(_) | Request::RestrictKey(_) => {
+                answer == encode(&true)
+            }
+            Request::Configure(_) => true,
+            _ => false,
+        }
+    }
+
     /// What it does, for the audit log; `None` if it changes nothing and reveals no key, item or secret.
     pub fn summary(&self) -> Option<String> {
         Some(match &self.0 {

@@ -123,6 +123,7 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
 fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
     let (node, new, repository) = (Node::dev(), Node::dev(), Repository::folder());
     let key = node.admin().create_key("app", "garage");
+    node.admin().create_bucket("mail");
     let token = node.cli.run(&["admin-token", "create", "backups", "--scope", "CreateBackup", "-q"]);
     let remote = format!("--endpoint http://{} --admin-token {token}", node.admin_addr());
     repository.run(&node.cli, &format!("create {remote}"));
@@ -136,6 +137,10 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
     repository.run(&node.cli, &format!("create --plain-secrets {remote}"));
     repository.run(&new.cli, "restore --yes");
     assert!(new.cli.run(&["key", "info", "app", "--show-secret"]).contains(&key.secret));
+    for step in ["create key", "create bucket", "restore the names"] {
+        assert!(new.log().contains(&format!(r#""applied":true,"step":"{step}"#)), "{}", new.log());
+    }
+    assert!(!new.log().contains(r#""applied":true,"step":"read"#));
 }
 
 #[test]
