@@ -1,3 +1,4 @@
+use super::bucket::or_none;
 use super::client::Client;
 use super::confirm::confirm;
 use super::error::CliError;
@@ -190,6 +191,7 @@ fn described(token: &GetAdminTokenInfoResponse) -> String {
         ("Name", token.name.clone()),
         ("Created", token.created.clone().unwrap_or_default()),
         ("Created by", token.created_by.clone().unwrap_or_default()),
+        ("Descendants", or_none((!token.descendants.is_empty()).then(|| token.descendants.join(", ")))),
         ("Expiration", expiration_of(token)),
         ("Scope", scope_text(&token.scope)),
     ])

@@ -41,6 +41,7 @@ fn a_token_is_deleted_with_its_descendants_even_if_one_in_between_is_gone() {
     let printed = node.cli.run(&["admin-token", "delete", id_of(&child), "--yes"]);
     assert!(printed.contains("were kept") && printed.contains(id_of(&grandchild)), "{printed}");
     assert_eq!(info(&grandchild).json()["createdBy"], id_of(&child));
+    assert!(node.cli.run(&["admin-token", "info", id_of(&root)]).contains(id_of(&grandchild)));
     node.cli.run(&["admin-token", "delete", id_of(&root), "--with-descendants", "--yes"]);
     assert_eq!([root, grandchild, other].map(|token| info(&token).status), [404, 404, 200]);
 }
