@@ -26,7 +26,7 @@ pub(super) struct ScopeArgs {
     /// The prefix of the partition keys to which the credentials are restricted
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
     prefix: Option<String>,
-    /// Instead of --prefix: credentials for all partitions that the key may use
+    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the key may use
     #[arg(long, group = "scope")]
     all_partitions: bool,
 }
@@ -96,12 +96,28 @@ pub(super) async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, C
         (None, [only]) => only.id.clone(),
         (None, all) => return Err(CliError::WhichBucket { key: access_key_id, count: all.len() }),
     };
-    let scope = prefix.as_ref().map_or_else(|| "all partitions".to_owned(), |prefix| format!("{prefix:?}"));
+    let text = revoked_text(&access_key_id, prefix.as_deref());
     let request = RevokeCredentialsRequest { access_key_id, bucket_id, prefix, all_partitions };
     client.post::<()>("RevokeCredentials", &[], &request).await?;
-    Ok(Report::done(format!(
-        "The temporary credentials for exactly {scope} are revoked. New ones will work."
-    )))
+    Ok(Report::done(text))
+}
+
+/// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
+fn revoked_text(key: &str, prefix: Option<&str>) -> String {
+    let Some(prefix) = prefix else {
+        return format!(
+            "Only the temporary credentials without a prefix are revoked. New ones will work.\n\
+             Users with a prefix keep their access. To lock out everybody, disable the key with \
+             `troupe key set {key} --expires-in 1s`, and give the backend a new one."
+        );
+    };
+    let mut text =
+        format!("The temporary credentials for exactly {prefix:?} are revoked. New ones will work.");
+    if prefix.ends_with(char::is_alphanumeric) {
+        text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
+                 `troupe top` shows the prefixes in use.";
+    }
+    text
 }
 
 /// Refuses a policy under which every request would be denied. The bucket is named by its id, which cannot come to mean

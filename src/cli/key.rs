@@ -49,6 +49,9 @@ pub(super) enum KeyCommand {
     /// Derive temporary credentials for a bucket, or a part of it, from an access key
     Delegate(DelegateArgs),
     /// Revoke the temporary credentials that were derived so far for exactly one prefix
+    ///
+    /// --all-partitions revokes only credentials without a prefix: users with a prefix keep their access. To lock out
+    /// everybody, disable the key with `troupe key set KEY --expires-in 1s`, and give the backend a new one.
     Revoke(ScopeArgs),
     /// Delete an access key permanently; `key set KEY --expires-in 1s` disables one reversibly
     Delete {
@@ -210,7 +213,7 @@ fn revocations(key: &GetKeyInfoResponse) -> String {
         let prefix = revocation
             .prefix
             .as_ref()
-            .map_or_else(|| "all partitions".to_owned(), |prefix| format!("{prefix:?}"));
+            .map_or_else(|| "(no prefix)".to_owned(), |prefix| format!("{prefix:?}"));
         vec![revocation.issued_up_to.clone(), revocation.bucket_id.clone(), prefix]
     });
     let all = key.all_revoked_up_to.clone().map(|date| vec![date, "any".to_owned(), "any".to_owned()]);

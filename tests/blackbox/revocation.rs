@@ -174,3 +174,12 @@ fn an_admin_call_whose_token_was_deleted_meanwhile_does_nothing() {
         upload(node.admin_addr(), request.with_body("{}"), delete).expect(403);
     }
 }
+
+#[test]
+fn the_command_says_whom_a_revocation_leaves_out() {
+    let node = Node::dev();
+    let revoke = |scope| node.cli.run(&["key", "revoke", &node.credentials.key_id, scope]);
+    assert!(revoke("--all-partitions").contains("Users with a prefix keep their access"));
+    assert!(revoke("--prefix=u.ann").contains("separator"));
+    assert!(!revoke("--prefix=u.ann.").contains("separator"));
+}

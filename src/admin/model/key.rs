@@ -105,7 +105,7 @@ pub struct RevokeCredentialsRequest {
     pub bucket_id: String,
     /// Exactly the prefix in their policy.
     pub prefix: Option<String>,
-    /// Instead of `prefix`: those whose policy has `allPartitions`.
+    /// Instead of `prefix`: those whose policy has `allPartitions`. Those with a prefix stay valid.
     #[serde(default)]
     pub all_partitions: bool,
 }

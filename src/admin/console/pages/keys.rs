@@ -115,7 +115,7 @@ fn revocations(key: &GetKeyInfoResponse) -> Markup {
     let row = |revocation: &&ApiRevocation| {
         html! {
             tr {
-                td { @if let Some(prefix) = &revocation.prefix { (cell(prefix)) } @else { span.faint { "all partitions" } } }
+                td { @if let Some(prefix) = &revocation.prefix { (cell(prefix)) } @else { span.faint { "no prefix" } } }
                 td.wide { a href=(url("/bucket", &[("id", &revocation.bucket_id)])) { code { (short_id(&revocation.bucket_id)) } } }
                 td.num { (when(&revocation.issued_up_to)) }
             }
