@@ -79,6 +79,11 @@ impl Replicas {
         self.operations.quotas.reserve(&self.operations.router, caller, demand).await
     }
 
+    /// Waits for a new count of a key's scope, unless the scope is large and has been counted before.
+    pub async fn recount_key(&self, scope: &QuotaScope) {
+        self.operations.quotas.recount_key(&self.operations.router, scope).await;
+    }
+
     /// The bytes in a key's scope by the last count, or zero before the first. An old count is renewed in the background.
     pub fn stored_bytes_of_key(&self, scope: &QuotaScope) -> u64 {
         self.operations.quotas.stored_bytes_of_key(&self.operations.router, scope)

@@ -206,12 +206,12 @@ pub(crate) enum Finding {
          `troupe bucket set-quotas` raises it"
     )]
     BucketQuotaLow(String),
-    /// A key's limit of stored bytes is nearly reached. Holds its id.
+    /// A key's limit of stored bytes is nearly reached. Holds its id, the bytes used, and the limit.
     #[error(
-        "key {0} uses {QUOTA_NOTICE_PERCENT} % of its stored bytes or more: `troupe bucket largest` shows what fills its \
+        "key {0} uses {1} of its {2} stored bytes: `troupe bucket largest` shows what fills its \
          buckets, and `troupe key set {0} --stored-bytes` raises the limit"
     )]
-    KeyQuotaLow(String),
+    KeyQuotaLow(String, u64, u64),
     /// The last automatic snapshot failed. Holds the reason.
     #[error("the automatic snapshot of this node failed, and is tried again within a minute: {0}")]
     SnapshotFailed(String),
@@ -356,13 +356,14 @@ impl Finding {
             Finding::BackupLate(_) => 27,
             Finding::GarageFailed(_) => 28,
             Finding::GarageLate(_) => 29,
-            Finding::BucketQuotaLow(_) | Finding::KeyQuotaLow(_) => 30,
+            Finding::BucketQuotaLow(_) | Finding::KeyQuotaLow(..) => 30,
         }]
     }
 
     /// The finding without the details that change while it lasts.
     fn subject(&self) -> Finding {
         match self.clone() {
+            Finding::KeyQuotaLow(key, ..) => Finding::KeyQuotaLow(key, 0, 0),
             Finding::NotServed { .. } => Finding::NotServed { served: 0 },
             Finding::DataLoss(_) => Finding::DataLoss(String::new()),
             Finding::ClockOff { node, side, .. } => Finding::ClockOff { node, seconds: 0, side },
@@ -546,10 +547,11 @@ fn of_quotas(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
         let quota = admin.view.bucket_quota(bucket.id).unwrap_or_default();
         [quota.items, quota.bytes].into_iter().flatten().any(|limit| is_low(limit.used, limit.max))
     });
-    let keys = snapshot.keys().into_iter().filter(|key| {
-        key.limits.stored_bytes.is_some_and(|max| is_low(admin.view.stored_bytes_of_key(key), max.get()))
+    let keys = snapshot.keys().into_iter().filter_map(|key| {
+        let max = key.limits.stored_bytes?.get();
+        let used = admin.view.stored_bytes_of_key(key);
+        is_low(used, max).then(|| Finding::KeyQuotaLow(key.id.to_string(), used, max))
     });
-    let keys = keys.map(|key| Finding::KeyQuotaLow(key.id.to_string()));
     buckets.map(|bucket| Finding::BucketQuotaLow(bucket.name())).chain(keys).collect()
 }
 

@@ -54,3 +54,7 @@ pub(super) const GUESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The queues among which addresses are spread. More would allow a guesser with many addresses more attempts.
 pub(super) const GUESS_QUEUES: usize = 16;
+
+/// How long `GetKeyInfo` waits for a count of what the key stores. Commands look a key up before they revoke it, also
+/// while nodes hang. At the limit: the answer lacks `storedBytes`.
+pub(crate) const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(1);

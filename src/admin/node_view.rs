@@ -131,6 +131,9 @@ pub trait NodeView: Send + Sync + 'static {
     /// A bucket's quota with this node's estimate of its usage, if it has one.
     fn bucket_quota(&self, bucket: BucketId) -> Option<Quota>;
 
+    /// Counts what a key stores, unless that takes long and there is an earlier count.
+    fn recount_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, ()>;
+
     /// The bytes that count towards a key's limit, as last counted.
     fn stored_bytes_of_key(&self, key: &AccessKey) -> u64;
 

@@ -176,6 +176,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     let secret = key.secret_access_key.clone().unwrap_or_else(|| "(redacted)".to_owned());
     let yes = |truth: bool| if truth { "yes" } else { "no" }.to_owned();
     let limits = key.limits.unwrap_or_default();
+    let used = key.stored_bytes.map(|bytes| format!(" ({bytes} bytes used)")).unwrap_or_default();
     let head = fields(&[
         ("Key ID", key.access_key_id.clone()),
         ("Key name", key.name.clone()),
@@ -186,7 +187,7 @@ fn show(key: &GetKeyInfoResponse) -> Report {
         ("Can create buckets", yes(key.permissions.create_bucket)),
         ("Max requests/s", or_none(limits.requests_per_second.map(|max| max.to_string()))),
         ("Max bytes/s", or_none(limits.bytes_per_second.map(|max| Bytes(max.get()).to_string()))),
-        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()).to_string()))),
+        ("Max stored bytes", or_none(limits.stored_bytes.map(|max| Bytes(max.get()).to_string())) + &used),
     ]);
     let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {

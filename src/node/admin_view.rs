@@ -296,6 +296,11 @@ impl NodeView for StoreView {
         self.shards.quota(bucket)
     }
 
+    fn recount_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, ()> {
+        let scope = QuotaScope::of_key(key);
+        Box::pin(async move { self.replicas.recount_key(&scope).await })
+    }
+
     fn stored_bytes_of_key(&self, key: &AccessKey) -> u64 {
         self.replicas.stored_bytes_of_key(&QuotaScope::of_key(key))
     }

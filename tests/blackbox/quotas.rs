@@ -229,6 +229,11 @@ fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
     let said = refused(&app.in_bucket("other"), "b", &[0; 1000]);
     assert!(said.contains("the access key may hold 3300 bytes"), "{said}");
     alarms(1);
+    let used = said.split_once("holds ").unwrap().1.split_once(',').unwrap().0;
+    wait_for_text(&format!("({used} bytes used)"), || node.cli.run(&["key", "info", "app"]));
+    wait_for_text(&format!("uses {used} of its 3300"), || {
+        String::from_utf8(node.cli.try_run(&["alarms"]).out).unwrap()
+    });
     set_quotas(&node, &json!({ "maxSize": 7500 }));
     alarms(2);
 }

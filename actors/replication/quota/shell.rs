@@ -85,6 +85,13 @@ impl QuotaScopes {
         QuotaReservation { router: Arc::clone(router), scopes, reserved, quota }
     }
 
+    /// See [`crate::Replicas::recount_key`].
+    pub(crate) async fn recount_key(&self, router: &Arc<Router>, scope: &QuotaScope) {
+        let scope = self.keys.get(scope);
+        let counts_begun = scope.usage().counts_begun();
+        scope.count_after(router, counts_begun).await;
+    }
+
     /// See [`crate::Replicas::stored_bytes_of_key`].
     pub(crate) fn stored_bytes_of_key(&self, router: &Arc<Router>, scope: &QuotaScope) -> u64 {
         let scope = self.keys.get(scope);

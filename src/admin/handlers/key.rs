@@ -2,6 +2,7 @@ use crate::call::{AdminCall, json};
 use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
+use crate::limits::KEY_COUNT_TIMEOUT;
 use crate::model::{
     ApiRevocation, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
     ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
@@ -9,6 +10,7 @@ use crate::model::{
 use crate::{Admin, search};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::PartitionKey;
 use troupe_control::{
@@ -70,7 +72,10 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
     call.audit.note("id", key.id.to_string());
-    info(&snapshot, key, secret, call.now)
+    let is_counted = key.limits.stored_bytes.is_some()
+        && timeout(KEY_COUNT_TIMEOUT, admin.view.recount_key(key)).await.is_ok();
+    let stored_bytes = is_counted.then(|| admin.view.stored_bytes_of_key(key));
+    json(&GetKeyInfoResponse { stored_bytes, ..info(&snapshot, key, secret, call.now) })
 }
 
 async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
@@ -155,10 +160,15 @@ fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'s AccessKey
 fn info_by_id(admin: &Admin, id: KeyId, secret: SecretVisibility, now: WallMs) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let key = snapshot.key_by_id(id).ok_or_else(|| AdminError::NoKeyFound(id.to_string()))?;
-    info(&snapshot, key, secret, now)
+    json(&info(&snapshot, key, secret, now))
 }
 
-fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, now: WallMs) -> AdminResult {
+fn info(
+    snapshot: &ControlSnapshot,
+    key: &AccessKey,
+    secret: SecretVisibility,
+    now: WallMs,
+) -> GetKeyInfoResponse {
     let named = key.local_aliases().map(|(_, bucket)| bucket);
     let ids: BTreeSet<_> = key.buckets().chain(named).collect();
     let bucket = |bucket: &Bucket| KeyInfoBucketResponse {
@@ -174,7 +184,7 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, n
         read_prefix: key.prefixes(bucket.id).read.as_ref().map(|prefix| prefix.as_str().to_owned()),
         write_prefix: key.prefixes(bucket.id).write.as_ref().map(|prefix| prefix.as_str().to_owned()),
     };
-    json(&GetKeyInfoResponse {
+    GetKeyInfoResponse {
         access_key_id: key.id.to_string(),
         created: Some(rfc3339(key.created_ms)),
         name: key.name.to_string(),
@@ -184,9 +194,10 @@ fn info(snapshot: &ControlSnapshot, key: &AccessKey, secret: SecretVisibility, n
         permissions: KeyPerm { create_bucket: key.may_create_buckets },
         buckets: ids.into_iter().filter_map(|id| snapshot.bucket(id)).map(bucket).collect(),
         limits: (key.limits != Limits::default()).then(|| key.limits.into()),
+        stored_bytes: None,
         revocations: revocations(key),
         all_revoked_up_to: key.revocations.all_up_to_ms().map(rfc3339),
-    })
+    }
 }
 
 fn revocations(key: &AccessKey) -> Vec<ApiRevocation> {

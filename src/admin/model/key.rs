@@ -47,6 +47,10 @@ pub struct GetKeyInfoResponse {
     /// Troupe extension: the limits of the key. Absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<ApiKeyLimits>,
+    /// Troupe extension: the bytes that count towards `limits.storedBytes`. Only `GetKeyInfo` has it, for a key with that
+    /// limit. Absent while a slow count is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
     /// Troupe extension: the revocations of its temporary credentials, the newest first. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revocations: Vec<ApiRevocation>,

@@ -205,6 +205,10 @@ impl NodeView for FixedView {
         None
     }
 
+    fn recount_key(&self, _: &troupe_control::AccessKey) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     fn stored_bytes_of_key(&self, _: &troupe_control::AccessKey) -> u64 {
         0
     }

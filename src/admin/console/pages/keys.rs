@@ -70,7 +70,7 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
                 dt { "Expires" } dd { (expiry(key.expiration.as_deref(), key.expired)) }
                 dt { "Requests a second" } dd { (limit(limits.requests_per_second, count)) }
                 dt { "Bytes a second" } dd { (limit(limits.bytes_per_second, size)) }
-                dt { "Stored bytes" } dd { (limit(limits.stored_bytes, size)) }
+                dt { "Stored bytes" } dd { @if let Some(used) = key.stored_bytes { (size(used)) " of " } (limit(limits.stored_bytes, size)) }
             }
         }))
         (grants)
