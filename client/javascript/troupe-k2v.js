@@ -703,6 +703,8 @@ class HeldLock {
   /** When the lease ends at the earliest, as a time of `performance.now`. */
   #end
   #timer
+  /** The last error since the lease was renewed. */
+  #cause
   #controller = new AbortController()
   /** A renewal changes the ETag that the next request needs. */
   #inTurn = serialiser()
@@ -768,13 +770,14 @@ class HeldLock {
     }
   }
 
-  /** Renews whenever a third of the lease has passed. Failures reach the holder only as the end of its lease. */
+  /** Renews whenever a third of the lease has passed. Failures reach the holder only as the cause of `LockLost`. */
   async #keepRenewing() {
     while (this.isHeld) {
       try {
         await pause(this.#end - after((this.#lease * 2) / 3), this.signal)
         await this.renew()
-      } catch {
+      } catch (error) {
+        this.#cause = error
         await pause((this.#lease * 1000) / 10, this.signal).catch(() => {})
       }
     }
@@ -783,12 +786,14 @@ class HeldLock {
   #endAt(end) {
     clearTimeout(this.#timer)
     this.#end = end
+    this.#cause = undefined
     this.#timer = setTimeout(() => this.#lose(), Math.max(0, end - performance.now()))
   }
 
   #lose() {
     clearTimeout(this.#timer)
-    this.#controller.abort(new LockLost(`the lock ${JSON.stringify(this.#name)} is no longer held, and may have another holder`))
+    const message = `the lock ${JSON.stringify(this.#name)} is no longer held, and may have another holder`
+    this.#controller.abort(new LockLost(message, { cause: this.#cause }))
   }
 }
 
@@ -824,12 +829,17 @@ export class Queue {
     const { wait = 0, limit, signal } = checked('take', options, ['wait', 'limit', 'signal'])
     const [partition, lease, until] = [this.#partition, this.#lease, after(wait)]
     const parse = (entry) => new Job(partition, entry, lease, entry.attempts >= this.#maxAttempts ? this.#deadLetter : undefined)
+    // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+    let stuck
     for (;;) {
-      const taken = await take(this.#caller, partition.key, { lease, limit }, { until, signal }, parse)
+      const taken = await take(this.#caller, partition.key, { lease, limit }, { until: stuck ? after(0) : until, signal }, parse)
+      if (stuck && !taken.length) throw stuck.error
       const dead = taken.filter((job) => job.attempts > this.#maxAttempts)
       if (!dead.length) return taken
-      await moveJobs(dead, partition, this.#deadLetter, signal)
+      const isAtEnd = dead.some((job) => job.name === stuck?.name)
+      await moveJobs(dead, partition, this.#deadLetter, signal).catch((error) => (stuck ??= { name: dead[0].name, error }))
       if (dead.length < taken.length) return taken.filter((job) => job.attempts <= this.#maxAttempts)
+      if (isAtEnd) throw stuck.error
     }
   }
 

@@ -54,6 +54,8 @@ pub struct Call {
     pub(crate) safety: Safety,
     /// How long the server may hold the response back, for a poll or a take.
     pub(crate) held: Option<Duration>,
+    /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
+    pub(crate) patience: Option<Duration>,
 }
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -305,6 +307,7 @@ impl Call {
             body: Bytes::new(),
             safety,
             held: None,
+            patience: None,
         }
     }
 

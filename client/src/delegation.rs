@@ -35,7 +35,7 @@ pub struct Delegation {
     pub requests_per_second: Option<NonZeroU64>,
     /// The bytes a second that they may send and receive. Calls beyond it wait too.
     pub bytes_per_second: Option<NonZeroU64>,
-    /// How much may be stored within the scope. Writes beyond it fail with [`Error::InsufficientStorage`].
+    /// How much may be stored within the scope. Writes beyond it fail with [`Error::QuotaExceeded`].
     pub stored_bytes: Option<NonZeroU64>,
 }
 

@@ -64,9 +64,12 @@ pub enum Error {
     /// into the call's [deadline](crate::RetryPolicy::deadline).
     #[error("over the rate limit: try again in {} s ({})", .0.pause().as_secs(), .0)]
     SlowDown(Box<RemoteError>),
-    /// The server has no space left, or a quota is reached. The write was not applied.
+    /// The server has no space left. The write was not applied.
     #[error("there is no space left ({0})")]
     InsufficientStorage(Box<RemoteError>),
+    /// A quota of the bucket, the key or the user is reached. The write was not applied.
+    #[error("a quota is reached ({0})")]
+    QuotaExceeded(Box<RemoteError>),
     /// The server failed, or answered with a status that has no meaning here.
     #[error("the server failed ({0})")]
     Server(Box<RemoteError>),
@@ -120,8 +123,9 @@ pub enum Error {
         rounds: u32,
     },
     /// The lease of a lock ended while work ran under it, or the lock was deleted. Another client may hold it.
+    /// The source is the last error since the lease was renewed.
     #[error("the lock was lost before the work was done")]
-    LockLost,
+    LockLost(#[source] Option<Box<Error>>),
     /// The item has several live values, where one is needed.
     #[error("the item holds {count} concurrent values: resolve them first")]
     Siblings {
@@ -178,6 +182,7 @@ impl Error {
             | Self::Unavailable(remote)
             | Self::SlowDown(remote)
             | Self::InsufficientStorage(remote)
+            | Self::QuotaExceeded(remote)
             | Self::PreconditionFailed(remote)
             | Self::Server(remote) => Some(remote),
             Self::OutcomeUnknown(cause) => cause.remote(),
@@ -189,7 +194,7 @@ impl Error {
             | Self::InvalidResponse(..)
             | Self::InvalidArgument(_)
             | Self::StillConflicting { .. }
-            | Self::LockLost
+            | Self::LockLost(_)
             | Self::Siblings { .. }
             | Self::Json(_)
             | Self::Unsupported => None,
@@ -229,8 +234,10 @@ impl Error {
             | Self::Siblings { .. }
             | Self::Json(_)
             | Self::Unsupported => ErrorClass::InvalidRequest,
-            Self::AccessDenied(_) | Self::ClockSkew(_) | Self::WrongRegion(_) => ErrorClass::Denied,
-            Self::PreconditionFailed(_) | Self::StillConflicting { .. } | Self::LockLost => {
+            Self::AccessDenied(_) | Self::ClockSkew(_) | Self::WrongRegion(_) | Self::QuotaExceeded(_) => {
+                ErrorClass::Denied
+            }
+            Self::PreconditionFailed(_) | Self::StillConflicting { .. } | Self::LockLost(_) => {
                 ErrorClass::PreconditionFailed
             }
             Self::Unavailable(_)

@@ -131,7 +131,9 @@ impl HeldLock {
     pub async fn renew(&mut self) -> Result<bool, Error> {
         let (Lock { partition, name, lease }, since) = (&self.lock, Instant::now());
         let touch = partition.write(Op::touch(name, Expiry::In(*lease)), written);
-        match touch.if_match(&self.etag).unless_refused().await? {
+        // A 429 that outlasts the lease is returned, so that the holder learns why it loses the lock.
+        let patience = self.is_held().then(|| self.time_left() / 4 * 3);
+        match touch.patience(patience).if_match(&self.etag).unless_refused().await? {
             Some(renewed) => (self.etag, self.since) = (renewed.etag, Some(since)),
             None => self.since = None,
         }
@@ -151,33 +153,36 @@ impl HeldLock {
     /// [`Error::LockLost`] if the lease ended or the lock was deleted. Unfinished work is dropped at that moment.
     pub async fn run<F: Future>(self, work: impl FnOnce(u64) -> F) -> Result<F::Output, Error> {
         if !self.is_held() {
-            return Err(Error::LockLost);
+            return Err(Error::LockLost(None));
         }
         let (fence, (working, done)) = (self.fence, oneshot::channel());
         let mut keeper = tokio::spawn(self.keep_until(done));
         let output = tokio::select! {
             biased;
-            _ = &mut keeper => return Err(Error::LockLost),
+            kept = &mut keeper => return Err(kept.ok().and_then(Result::err).unwrap_or(Error::LockLost(None))),
             output = work(fence) => output,
         };
         drop(working);
-        if keeper.await.unwrap_or(false) { Ok(output) } else { Err(Error::LockLost) }
+        keeper.await.unwrap_or(Err(Error::LockLost(None))).map(|()| output)
     }
 
-    /// Renews until `done`, then releases. Returns false as soon as the lock is lost.
-    async fn keep_until(mut self, mut done: oneshot::Receiver<()>) -> bool {
-        let mut pause = self.until_renewal();
+    /// Renews until `done`, then releases. Fails as soon as the lock is lost.
+    async fn keep_until(mut self, mut done: oneshot::Receiver<()>) -> Result<(), Error> {
+        let mut cause = None;
         // `done` does not interrupt a renewal, because the release needs its ETag.
-        while timeout(pause, &mut done).await.is_err() {
-            if let Ok(Err(error)) = timeout(self.time_left(), self.renew()).await {
-                sleep(error.retry_after().unwrap_or(limits::RENEWAL_PAUSE).min(self.time_left())).await;
+        while self.is_held() && timeout(self.until_renewal(), &mut done).await.is_err() {
+            match timeout(self.time_left(), self.renew()).await {
+                Ok(Ok(true)) => cause = None,
+                Ok(Err(error)) => {
+                    sleep(error.retry_after().unwrap_or(limits::RENEWAL_PAUSE).min(self.time_left())).await;
+                    cause = Some(Box::new(error));
+                }
+                Ok(Ok(false)) | Err(_) => {}
             }
-            if !self.is_held() {
-                return false;
-            }
-            pause = self.until_renewal();
         }
-        self.is_held() && !matches!(timeout(self.time_left(), self.release()).await, Ok(Ok(false)))
+        let was_held =
+            self.is_held() && !matches!(timeout(self.time_left(), self.release()).await, Ok(Ok(false)));
+        if was_held { Ok(()) } else { Err(Error::LockLost(cause)) }
     }
 
     fn time_left(&self) -> Duration {

@@ -85,16 +85,21 @@ impl Queue {
     ) -> Result<Vec<Job>, Error> {
         self.check()?;
         let (started, range) = (Instant::now(), KeyRange::all().limit(limit));
+        // The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+        let mut stuck: Option<(String, Error)> = None;
         loop {
-            let wait = wait.saturating_sub(started.elapsed());
+            let wait = if stuck.is_some() { Duration::ZERO } else { wait.saturating_sub(started.elapsed()) };
             let taken =
                 self.partition.send_take(&range, Some(self.lease), wait, |body| self.parse(body)).await?;
-            if taken.is_empty() {
-                return Ok(taken);
-            }
-            let live = self.move_dead_letters(taken, &mut on_moved).await?;
+            let is_at_end = taken.is_empty()
+                || stuck.as_ref().is_some_and(|(name, _)| taken.iter().any(|job| job.name == *name));
+            let (live, failure) = self.move_dead_letters(taken, &mut on_moved).await;
             if !live.is_empty() {
                 return Ok(live);
+            }
+            stuck = stuck.or(failure);
+            if is_at_end {
+                return stuck.map_or(Ok(live), |(_, error)| Err(error));
             }
         }
     }
@@ -118,19 +123,21 @@ impl Queue {
         }
     }
 
-    /// Returns the other jobs.
+    /// Returns the other jobs, and the name and the error of the job at which the moving stopped.
     async fn move_dead_letters(
         &self,
         jobs: Vec<Job>,
         on_moved: &mut impl FnMut(String),
-    ) -> Result<Vec<Job>, Error> {
-        let Some((max_attempts, target)) = &self.dead_letter else { return Ok(jobs) };
+    ) -> (Vec<Job>, Option<(String, Error)>) {
+        let Some((max_attempts, target)) = &self.dead_letter else { return (jobs, None) };
         let (live, dead): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.attempts <= *max_attempts);
         for job in dead {
-            job.move_to(target).await?;
+            if let Err(error) = job.move_to(target).await {
+                return (live, Some((job.name, error)));
+            }
             on_moved(job.name);
         }
-        Ok(live)
+        (live, None)
     }
 
     fn parse(&self, body: &[u8]) -> Result<Vec<Job>, InvalidResponse> {

@@ -31,6 +31,10 @@ impl Throttle {
         Self { refusals: 0, patience }
     }
 
+    pub(crate) fn at_most(self, patience: Option<Duration>) -> Self {
+        Self { patience: self.patience.min(patience.unwrap_or(Duration::MAX)), ..self }
+    }
+
     /// The pause before the next request. `None` if `error` is no 429, or asks for more time than is left. `jitter` is
     /// drawn from 0…1.
     pub(crate) fn pause(&mut self, error: &Error, elapsed: Duration, jitter: f64) -> Option<Duration> {

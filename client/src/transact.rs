@@ -1,6 +1,7 @@
 //! Transactions on one partition, and the calls that are one transaction each.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
@@ -40,7 +41,7 @@ impl Partition {
     /// # }
     /// ```
     pub async fn transact(&self, ops: &[Op]) -> Result<Vec<OpResult>, Error> {
-        self.transact_into(ops, Ok).await
+        self.transact_into(ops, None, Ok).await
     }
 
     /// Writes a value in place of all that the item has, and of its expiry. Concurrent calls leave no siblings.
@@ -94,7 +95,7 @@ impl Partition {
         expiry: Expiry,
     ) -> Result<Vec<Written>, Error> {
         let ops: Vec<_> = items.into_iter().map(|(sk, value)| Op::set(sk, value).expiry(expiry)).collect();
-        self.transact_into(&ops, written).await
+        self.transact_into(&ops, None, written).await
     }
 
     /// Reads several items at one instant, and returns each under its sort key. A missing item has no values. More than
@@ -105,7 +106,7 @@ impl Partition {
     ) -> Result<BTreeMap<String, Item>, Error> {
         let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let ops: Vec<_> = keys.into_iter().map(Op::get).collect();
-        let entries = self.transact_into(&ops, |result| {
+        let entries = self.transact_into(&ops, None, |result| {
             let values = result.values.ok_or(InvalidResponse::MissingField("v"))?;
             let expires = expiry::times(&result.values_expire, values.len())?;
             let token = result.token.ok_or(InvalidResponse::NoToken)?;
@@ -115,12 +116,18 @@ impl Partition {
     }
 
     pub(crate) fn write<T>(&self, op: Op, convert: Convert<T>) -> Write<'_, T> {
-        Write { partition: self, op, condition: None, expiry: None, convert }
+        Write { partition: self, op, condition: None, expiry: None, patience: None, convert }
     }
 
-    async fn transact_into<T>(&self, ops: &[Op], convert: Convert<T>) -> Result<Vec<T>, Error> {
+    async fn transact_into<T>(
+        &self,
+        ops: &[Op],
+        patience: Option<Duration>,
+        convert: Convert<T>,
+    ) -> Result<Vec<T>, Error> {
         let Some(first) = ops.first() else { return Ok(Vec::new()) };
-        let (client, call) = (&self.bucket.client, Call::transact(&self.bucket.name, &self.key, ops)?);
+        let (client, mut call) = (&self.bucket.client, Call::transact(&self.bucket.name, &self.key, ops)?);
+        call.patience = patience;
         let parse = |body: &[u8]| -> Result<Vec<T>, InvalidResponse> {
             let WireResults { results } = serde_json::from_slice(body)?;
             check_count(ops.len(), results.len())?;
@@ -147,6 +154,7 @@ pub struct Write<'a, T> {
     op: Op,
     condition: Option<Condition>,
     expiry: Option<Expiry>,
+    patience: Option<Duration>,
     convert: Convert<T>,
 }
 
@@ -171,6 +179,11 @@ impl Write<'_, i64> {
 impl<T> Write<'_, T> {
     condition_methods!(condition);
 
+    /// Returns a 429 instead of waiting for longer than this.
+    pub(crate) fn patience(self, patience: Option<Duration>) -> Self {
+        Self { patience, ..self }
+    }
+
     /// Sends the write. `None` if its condition does not hold.
     pub(crate) async fn unless_refused(self) -> Result<Option<T>, Error> {
         match self.send().await {
@@ -188,7 +201,7 @@ impl<T> Write<'_, T> {
         if let Some(expiry) = self.expiry {
             op = op.expiry(expiry);
         }
-        Ok(self.partition.transact_into(&[op], self.convert).await?.remove(0))
+        Ok(self.partition.transact_into(&[op], self.patience, self.convert).await?.remove(0))
     }
 }
 

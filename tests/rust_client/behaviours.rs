@@ -72,6 +72,7 @@ async fn the_library_has_the_behaviours_of_every_client() {
         slow_down_beyond_the_deadline_is_an_error(&cluster);
         garbled_answer_is_applied_once(&cluster);
         request_can_be_followed(&cluster);
+        stuck_dead_letter_holds_up_no_job(&bucket, &endpoints[0]);
         delegated_limits_apply(&bucket, &endpoints[0]);
         revoked_credentials_are_denied(&bucket, &endpoints[0]);
     }
@@ -335,7 +336,7 @@ async fn lock_is_renewed_or_known_lost(partition: &Partition) {
         assert!(partition.delete("lock").await.unwrap());
         std::future::pending::<()>().await;
     };
-    assert!(matches!(new.run(work).await, Err(Error::LockLost)));
+    assert!(matches!(new.run(work).await, Err(Error::LockLost(_))));
 }
 
 async fn queue_redelivers_until_acknowledged(partition: &Partition) {
@@ -596,6 +597,24 @@ async fn delegated_credentials_are_confined(partition: &Partition, bucket: &Buck
     presigned_urls_need_no_credentials(&writer.partition(partition.key()), &writer).await;
 }
 
+async fn stuck_dead_letter_holds_up_no_job(partition: &Partition, bucket: &Bucket, endpoint: &str) {
+    let name = format!("{}/dead", partition.key());
+    let rights = Delegation::read_write(Scope::Prefix(name.clone()), HOUR);
+    let full = delegated(bucket, &Delegation { stored_bytes: NonZeroU64::new(1), ..rights }, endpoint);
+    let queue = Queue::new(partition).lease(HOUR).dead_letter(1, &full.partition(name));
+    for limit in [Some(1), Some(9), None] {
+        queue.put("abandoned").await.unwrap();
+        let abandoned = queue.take(HOUR, 1).await.unwrap().remove(0);
+        partition.transact(&[Op::requeue(abandoned.key())]).await.unwrap();
+        if let Some(limit) = limit {
+            queue.put("sound").await.unwrap();
+            assert_eq!(queue.take(HOUR, limit).await.unwrap()[0].value, "sound");
+        }
+    }
+    assert!(matches!(queue.take(HOUR, 1).await, Err(Error::QuotaExceeded(_))));
+    assert_eq!(sort_keys(partition.items()).await.len(), 5);
+}
+
 async fn delegated_limits_apply(partition: &Partition, bucket: &Bucket, endpoint: &str) {
     let limited =
         |name: &str, [requests_per_second, bytes_per_second, stored_bytes]: [Option<NonZeroU64>; 3]| {
@@ -657,6 +676,13 @@ async fn slow_down_beyond_the_deadline_is_an_error(partition: &Partition, cluste
         assert_eq!((error.class(), error.retry_after()), (ErrorClass::Unavailable, Some(HOUR)));
     }
     assert_eq!(proxy.writes(), 4);
+
+    let after_the_claim = |number| if number == 0 { Fate::Pass } else { Fate::SlowDown };
+    let (slowed, proxy) = behind_proxy(partition, cluster, after_the_claim).await;
+    let held = Lock::new(&slowed, "lock").lease(Duration::from_secs(8)).acquire().await.unwrap();
+    let lost = held.run(|_| std::future::pending::<()>()).await;
+    assert!(matches!(&lost, Err(Error::LockLost(Some(cause))) if cause.retry_after().is_some()), "{lost:?}");
+    drop(proxy);
 }
 
 async fn garbled_answer_is_applied_once(partition: &Partition, cluster: &Cluster) {

@@ -169,11 +169,15 @@ fn a_session_token_goes_only_with_the_secret_of_the_environment() {
     let key = &node.credentials;
     let client = K2vClient::new(&key.region, "http://unused", &key.key_id, &key.secret).unwrap();
     let delegation = Delegation::read_write(Scope::Prefix("ann/".into()), Duration::from_secs(3600));
+    let delegation = Delegation { stored_bytes: std::num::NonZeroU64::new(1000), ..delegation };
     let ann = client.bucket(program.bucket()).delegate(&delegation).unwrap();
     let ann = program
         .with("AWS_SECRET_ACCESS_KEY", &ann.secret_access_key)
         .with("AWS_SESSION_TOKEN", &ann.session_token);
     ann.ok("put ann/notes s v");
+    ann.ok("doctor");
+    let full = ann.run(&format!("set ann/notes s {}", "v".repeat(1000)));
+    assert!(full.code == 5 && full.err.contains("quota") && !full.err.contains("disk"), "{full:?}");
     assert_eq!(ann.run("put bob/notes s v").code, 5);
     ann.ok(&format!("--secret {} put bob/notes s v", key.secret));
     assert_eq!(ann.run("profile add ann").code, 2);

@@ -18,7 +18,7 @@ use crate::scripting;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done                      4  conflict: concurrent values
-  1  any other failure         5  access: key, permission, region, clock
+  1  any other failure         5  access: key, permission, quota, region, clock
   2  wrong usage               6  the server is not available
   3  no such item or bucket    7  no answer in time
                                8  a condition does not hold

@@ -410,6 +410,22 @@ const behaviours = {
     await fails(InvalidRequest, () => writer.delegate({ expiresIn: 600, prefix: key }))
   },
 
+  async stuck_dead_letter_holds_up_no_job(fixture) {
+    const { kv, key, items } = fixture
+    const prefix = `${key}/dead`
+    const credentials = await kv.delegate({ expiresIn: 600, prefix, write: true, storedBytes: 1 })
+    const queue = new Queue(items, { lease: 3600, maxAttempts: 1, deadLetter: fixture.open({ credentials }).partition(prefix) })
+    for (const limit of [1, 9, undefined]) {
+      await queue.put('abandoned')
+      await items.transact([{ sortKey: (await queue.take({ wait: 60 }))[0].sortKey, requeue: true }])
+      if (!limit) break
+      await queue.put('sound')
+      equal((await queue.take({ limit })).map((job) => job.text()), ['sound'])
+    }
+    equal((await fails(Denied, () => queue.take({ wait: 60 }))).code, 'QuotaExceeded')
+    equal((await collect(items.keys())).length, 5)
+  },
+
   async delegated_limits_apply(fixture) {
     const limited = async (/** @type {import('troupe-k2v').Limits} */ limit) => {
       const prefix = `${fixture.key}/${Object.keys(limit)}`

@@ -134,6 +134,13 @@ test('a holder that is cut off or stalls learns by its own clock that the lock i
   })
 })
 
+test('a lost lock has the refusal of its renewal as its cause', async () => {
+  const refusal = { status: 429, headers: { 'retry-after': '3600' } }
+  const answer = (_, { body }) => Response.json({ results: [{ etag: '"e"', revision: 1 }] }, body.includes('absent') ? {} : refusal)
+  const work = ({ signal }) => signal.aborted || new Promise((resolve) => signal.addEventListener('abort', resolve))
+  await answeredBy(answer, (kv) => assert.rejects(new Lock(kv.partition('p'), 'a', { lease: 5 }).hold(work), ({ cause }) => cause.status === 429))
+})
+
 test('a waiting lock outlasts a restart of all nodes', async () => {
   let attempts = 0
   const answer = () => {

@@ -461,6 +461,19 @@ class Behaviours(ClusterTest):
         self.assertRaises(k2v.Denied, blind.pop, "a")
         self.assertRaises(k2v.InvalidRequest, writer.delegate, expires_in=600, prefix=self.key)
 
+    def test_stuck_dead_letter_holds_up_no_job(self) -> None:
+        name = self.key + "/dead"
+        full = self.open(key=self.kv.delegate(expires_in=600, prefix=name, write=True, stored_bytes=1))[name]
+        queue = self.make(k2v.Queue, lease=3600, max_attempts=1, dead_letter=full)
+        for limit in (1, 9, None):
+            queue.put("abandoned")
+            self.items.transact([Op.requeue(queue.take(wait=60)[0].sort_key)])
+            if limit:
+                queue.put("sound")
+                self.assertEqual([job.text() for job in queue.take(limit=limit)], ["sound"])
+        self.assertRaises(k2v.Denied, queue.take, wait=60)
+        self.assertEqual(len(list(self.items.keys())), 5)
+
     def test_delegated_limits_apply(self) -> None:
         def limited(**limit: Any) -> k2v.Partition:
             prefix = f"{self.key}/{limit}"

@@ -134,6 +134,16 @@ class Protocol(unittest.TestCase):
             lease = k2v.Lock(kv["p"], "a").acquire()
         self.assertEqual(lease and lease.fence, 7)
 
+    def test_a_lost_lock_has_the_refusal_of_its_renewal_as_its_cause(self) -> None:
+        claimed = [OK, b'\r\n{"results": [{"sk": "a", "etag": "e", "revision": 7}]}']
+        slowed = [b"HTTP/1.1 429 Slow\r\nretry-after: 3600\r\n\r\n"]
+        address = self.serve(lambda body: claimed if b"absent" in body else slowed)
+        kv = self.enterContext(k2v.Bucket("b", f"http://{address}", KEY))
+        with self.assertRaises(k2v.LockLost) as loss, k2v.Lock(kv["p"], "a", lease=5).hold() as lease:
+            while lease.is_held:
+                time.sleep(0.1)
+        self.assertIsInstance(loss.exception.__cause__, k2v.SlowDown)
+
     def test_a_useless_retry_after_causes_no_busy_loop_and_no_endless_pause(self) -> None:
         for header, seconds in ((b"", 1), (b"0", 1), (b"-5", 1), (b"nan", 1), (b"7", 7), (b"9" * 5000, 3600)):
             node = mock.Mock(return_value=[b"HTTP/1.1 429 Slow\r\nretry-after: %b\r\n\r\n" % header])

@@ -22,7 +22,8 @@ impl K2vClient {
         let allowed = policy.deadline.saturating_add(wait).min(limits::DEADLINE_MAX);
         let per_copy =
             self.inner.request_timeout.min(allowed.saturating_sub(wait) / limits::COPIES_MIN) + wait;
-        let (started, mut throttle) = (Instant::now(), Throttle::of_call(policy));
+        let started = Instant::now();
+        let mut throttle = Throttle::of_call(policy).at_most(call.patience);
         let time_left = || allowed.saturating_sub(started.elapsed());
         let (mut copy, mut copies) = (call.with_id(&self.request_id()), Copies::default());
         loop {

@@ -115,7 +115,7 @@ impl From<RemoteError> for Error {
             (404, "NoSuchBucket") => Self::NoSuchBucket,
             (404, "NoSuchKey") => Self::NoSuchKey,
             (403, "RequestTimeTooSkewed") => Self::ClockSkew,
-            (403, "QuotaExceeded") => Self::InsufficientStorage,
+            (403, "QuotaExceeded") => Self::QuotaExceeded,
             (401 | 403, _) => Self::AccessDenied,
             (400, "AuthorizationHeaderMalformed") => Self::WrongRegion,
             (400, "CausalityToken" | "InvalidCausalityToken") => Self::InvalidToken,
@@ -157,7 +157,7 @@ mod tests {
         check(404, "NoSuchBucket", Error::NoSuchBucket);
         check(404, "", Error::InvalidRequest);
         check(403, "AccessDenied", Error::AccessDenied);
-        check(403, "QuotaExceeded", Error::InsufficientStorage);
+        check(403, "QuotaExceeded", Error::QuotaExceeded);
         check(403, "RequestTimeTooSkewed", Error::ClockSkew);
         check(400, "AuthorizationHeaderMalformed", Error::WrongRegion);
         check(400, "CausalityToken", Error::InvalidToken);

@@ -33,7 +33,10 @@ impl From<&Error> for Exit {
             // No other code may stand for a write that was perhaps applied.
             Error::OutcomeUnknown(cause) if matches!(**cause, Error::Timeout { .. }) => Self::Timeout,
             Error::OutcomeUnknown(_) => Self::Unavailable,
-            Error::AccessDenied(_) | Error::ClockSkew(_) | Error::WrongRegion(_) => Self::Authentication,
+            Error::AccessDenied(_)
+            | Error::ClockSkew(_)
+            | Error::WrongRegion(_)
+            | Error::QuotaExceeded(_) => Self::Authentication,
             Error::Unavailable(_)
             | Error::SlowDown(_)
             | Error::InsufficientStorage(_)

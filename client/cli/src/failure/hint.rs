@@ -78,9 +78,8 @@ pub(crate) fn hint_of(error: &Error, kind: CallKind) -> Option<&'static str> {
         (Error::Unavailable(_) | Error::Disconnected(..), CallKind::Write) => {
             "Nothing was written. Try again; if it persists, check the server's log."
         }
-        (Error::InsufficientStorage(_), _) => {
-            "Nothing was written. Free space on the server's disk or raise the quota, then try again."
-        }
+        (Error::InsufficientStorage(_), _) => "Nothing was written. Free space on the server's disk.",
+        (Error::QuotaExceeded(_), _) => "`k2v-cli du` shows what is stored, without deleted items.",
         (Error::Timeout { .. }, CallKind::Read) => "Try again, or allow more time with --request-timeout.",
         (Error::Timeout { .. }, CallKind::Write) => {
             "Nothing was written. Try again, or allow more time with --request-timeout."

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
 use futures_util::TryStreamExt;
 use http::header::DATE;
@@ -19,7 +20,7 @@ use crate::session::Session;
 ///
 /// It checks the endpoint (each node of a list), the clock, any proxy in between, the access key, the bucket, the
 /// permissions and a round trip. The round trip writes one item in the partition k2v-cli-doctor, reads it, and deletes
-/// it.
+/// it. With temporary credentials, the partition begins with their prefix.
 #[derive(Debug, Args)]
 pub(crate) struct Doctor {
     /// Change nothing: skip the round trip
@@ -136,9 +137,17 @@ impl Doctor {
         if self.read_only {
             return Ok(());
         }
-        findings.push(check_round_trip(&bucket).await?);
+        let partition = delegated_prefix(&connection).unwrap_or_default() + PARTITION;
+        findings.push(check_round_trip(&bucket, &partition).await?);
         Ok(())
     }
+}
+
+/// The prefix in the policy of temporary credentials.
+fn delegated_prefix(connection: &Connection) -> Option<String> {
+    let policy = BASE64_URL_SAFE_NO_PAD.decode(connection.session_token.as_ref()?.reveal().trim()).ok()?;
+    let policy: serde_json::Value = serde_json::from_slice(&policy).ok()?;
+    policy.get("prefix")?.as_str().map(str::to_owned)
 }
 
 fn describe(connection: &Connection, bucket: &str) -> String {
@@ -222,28 +231,25 @@ async fn check_reading(bucket: &Bucket) -> Result<Finding, (&'static str, Failur
 }
 
 /// Writes an item, reads it, deletes it, and verifies the deletion.
-async fn check_round_trip(bucket: &Bucket) -> Result<Finding, (&'static str, Failure)> {
+async fn check_round_trip(bucket: &Bucket, pk: &str) -> Result<Finding, (&'static str, Failure)> {
     let sk = format!("{:032x}", rand::random::<u128>());
     let value = format!("written by k2v-cli doctor {sk}");
     let started = SystemTime::now();
-    bucket
-        .insert_item(PARTITION, &sk, &value, None)
-        .await
-        .map_err(|error| ("writing", Failure::write(error)))?;
-    let result = read_and_delete(bucket, &sk, &value).await;
+    bucket.insert_item(pk, &sk, &value, None).await.map_err(|error| ("writing", Failure::write(error)))?;
+    let result = read_and_delete(bucket, pk, &sk, &value).await;
     result.map_err(|failure| ("round trip", failure))?;
     let took = started.elapsed().unwrap_or_default();
     Ok(Finding::good("round trip", format!("an item was written, read and deleted in {took:.1?}")))
 }
 
-async fn read_and_delete(bucket: &Bucket, sk: &str, value: &str) -> Result<(), Failure> {
-    let item = bucket.read_item(PARTITION, sk).await?;
+async fn read_and_delete(bucket: &Bucket, pk: &str, sk: &str, value: &str) -> Result<(), Failure> {
+    let item = bucket.read_item(pk, sk).await?;
     let is_same = item.values == [value.into()];
-    bucket.delete_item(PARTITION, sk, &item.token).await.map_err(Failure::write)?;
+    bucket.delete_item(pk, sk, &item.token).await.map_err(Failure::write)?;
     if !is_same {
         return Err(Failure::other("what was read is not what was written: do not trust this server"));
     }
-    let after = bucket.read_item(PARTITION, sk).await?;
+    let after = bucket.read_item(pk, sk).await?;
     if after.is_tombstone() {
         Ok(())
     } else {

@@ -29,6 +29,7 @@ class BaseLease:
         self._seconds = seconds
         # From before the request, so that the lease ends here no later than in the cluster.
         self._ends_at = asked_at + seconds
+        self._renewal_error: K2VError | None = None
 
     @property
     def is_held(self) -> bool:
@@ -94,9 +95,13 @@ class BaseLock(Generic[L]):
 def renew(self: BaseLease) -> Steps[bool]:
     """Starts the lease again. Returns false if it had ended."""
     asked_at = time.monotonic()
-    result = yield from _if_holder(self, Op.touch(self._name, condition=self._etag, expires_in=self._seconds))
+    try:
+        result = yield from _if_holder(self, Op.touch(self._name, condition=self._etag, expires_in=self._seconds))
+    except K2VError as error:
+        self._renewal_error = error
+        raise
     if result:
-        self._etag = result.etag
+        self._etag, self._renewal_error = result.etag, None
     self._ends_at = asked_at + self._seconds if result else -math.inf
     return bool(result)
 
@@ -117,7 +122,11 @@ def leave(self: BaseLease) -> Steps[LockLost | None]:
     was_held = self.is_held
     with suppress(K2VError):
         was_held &= yield from release(self)
-    return None if was_held else LockLost(f"the lease of {self._name!r} ended before the work did")
+    if was_held:
+        return None
+    loss = LockLost(f"the lease of {self._name!r} ended before the work did")
+    loss.__cause__ = self._renewal_error
+    return loss
 
 
 def _if_holder(self: BaseLease, op: Op) -> Steps[Result | None]:

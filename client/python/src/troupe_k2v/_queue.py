@@ -11,7 +11,7 @@ from . import _arguments as arguments
 from . import _limits as limits
 from ._arguments import OMITTED, Duration, Omitted
 from ._effects import Steps
-from ._errors import InvalidRequest, PreconditionFailed
+from ._errors import InvalidRequest, K2VError, PreconditionFailed
 from ._items import Value
 from ._partition import BasePartition, delete, take_until, transact
 from ._transaction import Op
@@ -83,14 +83,26 @@ class BaseQueue(Generic[J]):
         query = {"lease": self._lease, "limit": arguments.count("limit", limit, least=1)}
         until = time.monotonic() + arguments.seconds_or_zero("wait", wait)
         parse = partial(self._job_class, self)
-        while True:
-            jobs = yield from take_until(self._partition, query, until, parse)
-            if not jobs or not self._dead_letter:
+        # The first dead letter that could not be moved. It stays leased, and must not hide the jobs behind it.
+        stuck: str | None = None
+        failure: K2VError | None = None
+        while jobs := (yield from take_until(self._partition, query, until, parse)):
+            if not self._dead_letter:
                 return jobs
             dead = [job for job in jobs if job.attempts > self._max_attempts]
-            yield from _move(dead, self._partition, self._dead_letter)
+            is_at_end = any(job.name == stuck for job in dead)
+            try:
+                yield from _move(dead, self._partition, self._dead_letter)
+            except K2VError as error:
+                if not failure:
+                    stuck, failure, until = dead[0].name, error, time.monotonic()
             if live := [job for job in jobs if job.attempts <= self._max_attempts]:
                 return live
+            if is_at_end:
+                break
+        if failure:
+            raise failure
+        return []
 
 
 def put(self: BaseQueue[Any], value: Value, *, delay: Duration = 0) -> Steps[None]:
