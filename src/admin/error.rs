@@ -163,6 +163,8 @@ impl AdminError {
         }
         if status == StatusCode::FORBIDDEN {
             log::warn!("admin: a call of {path} was denied: {self}");
+        } else {
+            log::info!(code, status = status.as_u16(); "admin: a call failed");
         }
         HttpResponse::build(status).json(ErrorBody {
             code: code.to_owned(),

@@ -1,6 +1,6 @@
 //! The rate limit of the log. It applies to each log statement separately, so no statement needs a limit of its own.
 
-use super::limits::{EQUAL_LINES_MAX, SITE_LINES_MAX, USER_LINES_MAX};
+use super::limits::{EQUAL_LINES_MAX, FIRST_LINES_MAX, SITE_LINES_MAX, USER_LINES_MAX};
 use log::Level;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -35,11 +35,9 @@ impl Limiter {
     pub(super) fn admit(&mut self, site: Site, user: Option<Account>, text: String) -> bool {
         let (hash, written) = (self.hasher.hash_one(&text), self.written.entry(site).or_default());
         let equal = written.iter().filter(|(earlier, _)| *earlier == hash);
-        let of_user = written.iter().filter(|(_, earlier)| user.is_some() && *earlier == user);
-        if written.len() < SITE_LINES_MAX
-            && equal.count() < EQUAL_LINES_MAX
-            && of_user.count() < USER_LINES_MAX
-        {
+        let of_user = written.iter().filter(|(_, earlier)| user.is_some() && *earlier == user).count();
+        let lines_max = if user.is_some() && of_user == 0 { FIRST_LINES_MAX } else { SITE_LINES_MAX };
+        if written.len() < lines_max && equal.count() < EQUAL_LINES_MAX && of_user < USER_LINES_MAX {
             written.push((hash, user));
             return true;
         }
@@ -77,6 +75,17 @@ mod tests {
         let [eve, ann] = ["eve", "ann"].map(|prefix| Some(Account::of_key([1; 12]).user("app", prefix)));
         assert_eq!((0..500).filter(|n| limiter.admit(SITE, eve, n.to_string())).count(), USER_LINES_MAX);
         assert!(limiter.admit(SITE, ann, "0".into()));
+    }
+
+    #[test]
+    fn decoys_that_use_up_a_statement_do_not_hide_the_first_line_of_another_user() {
+        let mut limiter = Limiter::default();
+        let mut admit = |n: usize| {
+            limiter.admit(SITE, Some(Account::of_key([1; 12]).user("app", &n.to_string())), n.to_string())
+        };
+        assert_eq!((0..200).filter(|n| admit(n % 40)).count(), SITE_LINES_MAX);
+        assert_eq!([40, 40].map(&mut admit), [true, false]);
+        assert_eq!((41..2000).filter(|n| admit(*n)).count(), FIRST_LINES_MAX - SITE_LINES_MAX - 1);
     }
 
     #[test]

@@ -14,6 +14,9 @@ pub(super) const EQUAL_LINES_MAX: usize = 5;
 /// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide the others.
 pub(super) const USER_LINES_MAX: usize = 10;
 
+/// Lines of one log statement up to which the first line of each prefix is still written, so that a few users cannot either.
+pub(super) const FIRST_LINES_MAX: usize = 1000;
+
 /// How long a thread waits until its line is written. After that no thread waits until the log has caught up.
 pub(super) const WRITE_PATIENCE: Duration = Duration::from_secs(1);
 

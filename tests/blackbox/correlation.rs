@@ -91,3 +91,37 @@ fn a_user_who_floods_is_named_safely_in_every_view_and_hides_no_other() {
     assert!(line_with(&activity, "SlowDown").contains(escaped), "{activity}");
     assert!(line_with(&activity, &denied).contains(r#""ann""#), "{activity}");
 }
+
+#[test]
+fn a_failed_admin_call_that_is_not_audited_is_logged() {
+    let node = Node::dev();
+    let shown = node.cli.fail(&["key", "revoke", "nokey", "--prefix", "a"]).err;
+    logged(&node, &shown.split_once("(request ").unwrap_or_else(|| panic!("{shown}")).1[..16]);
+}
+
+#[test]
+fn activity_escapes_what_a_refusal_quotes() {
+    let node = Node::dev();
+    let client = node.client();
+    client.call(client.request("PUT", Some("pk"), &[("sort_key", "sk"), ("a\u{202e}", "1")])).expect(400);
+    let activity = node.cli.run(&["activity"]);
+    assert!(activity.contains(r"a\u{202e}") && !activity.contains('\u{202e}'), "{activity}");
+}
+
+#[test]
+fn top_names_users_who_send_only_empty_batches_or_ask_for_a_missing_bucket() {
+    let node = Node::dev();
+    let prefixes = ["u/empty/", "u/lost/"];
+    let [empty, lost] = prefixes.map(|prefix| delegate(&node.client(), &json!({ "prefix": prefix })));
+    wait_until("top names both", || {
+        let shown = std::thread::scope(|scope| {
+            let top = scope.spawn(|| node.cli.run(&["top", "--seconds", "1"]));
+            while !top.is_finished() {
+                empty.search(&json!([])).expect(200);
+                lost.call(lost.raw("GET", "/missing", "")).expect(403);
+            }
+            top.join().unwrap()
+        });
+        if prefixes.iter().all(|prefix| shown.contains(prefix)) { Ok(()) } else { Err(shown) }
+    });
+}

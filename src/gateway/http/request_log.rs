@@ -100,8 +100,11 @@ impl RequestLog {
             );
             error.code()
         };
-        if let (Some(key), Some(prefix), Some(bucket)) = (&id, prefix, bucket) {
-            self.top.count_refusal(key, prefix, bucket);
+        // A user is counted under the bucket of its policy, whichever it has asked for.
+        if let (Some(key), Some(policy)) = (key, requester.and_then(|requester| requester.policy.as_deref()))
+            && let Some(bucket) = control.resolve_bucket(&policy.bucket, key).map(|own| own.id).or(bucket)
+        {
+            self.top.count_refusal(&key.id, policy.prefix(), bucket);
         }
         self.metrics.activity.note_refusal(NotedRequest {
             at: wall_now(),
@@ -109,7 +112,7 @@ impl RequestLog {
             call,
             status,
             reason,
-            detail: detail(error, reason, id, bucket.is_some()).chars().take(REFUSAL_DETAIL_CHARS).collect(),
+            detail: printable(&detail(error, reason, id, bucket.is_some())),
             bucket,
             key: key.map(|key| key.id),
             account: requester.map(Requester::account),
@@ -198,6 +201,12 @@ fn key_of(requester: Option<&Requester>) -> Option<KeyId> {
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The beginning of a text that may quote a client, with control and formatting characters escaped.
+fn printable(text: &str) -> String {
+    let escaped = |c: char| c.escape_debug().skip(usize::from(matches!(c, '"' | '\'' | '\\')));
+    text.chars().flat_map(escaped).take(REFUSAL_DETAIL_CHARS).collect()
 }
 
 /// The cause of a refusal. It is more precise than the client's message where that hides something, and less precise

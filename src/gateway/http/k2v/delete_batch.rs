@@ -26,6 +26,9 @@ use troupe_store::range::KeyRange;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let queries = request.parse(parse_delete_batch).await?;
+    if queries.is_empty() {
+        request.count(None);
+    }
     for query in &queries {
         request.count(Some(&query.partition));
     }

@@ -41,6 +41,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         InsertBatch::Plain(batch) => batch,
         InsertBatch::Conditional(transaction) => return serve_conditional(service, request, transaction),
     };
+    if writes.is_empty() {
+        request.count(None);
+    }
     let mut parts = Vec::with_capacity(writes.len());
     for (shard, writes) in writes {
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
