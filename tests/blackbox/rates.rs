@@ -3,6 +3,8 @@
 use crate::prefixes::{ANN, Tenants};
 use crate::temporary_credentials::delegate;
 use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use troupe_harness::{Client, Connection, Node, Response, check_error, wait_for_status};
 
 const OWN: &str = "u/ann/a";
@@ -108,4 +110,52 @@ fn a_change_of_one_limit_keeps_the_others() {
     limit_key(&tenants, &json!({ "bytePerSecond": null })).expect(400);
     let info = limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200).json();
     assert_eq!(info["limits"], json!({ "requestsPerSecond": 7, "bytesPerSecond": null, "storedBytes": 7 }));
+}
+
+#[test]
+fn refused_requests_count_unless_their_credentials_have_expired() {
+    let node = Node::dev();
+    let user = |prefix: &str| delegate(&node.client(), &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
+    let (bob, eve) = (user("u/bob/"), user("u/eve/"));
+    wait_for_status("a foreign prefix counts", 429, || probe(&bob, OWN));
+    wait_for_status("a wrong method counts", 429, || eve.call(eve.request("PATCH", Some("u/eve/a"), &[])));
+    let expired = delegate(&node.client(), &json!({ "prefix": ANN, "requestsPerSecond": 1, "expires": 5 }));
+    probe(&expired, OWN).expect(403);
+    probe(&user(ANN), OWN).expect(404);
+}
+
+#[test]
+fn an_aborted_chunked_body_costs_its_bytes() {
+    let node = Node::dev();
+    let ann = delegate(&node.client(), &json!({ "prefix": ANN, "bytesPerSecond": 10 }));
+    let value = "x".repeat(0x2000);
+    let put = ann.sign(ann.put_request(OWN, "large", None, &value).with("transfer-encoding", "chunked"));
+    wait_for_status("the bytes are charged", 429, || {
+        let mut connection = Connection::open(node.addr).unwrap();
+        connection.send(&[put.head(), format!("2000\r\n{value}\r\n").into()].concat()).unwrap();
+        probe(&ann, OWN)
+    });
+}
+
+#[test]
+fn a_debtor_gets_small_answers_and_its_large_answer_waits_for_the_rate() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
+    limit_key(&tenants, &json!({ "bytesPerSecond": 2000 })).expect(200);
+    let echoed =
+        json!([{ "partitionKey": OWN, "start": "x".repeat(1000) }]).to_string() + &" ".repeat(600_000);
+    tenants.master.put(OWN, "large", None, vec![1; 600_000]).expect(204);
+    let answer = ann.call(ann.request("POST", None, &[("delete", "")]).with_body(echoed)).expect(200);
+    assert!(answer.header("content-length").is_some(), "an answer waits for the debt of its own request");
+    ann.put(OWN, "small", None, "x").expect(204);
+    ann.get(OWN, "small").expect(200);
+
+    let mut socket = TcpStream::connect(node.addr).unwrap();
+    socket.write_all(&ann.sign(ann.request("GET", Some(OWN), &[("sort_key", "large")])).to_bytes()).unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    let head: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
+    assert!(head.iter().any(|line| line == "transfer-encoding: chunked"), "{head:?}");
+    limit_key(&tenants, &json!({ "bytesPerSecond": null })).expect(200);
+    assert!(lines.take_while(|line| line != "0").map(|line| line.len()).sum::<usize>() > 600_000);
 }

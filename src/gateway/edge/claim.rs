@@ -56,6 +56,13 @@ impl RequestHandle {
         self.link.upgrade()?.activity(self.number, now)
     }
 
+    /// Lets a write be displaced like a read.
+    pub(crate) fn allow_displacement(&self) {
+        if let Some(link) = self.link.upgrade() {
+            link.allow_displacement(self.number);
+        }
+    }
+
     /// Closes the request's connection, or resets its stream if the connection has others.
     pub(crate) fn cut(&self, now: Instant) {
         if let Some(link) = self.link.upgrade() {

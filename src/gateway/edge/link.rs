@@ -111,6 +111,15 @@ impl ClientLink {
         Ok(())
     }
 
+    pub(super) fn allow_displacement(&self, number: RequestNumber) {
+        let mut state = self.lock();
+        if let Some(at) = state.position(number)
+            && let Some(Claim { purpose: purpose @ Purpose::Call, .. }) = &mut state.requests[at].claim
+        {
+            *purpose = Purpose::Read;
+        }
+    }
+
     /// `None` for a request that has ended or is unauthenticated.
     pub(super) fn activity(&self, number: RequestNumber, now: Instant) -> Option<RequestActivity> {
         let state = self.lock();

@@ -29,6 +29,8 @@ pub(crate) struct UnreadBody<'b> {
     payload: Payload,
     /// The declared length, which the HTTP codec enforces. `None` for a chunked body.
     announced: Option<u64>,
+    /// The bytes that were read so far.
+    received: u64,
     budget: &'b Arc<Budget>,
 }
 
@@ -78,7 +80,17 @@ pub(crate) async fn process<T: Send + 'static>(
 impl<'b> UnreadBody<'b> {
     pub(crate) fn new(payload: Payload, headers: &HeaderMap, budget: &'b Arc<Budget>) -> UnreadBody<'b> {
         let announced = if matches!(payload, Payload::None) { Some(0) } else { announced_length(headers) };
-        UnreadBody { payload, announced, budget }
+        UnreadBody { payload, announced, received: 0, budget }
+    }
+
+    /// `None` for a chunked body.
+    pub(super) fn announced(&self) -> Option<u64> {
+        self.announced
+    }
+
+    /// The bytes of a chunked body that were read since the last call.
+    pub(super) fn take_unannounced(&mut self) -> u64 {
+        if self.announced.is_some() { 0 } else { std::mem::take(&mut self.received) }
     }
 
     /// Whether the request has no body, so that [`UnreadBody::read`] does not wait.
@@ -132,6 +144,7 @@ impl<'b> UnreadBody<'b> {
                 Some(Err(_)) => return Err(ApiError::BodyIncomplete),
                 None => return Ok(Body { bytes: all.freeze(), share }),
             };
+            self.received += chunk.len() as u64;
             if all.is_empty() && self.announced == Some(chunk.len() as u64) {
                 // The usual small body came in one piece: no copy, and the end need not be waited for.
                 return Ok(Body { bytes: chunk, share });

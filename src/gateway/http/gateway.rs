@@ -30,7 +30,7 @@ use super::sigv4::{
     self, Authenticated, Authentication, BodyHash, PayloadCheck, RequestHead, SigV4Error, Unproven,
     VerifierConfig, authenticate, diagnose,
 };
-use super::throttle;
+use super::throttle::{self, MeteredBody};
 use super::words;
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
@@ -93,6 +93,7 @@ struct Trail {
     /// Set once the signature is verified.
     requester: Option<Requester>,
     is_poll: bool,
+    body_bytes: u64,
     first_partition: OnceCell<Partition>,
     /// The memory of a large body stays reserved until the response is sent.
     share: Option<Share>,
@@ -160,7 +161,7 @@ impl Gateway {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
         if let Some(grant) = trail.grant.as_ref().filter(|_| request.method() != Method::HEAD) {
-            response = throttle::send(&self.rates, grant, &self.service.control, response);
+            response = throttle::send(&self.rates, grant, &self.service.control, trail.body_bytes, response);
         }
         if let Some(share) = trail.share {
             response = hold(response, share);
@@ -213,8 +214,10 @@ impl Gateway {
         let is_body_open = signed.url_expires_s.is_some()
             && signed.payload == PayloadCheck::Unsigned
             && early_body.is_none();
-        let routed = routed?;
-        let mut grant = self.admit(request, &routed, requester, &control)?;
+        let length = early_body.as_ref().map(|body| body.bytes.len() as u64).or(body.announced());
+        let (routed, mut grant) = self.authorise(routed, length, requester, &control)?;
+        self.rates.admit(&grant.allowance(), throttle::usage(&grant, routed.call, length))?;
+        grant.claim(routed.purpose())?;
         let (body, mut share) = match early_body {
             Some(Body { bytes, mut share }) => {
                 share.transfer_to(requester.payer()).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
@@ -223,8 +226,7 @@ impl Gateway {
             None if body.is_absent() => signed.payload.check(b"").map(|()| (Bytes::new(), None))?,
             None => {
                 drop(control);
-                let Body { bytes, share } =
-                    self.read_body(body, Some(routed.call), requester.payer()).await?;
+                let Body { bytes, share } = self.read_metered(body, routed.call, &grant).await?;
                 if let payload @ PayloadCheck::Sha256(_) = signed.payload {
                     process(&bytes, move |body| Ok(payload.check(body)?)).await?;
                 }
@@ -234,9 +236,9 @@ impl Gateway {
             }
         };
         let Routed { target, query, call } = routed;
-        throttle::received(&self.rates, &grant, request.headers(), &body);
         words::check_body(call, head.method, &body)?;
         (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
+        trail.body_bytes = body.len() as u64;
         let bytes = body.len() + bytes_when_parsed(call, &body);
         if let Some(share) = share.as_mut().filter(|_| bytes > UNCOUNTED_BYTES_MAX) {
             share.grow_to(bytes).map_err(|BudgetExhausted| ApiError::BodiesBusy)?;
@@ -283,24 +285,27 @@ impl Gateway {
         body: &mut UnreadBody<'_>,
         call: Option<Call>,
     ) -> Result<(Authenticated<KeyId>, Body), ApiError> {
-        let body = self.read_body(body, call, Payer::STRANGER).await?;
+        let (bytes_max, too_large) = self.body_cap(call);
+        let body = body.read(bytes_max, Payer::STRANGER, too_large).await?;
         let hash = process(&body.bytes, |body| Ok(BodyHash::of(body))).await?;
         let explain = |error| self.explain(error, head, hash, &self.service.control.snapshot());
         Ok((unproven.prove(hash).map_err(explain)?, body))
     }
 
-    /// Checks the permission of a verified request, and moves the request into its key's share of the connections.
-    fn admit(
+    /// Checks the route, the permission and the body's length of a verified request. A refusal counts towards its rate.
+    fn authorise<'a>(
         &self,
-        request: &HttpRequest,
-        routed: &Routed<'_>,
+        routed: Result<Routed<'a>, ApiError>,
+        length: Option<u64>,
         requester: &Requester,
         control: &ControlSnapshot,
-    ) -> Result<Grant, ApiError> {
-        let grant = routed.grant(control, requester)?;
-        throttle::admit(&self.rates, &grant, routed.call, 1, || self.announced_bytes(routed.call, request))?;
-        grant.claim(routed.purpose())?;
-        Ok(grant)
+    ) -> Result<(Routed<'a>, Grant), ApiError> {
+        let authorised = routed.and_then(|routed| {
+            let grant = routed.grant(control, requester)?;
+            self.check_length(Some(routed.call), length)?;
+            Ok((routed, grant))
+        });
+        authorised.map_err(|error| throttle::refused(&self.rates, requester, control, error))
     }
 
     /// Decides an `Expect: 100-continue`: whether the client should send its body.
@@ -328,17 +333,20 @@ impl Gateway {
         let control = self.serving_snapshot()?;
         let head = head_of(request);
         let routed = Routed::parse(&head);
-        let call = match self.authenticate(&head, &control)? {
+        let length = announced_length(request.headers());
+        match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
-                let (requester, routed) = (signer.insert(identify(&signed)?), routed?);
-                let grant = routed.grant(&control, requester)?;
-                throttle::admit(&self.rates, &grant, routed.call, 0, || 0)?;
-                Some(routed.call)
+                let (routed, grant) =
+                    self.authorise(routed, length, signer.insert(identify(&signed)?), &control)?;
+                Ok(self.rates.check(&grant.allowance(), throttle::usage(&grant, routed.call, length))?)
             }
-            Authentication::Unproven(_) => routed.ok().map(|routed| routed.call),
-        };
+            Authentication::Unproven(_) => self.check_length(routed.ok().map(|routed| routed.call), length),
+        }
+    }
+
+    fn check_length(&self, call: Option<Call>, length: Option<u64>) -> Result<(), ApiError> {
         let (bytes_max, too_large) = self.body_cap(call);
-        match announced_length(request.headers()) {
+        match length {
             Some(length) if length > bytes_max as u64 => Err(too_large),
             Some(_) | None => Ok(()),
         }
@@ -383,21 +391,17 @@ impl Gateway {
         diagnose(head, body, &self.verifier, find_key).map_or_else(ApiError::Signature, ApiError::Mismatch)
     }
 
-    async fn read_body(
+    async fn read_metered(
         &self,
         body: &mut UnreadBody<'_>,
-        call: Option<Call>,
-        payer: Payer,
+        call: Call,
+        grant: &Grant,
     ) -> Result<Body, ApiError> {
-        let (bytes_max, too_large) = self.body_cap(call);
-        body.read(bytes_max, payer, too_large).await
-    }
-
-    /// 0 for a body that is too large to be read.
-    fn announced_bytes(&self, call: Call, request: &HttpRequest) -> u64 {
-        announced_length(request.headers())
-            .filter(|bytes| *bytes <= self.body_cap(Some(call)).0 as u64)
-            .unwrap_or(0)
+        let (bytes_max, too_large) = self.body_cap(Some(call));
+        let mut metered = MeteredBody { body, rates: &self.rates, grant };
+        let body = metered.body.read(bytes_max, grant.payer(), too_large).await?;
+        metered.settle()?;
+        Ok(body)
     }
 
     /// `call` is `None` for an invalid route. Its body is read only to verify the signature before the error is

@@ -73,8 +73,14 @@ impl Requester {
         Payer { account: self.account(), request: self.request.clone() }
     }
 
+    /// Its rates, given the limits of its key.
+    pub(super) fn allowance(&self, key: Limits) -> Allowance {
+        let user = self.policy.as_deref().map(Policy::limits).unwrap_or_default();
+        Allowance { account: self.account(), key, user }
+    }
+
     /// The access key, unless it, the temporary credentials or the presigned URL have expired or are revoked.
-    fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
+    pub(super) fn live_key<'c>(&self, control: &'c ControlSnapshot) -> Result<&'c AccessKey, ApiError> {
         let key = control.key_by_id(self.key).ok_or(SigV4Error::AccessDenied)?;
         // Most requests have nothing that expires, and need no clock.
         if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
@@ -242,17 +248,8 @@ impl Grant {
         self.terms.bucket
     }
 
-    /// Whether the key or the temporary credentials have a limit on requests or bytes a second.
-    pub(super) fn has_rates(&self) -> bool {
-        let has_rates = |limits: Limits| limits.requests_per_second.or(limits.bytes_per_second).is_some();
-        has_rates(self.terms.key_limits)
-            || self.terms.requester.policy.as_deref().map(Policy::limits).is_some_and(has_rates)
-    }
-
     pub(super) fn allowance(&self) -> Allowance {
-        let GrantTerms { requester, key_limits, .. } = &*self.terms;
-        let user = requester.policy.as_deref().map(Policy::limits).unwrap_or_default();
-        Allowance { account: requester.account(), key: *key_limits, user }
+        self.terms.requester.allowance(self.terms.key_limits)
     }
 
     /// Waits until a change of the control plane makes [`Grant::check`] fail.

@@ -133,7 +133,7 @@ pub(crate) const THROTTLE_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A throttled stream looks at its rate and its permission at least so often.
 pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The most bytes that a stream with a rate sends at once. Other requests of its account wait while they are paid off.
+/// The most bytes that a stream with a rate sends at once.
 pub(crate) const THROTTLED_SLICE_BYTES_MAX: u64 = 16 << 10;
 
 #[cfg(test)]
@@ -204,3 +204,6 @@ mod tests {
         check(page, "idle connection", &[KEEP_ALIVE.as_secs()]);
     }
 }
+
+/// A stream divides a second's worth of its rate into at least so many slices, so that requests fit in between.
+pub(crate) const THROTTLED_SLICES_PER_S_MIN: u64 = 4;

@@ -1,45 +1,65 @@
 //! Charges requests and responses to the [rates](crate::rate) of their callers.
 //!
-//! Only a request that has not begun is refused. A response of known length is sent at once and becomes a debt. A stream
-//! is slowed down.
+//! Only a request that has not begun is refused. A response of known length is sent at once and becomes a debt, if the
+//! rates admit it. Otherwise it is slowed down, like every stream.
 
-use super::body::announced_length;
+use super::body::UnreadBody;
 use super::error::ApiError;
-use super::grant::Grant;
-use super::limits::{THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_SLICE_BYTES_MAX};
+use super::grant::{Grant, Requester};
+use super::limits::{
+    THROTTLE_PAUSE_MAX, THROTTLE_PAUSE_MIN, THROTTLED_SLICE_BYTES_MAX, THROTTLED_SLICES_PER_S_MIN,
+};
 use crate::call::Call;
-use crate::rate::{Measure, RateLimiter};
+use crate::rate::{Measure, RateExceeded, RateLimiter, Usage};
 use actix_web::HttpResponse;
 use actix_web::body::{BodySize, BodyStream, BoxBody, MessageBody};
-use actix_web::http::header::HeaderMap;
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use troupe_control::Control;
+use std::time::Duration;
+use troupe_control::{Control, ControlSnapshot};
 
-/// Charges `count` requests with bodies of `bytes`, unless the caller has to wait. A key that has used up its rates can
-/// still revoke.
-pub(super) fn admit(
-    rates: &RateLimiter,
-    grant: &Grant,
-    call: Call,
-    count: u64,
-    bytes: impl FnOnce() -> u64,
-) -> Result<(), ApiError> {
-    if call == Call::Revoke && !grant.allowance().account.is_user() {
-        rates.admit(&grant.allowance(), &[(Measure::Revocations, count)])?;
-    } else if grant.has_rates() {
-        rates.admit(&grant.allowance(), &[(Measure::Requests, count), (Measure::Bytes, bytes())])?;
+/// What a request with a body of `bytes` uses. A key that has used up its rates can still revoke.
+pub(super) fn usage(grant: &Grant, call: Call, bytes: Option<u64>) -> Usage {
+    if call == Call::Revoke && !grant.requester().account().is_user() {
+        Usage::Revocation
+    } else {
+        Usage::Request(bytes)
     }
-    Ok(())
 }
 
-/// Charges the body of a request that did not announce its length.
-pub(super) fn received(rates: &RateLimiter, grant: &Grant, headers: &HeaderMap, body: &[u8]) {
-    if grant.has_rates() && announced_length(headers).is_none() {
-        rates.charge_bytes(&grant.allowance(), body.len() as u64);
+/// Charges a request whose head is refused with `error`. Returns that error, or a 429 beyond the rate. Expired and revoked
+/// credentials are not charged, or their holder could use up the rate of their successors.
+pub(super) fn refused(
+    rates: &RateLimiter,
+    requester: &Requester,
+    control: &ControlSnapshot,
+    error: ApiError,
+) -> ApiError {
+    let Ok(key) = requester.live_key(control) else { return error };
+    rates.admit(&requester.allowance(key.limits), Usage::Request(Some(0))).err().map_or(error, ApiError::from)
+}
+
+/// Charges a chunked body, also if its request fails or is dropped while it is read.
+pub(super) struct MeteredBody<'r, 'b> {
+    pub(super) body: &'r mut UnreadBody<'b>,
+    pub(super) rates: &'r RateLimiter,
+    pub(super) grant: &'r Grant,
+}
+
+impl MeteredBody<'_, '_> {
+    /// Charges what was read.
+    pub(super) fn settle(&mut self) -> Result<(), RateExceeded> {
+        self.rates.admit(&self.grant.allowance(), Usage::Admitted(self.body.take_unannounced()))
+    }
+}
+
+impl Drop for MeteredBody<'_, '_> {
+    fn drop(&mut self) {
+        // The request has failed already if anything is left.
+        let _ = self.settle();
     }
 }
 
@@ -48,25 +68,35 @@ pub(super) fn send(
     rates: &Arc<RateLimiter>,
     grant: &Grant,
     control: &Control,
+    request_bytes: u64,
     response: HttpResponse,
 ) -> HttpResponse {
-    match response.body().size() {
+    // The outcome of a large write does not wait for the debt that this write has made.
+    let usage = |bytes| if bytes <= request_bytes { Usage::Admitted(bytes) } else { Usage::Response(bytes) };
+    let is_small = match response.body().size() {
         // Also without a rate, because the key may get one while the stream lasts.
-        BodySize::Stream => response.map_body(|_, body| {
-            let (rates, grant, control) = (Arc::clone(rates), grant.clone(), control.clone());
-            let stream = ThrottledStream { body, unsent: Bytes::new(), rates, grant, control };
-            BoxBody::new(BodyStream::new(try_unfold(stream, ThrottledStream::next_slice)))
-        }),
-        BodySize::Sized(bytes) if grant.has_rates() => {
-            rates.charge_bytes(&grant.allowance(), bytes);
-            response
+        BodySize::Stream => false,
+        BodySize::Sized(bytes) if rates.admit(&grant.allowance(), usage(bytes)).is_err() => {
+            // A write is never displaced, so it would pin its memory. Its status leaves now, and the rest is a read.
+            if let Some(request) = grant.payer().request {
+                request.allow_displacement();
+            }
+            grant.allowance().is_small(bytes)
         }
-        BodySize::Sized(_) | BodySize::None => response,
-    }
+        BodySize::Sized(_) | BodySize::None => return response,
+    };
+    // The edge does not count the pauses of a stream against its client.
+    response.map_body(|_, body| {
+        let (rates, grant, control) = (Arc::clone(rates), grant.clone(), control.clone());
+        let stream = ThrottledStream { body, is_small, unsent: Bytes::new(), rates, grant, control };
+        BoxBody::new(BodyStream::new(try_unfold(stream, ThrottledStream::next_slice)))
+    })
 }
 
 struct ThrottledStream {
     body: BoxBody,
+    /// Whether the whole response is small enough to pass a debt.
+    is_small: bool,
     /// The rest of the current page. `body` counts its memory until it is polled again.
     unsent: Bytes,
     rates: Arc<RateLimiter>,
@@ -85,6 +115,7 @@ impl ThrottledStream {
             };
             self.unsent = page?;
         }
+        let mut waited = Duration::ZERO;
         loop {
             let mut allowance = self.grant.allowance();
             if let Some(key) = self.control.snapshot().key_by_id(self.grant.key()) {
@@ -93,11 +124,19 @@ impl ThrottledStream {
             let Some(rate) = allowance.rates(Measure::Bytes).map(|(_, rate)| rate.get()).min() else {
                 return Ok(Some((std::mem::take(&mut self.unsent), self)));
             };
-            let bytes = rate.min(THROTTLED_SLICE_BYTES_MAX).min(self.unsent.len() as u64);
-            let Err(exceeded) = self.rates.admit(&allowance, &[(Measure::Bytes, bytes)]) else {
+            let bytes = rate
+                .div_ceil(THROTTLED_SLICES_PER_S_MIN)
+                .min(THROTTLED_SLICE_BYTES_MAX)
+                .min(self.unsent.len() as u64);
+            // The account's requests go first, but not for ever.
+            let headroom = if waited < THROTTLE_PAUSE_MAX { bytes } else { 0 };
+            let usage = if self.is_small { Usage::Response(bytes) } else { Usage::Slice { bytes, headroom } };
+            let Err(exceeded) = self.rates.admit(&allowance, usage) else {
                 return Ok(Some((self.unsent.split_to(bytes as usize), self)));
             };
-            tokio::time::sleep(exceeded.wait.clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX)).await;
+            let pause = exceeded.wait.clamp(THROTTLE_PAUSE_MIN, THROTTLE_PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+            waited += pause;
             self.grant.check(&self.control)?;
         }
     }

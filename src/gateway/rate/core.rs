@@ -1,7 +1,7 @@
 //! The leaky buckets of all keys and users that are in debt. Times count from any fixed moment.
 
 use super::leaky_bucket::LeakyBucket;
-use super::limits::{DEBTORS_MAX, REVOCATIONS_PER_S};
+use super::limits::{DEBTORS_MAX, RESERVE_DIVISOR, REVOCATIONS_PER_S, SMALL_BYTES_MAX, SMALL_BYTES_MIN};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -13,8 +13,30 @@ use troupe_control::Limits;
 pub(crate) enum Measure {
     Requests,
     Bytes,
+    /// The bytes of small bodies that passed although their account had to wait. They count as `Bytes` too.
+    Reserve,
     Revocations,
 }
+
+/// What a caller wants to use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Usage {
+    /// A request, with the length of its body if that is known.
+    Request(Option<u64>),
+    /// Further bytes of an admitted request, which do not wait for the account's debt.
+    Admitted(u64),
+    /// A whole response.
+    Response(u64),
+    /// A part of a response. It leaves `headroom` bytes of the burst to the account's requests.
+    Slice {
+        bytes: u64,
+        headroom: u64,
+    },
+    Revocation,
+}
+
+/// What an admitted usage is charged.
+type Costs = [(Measure, u64); 3];
 
 /// An account, and the limits that apply to it.
 #[derive(Clone, Copy, Debug)]
@@ -48,14 +70,35 @@ pub(super) struct RateCore {
 impl Allowance {
     /// The rates that apply, each with the account that it was set for.
     pub(crate) fn rates(&self, measure: Measure) -> impl Iterator<Item = (Account, NonZeroU64)> + use<> {
+        let reserve =
+            |limits: Limits| NonZeroU64::new(limits.bytes_per_second?.get().div_ceil(RESERVE_DIVISOR));
         let (key, user) = match measure {
             Measure::Requests => (self.key.requests_per_second, self.user.requests_per_second),
             Measure::Bytes => (self.key.bytes_per_second, self.user.bytes_per_second),
+            Measure::Reserve => (reserve(self.key), reserve(self.user)),
             Measure::Revocations => (REVOCATIONS_PER_S, None),
         };
         [(self.account.key(), key), (self.account, user)]
             .into_iter()
             .filter_map(|(owner, rate)| Some((owner, rate?)))
+    }
+
+    /// Whether any rate applies to `usage`.
+    pub(super) fn restricts(&self, usage: Usage) -> bool {
+        let has = |measure| self.rates(measure).next().is_some();
+        match usage {
+            Usage::Request(_) => has(Measure::Requests) || has(Measure::Bytes),
+            Usage::Admitted(bytes) | Usage::Response(bytes) | Usage::Slice { bytes, .. } => {
+                bytes > 0 && has(Measure::Bytes)
+            }
+            Usage::Revocation => true,
+        }
+    }
+
+    /// Whether a body of `bytes` may use the reserve.
+    pub(crate) fn is_small(&self, bytes: u64) -> bool {
+        bytes <= SMALL_BYTES_MAX
+            && self.rates(Measure::Reserve).all(|(_, rate)| bytes.max(SMALL_BYTES_MIN) <= rate.get())
     }
 
     /// Its place in the bucket of `owner`. A user is alone in its own bucket, and so takes the place of the key.
@@ -73,7 +116,7 @@ impl RateExceeded {
     fn unit(&self) -> &'static str {
         match self.measure {
             Measure::Requests => "requests",
-            Measure::Bytes => "bytes",
+            Measure::Bytes | Measure::Reserve => "bytes",
             Measure::Revocations => "revocations",
         }
     }
@@ -84,33 +127,67 @@ impl RateExceeded {
 }
 
 impl RateCore {
-    /// Charges all `costs`, or none if the account has to wait for one of their measures. The amounts do not decide that,
-    /// so no request is too large for its rate.
+    /// Charges `usage`, or nothing if the account has to wait. No usage is too large for an idle rate.
     pub(super) fn admit(
         &mut self,
         now: Duration,
         allowance: &Allowance,
-        costs: &[(Measure, u64)],
+        usage: Usage,
     ) -> Result<(), RateExceeded> {
-        let mut longest = None::<RateExceeded>;
-        for &(measure, _) in costs {
-            for (owner, per_second) in allowance.rates(measure) {
-                let wait = self.bucket(now, (owner, measure), per_second).wait(allowance.debtor(owner));
-                if wait > longest.map_or(Duration::ZERO, |longest| longest.wait) {
-                    longest = Some(RateExceeded { wait, per_second, measure, is_of_user: owner.is_user() });
-                }
+        for (measure, amount) in self.check(now, allowance, usage)? {
+            for (owner, per_second) in allowance.rates(measure).filter(|_| amount > 0) {
+                self.bucket(now, (owner, measure), per_second).charge(allowance.debtor(owner), amount);
             }
         }
-        longest.map_or(Ok(()), Err)?;
-        costs.iter().for_each(|cost| self.charge(now, allowance, *cost));
         Ok(())
     }
 
-    /// Charges what can no longer be refused.
-    pub(super) fn charge(&mut self, now: Duration, allowance: &Allowance, (measure, amount): (Measure, u64)) {
-        for (owner, per_second) in allowance.rates(measure).filter(|_| amount > 0) {
-            self.bucket(now, (owner, measure), per_second).charge(allowance.debtor(owner), amount);
+    /// Decides like [`RateCore::admit`], and charges nothing.
+    pub(super) fn check(
+        &mut self,
+        now: Duration,
+        allowance: &Allowance,
+        usage: Usage,
+    ) -> Result<Costs, RateExceeded> {
+        let mut wait = |measure, bytes, headroom| self.longest_wait(now, allowance, measure, bytes, headroom);
+        let (calls, bytes, headroom) = match usage {
+            Usage::Request(bytes) => (Some(Measure::Requests), bytes.unwrap_or(0), Some(0)),
+            Usage::Admitted(bytes) => (None, bytes, None),
+            Usage::Response(bytes) => (None, bytes, Some(0)),
+            Usage::Slice { bytes, headroom } => (None, bytes, Some(headroom)),
+            Usage::Revocation => (Some(Measure::Revocations), 0, None),
+        };
+        let (mut for_bytes, mut reserved) = (wait(Measure::Bytes, bytes, headroom), 0);
+        if let Some(exceeded) = for_bytes
+            && matches!(usage, Usage::Request(Some(_)) | Usage::Response(_))
+            && allowance.is_small(bytes)
+        {
+            reserved = bytes.max(SMALL_BYTES_MIN);
+            for_bytes = wait(Measure::Reserve, reserved, Some(0))
+                .map(|reserve| RateExceeded { wait: reserve.wait.min(exceeded.wait), ..exceeded });
         }
+        let for_calls = calls.and_then(|measure| wait(measure, 0, Some(0)));
+        for_calls.into_iter().chain(for_bytes).max_by_key(|exceeded| exceeded.wait).map_or(Ok(()), Err)?;
+        let call = calls.map_or((Measure::Requests, 0), |measure| (measure, 1));
+        Ok([call, (Measure::Bytes, bytes), (Measure::Reserve, reserved)])
+    }
+
+    /// The wait for debts similar to `bytes`, and, unless `headroom` is `None`, for the account's own debt.
+    fn longest_wait(
+        &mut self,
+        now: Duration,
+        allowance: &Allowance,
+        measure: Measure,
+        bytes: u64,
+        headroom: Option<u64>,
+    ) -> Option<RateExceeded> {
+        let waits = allowance.rates(measure).map(|(owner, per_second)| {
+            let (bucket, debtor) = (self.bucket(now, (owner, measure), per_second), allowance.debtor(owner));
+            let own = headroom.map_or(Duration::ZERO, |headroom| bucket.wait(debtor, headroom));
+            let wait = own.max(bucket.wait_for_similar(debtor, bytes));
+            RateExceeded { wait, per_second, measure, is_of_user: owner.is_user() }
+        });
+        waits.filter(|exceeded| !exceeded.wait.is_zero()).max_by_key(|exceeded| exceeded.wait)
     }
 
     fn bucket(

@@ -1,9 +1,9 @@
 //! A leaky bucket whose drain is shared fairly: generalised processor sharing (Parekh, Gallager 1993), in two levels.
 //!
 //! What an account uses becomes its debt. Half of the rate pays off the key's own credentials, and half pays off its users
-//! in equal parts. A part that is not needed goes to the others. An account waits only for its own debt.
+//! in equal parts. A part that is not needed goes to the others.
 
-use super::limits::{BURST, DEBTORS_MAX};
+use super::limits::{BURST, DEBTORS_MAX, SIMILAR_DEBTORS_MAX, SIMILAR_FACTOR};
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -43,18 +43,33 @@ impl LeakyBucket {
         self.own_debt = self.own_debt.saturating_sub(own + unused);
     }
 
-    /// How long `account` has to wait, if the number of debtors stays as it is.
-    pub(super) fn wait(&self, account: Account) -> Duration {
+    /// How long `account` has to wait until its debt is `headroom` below the allowed one, or paid.
+    pub(super) fn wait(&self, account: Account, headroom: u64) -> Duration {
         let users = self.ends.len() as u128;
         let (debt, sharers) = match self.ends.get(&account) {
-            Some(end) => (end - self.virtual_time, if self.own_debt > 0 { 2 * users } else { users }),
+            Some(end) => (end - self.virtual_time, self.sharers_of_user()),
             // Otherwise ever new users would exceed the rate together, with one request each.
             None if account.is_user() => return if users < self.rate() { Duration::ZERO } else { BURST },
             None => (self.own_debt, if users > 0 { 2 } else { 1 }),
         };
-        let allowed = (BURST.as_nanos() * self.rate() / sharers).saturating_sub(UNIT);
-        let nanos = debt.saturating_sub(allowed).saturating_mul(sharers).div_ceil(self.rate());
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+        let allowed =
+            (BURST.as_nanos() * self.rate() / sharers).saturating_sub((1 + u128::from(headroom)) * UNIT);
+        self.time_to_pay(debt.saturating_sub(allowed), sharers)
+    }
+
+    /// How long `account` has to wait until few enough users owe about `amount`. This bounds what new users can take
+    /// together, and with it the number of large debts. Much larger debts do not count, so they lock nobody out.
+    pub(super) fn wait_for_similar(&self, account: Account, amount: u64) -> Duration {
+        let fitting = self.per_second.get().checked_div(amount).and_then(|count| usize::try_from(count).ok());
+        let places = fitting.unwrap_or(usize::MAX).max(SIMILAR_DEBTORS_MAX);
+        if !account.is_user() || self.ends.len() < places {
+            return Duration::ZERO;
+        }
+        let debt = u128::from(amount) * UNIT;
+        let (low, high) =
+            (self.virtual_time + debt / SIMILAR_FACTOR, self.virtual_time + debt * SIMILAR_FACTOR);
+        let last = self.by_end.range((low, account)..(high, account)).nth_back(places - 1);
+        last.map_or(Duration::ZERO, |(end, _)| self.time_to_pay(end - low, self.sharers_of_user()))
     }
 
     pub(super) fn charge(&mut self, account: Account, amount: u64) {
@@ -80,6 +95,17 @@ impl LeakyBucket {
 
     fn rate(&self) -> u128 {
         self.per_second.get().into()
+    }
+
+    /// A user in debt gets the rate divided by this.
+    fn sharers_of_user(&self) -> u128 {
+        self.ends.len() as u128 * if self.own_debt > 0 { 2 } else { 1 }
+    }
+
+    /// It assumes that the number of debtors stays as it is.
+    fn time_to_pay(&self, debt: u128, sharers: u128) -> Duration {
+        let nanos = debt.saturating_mul(sharers).div_ceil(self.rate());
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
     /// Returns what the users did not need of `amount`.

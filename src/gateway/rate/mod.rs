@@ -6,7 +6,7 @@ mod limits;
 
 use self::core::RateCore;
 pub use self::core::RateExceeded;
-pub(crate) use self::core::{Allowance, Measure};
+pub(crate) use self::core::{Allowance, Measure, Usage};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use troupe_base::clock::monotonic_now;
@@ -23,16 +23,20 @@ impl RateLimiter {
         RateLimiter { core: Mutex::default(), started: monotonic_now() }
     }
 
-    /// Charges all `costs`, or none if the account has to wait for one of their measures.
-    pub(crate) fn admit(&self, allowance: &Allowance, costs: &[(Measure, u64)]) -> Result<(), RateExceeded> {
-        self.core().admit(monotonic_now() - self.started, allowance, costs)
+    /// Charges `usage`, or nothing if the account has to wait.
+    pub(crate) fn admit(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
+        if allowance.restricts(usage) {
+            self.core().admit(monotonic_now() - self.started, allowance, usage)?;
+        }
+        Ok(())
     }
 
-    /// Charges bytes that can no longer be refused.
-    pub(crate) fn charge_bytes(&self, allowance: &Allowance, bytes: u64) {
-        if bytes > 0 && allowance.rates(Measure::Bytes).next().is_some() {
-            self.core().charge(monotonic_now() - self.started, allowance, (Measure::Bytes, bytes));
+    /// Decides like [`RateLimiter::admit`], and charges nothing.
+    pub(crate) fn check(&self, allowance: &Allowance, usage: Usage) -> Result<(), RateExceeded> {
+        if allowance.restricts(usage) {
+            self.core().check(monotonic_now() - self.started, allowance, usage)?;
         }
+        Ok(())
     }
 
     fn core(&self) -> MutexGuard<'_, RateCore> {

@@ -6,7 +6,12 @@ use troupe_base::account::Account;
 fn chunks(chunks: &'static [&'static str], announced: Option<u64>) -> UnreadBody<'static> {
     let pieces =
         stream::iter(chunks.iter().map(|chunk| Ok::<_, PayloadError>(Bytes::from_static(chunk.as_bytes()))));
-    UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced, budget: &BUDGET }
+    UnreadBody {
+        payload: Payload::Stream { payload: Box::pin(pieces) },
+        announced,
+        received: 0,
+        budget: &BUDGET,
+    }
 }
 
 /// For bodies that are too small to be counted.
@@ -38,6 +43,7 @@ async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(never) },
         announced: Some(5),
+        received: 0,
         budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
@@ -50,6 +56,7 @@ async fn a_body_that_stops_coming_is_given_up() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(stalls) },
         announced: Some(4),
+        received: 0,
         budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTimeout)));
@@ -61,6 +68,7 @@ async fn a_body_that_breaks_off_is_no_body() {
     let mut body = UnreadBody {
         payload: Payload::Stream { payload: Box::pin(broken) },
         announced: Some(4),
+        received: 0,
         budget: &BUDGET,
     };
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyIncomplete)));
@@ -69,7 +77,12 @@ async fn a_body_that_breaks_off_is_no_body() {
 fn large(budget: &Arc<Budget>) -> UnreadBody<'_> {
     let piece = Bytes::from(vec![0; 1 << 20]);
     let pieces = stream::iter([piece.clone(), piece].map(Ok::<_, PayloadError>));
-    UnreadBody { payload: Payload::Stream { payload: Box::pin(pieces) }, announced: None, budget }
+    UnreadBody {
+        payload: Payload::Stream { payload: Box::pin(pieces) },
+        announced: None,
+        received: 0,
+        budget,
+    }
 }
 
 #[actix_web::test]
@@ -100,6 +113,6 @@ async fn a_refusal_does_not_wait_for_a_body() {
     let never = stream::pending::<Result<Bytes, PayloadError>>();
     let payload: Payload = Payload::Stream { payload: Box::pin(never) };
     let begun = Instant::now();
-    UnreadBody { payload, announced: Some(5), budget: &BUDGET }.drain().await;
+    UnreadBody { payload, announced: Some(5), received: 0, budget: &BUDGET }.drain().await;
     assert_eq!(begun.elapsed(), Duration::ZERO);
 }

@@ -18,8 +18,8 @@ fn caller(user: u64, of_key: Rates, of_user: Rates) -> Allowance {
 
 /// The error is the value of `Retry-After`.
 fn send(core: &mut RateCore, ms: u64, caller: &Allowance, bytes: u64) -> Result<(), u64> {
-    let costs = [(Measure::Requests, 1), (Measure::Bytes, bytes)];
-    core.admit(Duration::from_millis(ms), caller, &costs).map_err(|exceeded| exceeded.retry_after_s())
+    core.admit(Duration::from_millis(ms), caller, Usage::Request(Some(bytes)))
+        .map_err(|exceeded| exceeded.retry_after_s())
 }
 
 #[test]
@@ -36,8 +36,8 @@ fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
     let (core, [own, ann, bob]) =
         (&mut RateCore::default(), [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0))));
     assert_eq!(send(core, 0, &ann, 60_000), Ok(()));
-    assert_eq!([ann, own, bob].map(|caller| send(core, 0, &caller, 10)), [Err(60), Ok(()), Ok(())]);
-    assert_eq!([59_000, 60_000].map(|ms| send(core, ms, &ann, 0)), [Err(1), Ok(())]);
+    assert_eq!([ann, own, bob].map(|caller| send(core, 0, &caller, 300)), [Err(60), Ok(()), Ok(())]);
+    assert_eq!([59_000, 60_000].map(|ms| send(core, ms, &ann, 300)), [Err(1), Ok(())]);
 }
 
 #[test]
@@ -74,21 +74,58 @@ fn ever_new_users_neither_exceed_the_keys_rate_nor_take_its_own_half() {
 
 #[test]
 fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() {
-    for (of_key, of_user) in [((0, 1000), (0, 0)), ((0, 0), (0, 1000))] {
+    for (of_key, of_user) in [((0, 100_000), (0, 0)), ((0, 0), (0, 1000))] {
         let core = &mut RateCore::default();
         for user in 1..1000 {
             let bytes = if user == 1 { 5000 } else { 1000 };
             assert_eq!(send(core, 0, &caller(user, of_key, of_user), bytes), Ok(()));
         }
         let backlog_ns: u128 = core.buckets.values().map(LeakyBucket::backlog_ns).sum();
-        assert!(backlog_ns / 1_000_000_000 <= DEBTORS_MAX as u128 + 4 && core.buckets.len() <= DEBTORS_MAX);
-        assert!(send(core, 0, &caller(1, of_key, of_user), 0).is_err());
+        assert!(
+            backlog_ns * u128::from(of_key.1 + of_user.1) / 1_000_000_000_000 <= DEBTORS_MAX as u128 + 4
+                && core.buckets.len() <= DEBTORS_MAX
+        );
+        assert!(send(core, 0, &caller(1, of_key, of_user), 5000).is_err());
     }
 }
 
 #[test]
 fn a_key_has_a_rate_of_revocations_without_any_setting() {
     let (mut core, key) = (RateCore::default(), caller(0, (0, 0), (0, 0)));
-    let revoked = (0..50).filter(|_| core.admit(Duration::ZERO, &key, &[(Measure::Revocations, 1)]).is_ok());
+    let revoked = (0..50).filter(|_| core.admit(Duration::ZERO, &key, Usage::Revocation).is_ok());
     assert_eq!(revoked.count(), 10);
+}
+
+#[test]
+fn fresh_users_with_large_bodies_neither_defeat_the_keys_rate_nor_stop_another_user() {
+    for usage in [Usage::Request(Some(200_000)), Usage::Admitted(200_000), Usage::Response(200_000)] {
+        let (core, user) = (&mut RateCore::default(), |user| caller(user, (0, 10_000), (0, 0)));
+        assert_eq!((2..42).filter(|n| core.admit(Duration::ZERO, &user(*n), usage).is_ok()).count(), 3);
+        assert!((0..20).all(|n| send(core, n * 2000, &user(1), 5000).is_ok()));
+        let later =
+            (100..2100).filter(|s| core.admit(Duration::from_secs(*s), &user(*s), usage).is_ok()).count();
+        assert!((100..=106).contains(&later), "{later}");
+    }
+}
+
+#[test]
+fn small_requests_pass_a_large_debt_at_a_quarter_of_the_rate_and_add_to_it() {
+    for ann in [caller(1, (0, 10_000), (0, 0)), caller(1, (0, 0), (0, 10_000))] {
+        let core = &mut RateCore::default();
+        assert_eq!(send(core, 0, &ann, 205_000), Ok(()));
+        assert!(core.admit(Duration::ZERO, &ann, Usage::Request(None)).is_err());
+        assert_eq!((0..7000).filter(|ms| send(core, *ms, &ann, 250).is_ok()).count(), 10 + 70);
+        assert_eq!(send(core, 7000, &ann, 5000), Err(15));
+    }
+}
+
+#[test]
+fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
+    let (core, ann, mut slices) = (&mut RateCore::default(), caller(1, (0, 0), (0, 10_000)), 0);
+    for ms in 1..=20_000 {
+        let slice = Usage::Slice { bytes: 2500, headroom: 2500 };
+        slices += u32::from(core.admit(Duration::from_millis(ms), &ann, slice).is_ok());
+        assert!(ms % 1000 != 0 || send(core, ms, &ann, 5000).is_ok(), "{ms}");
+    }
+    assert!((40..=46).contains(&slices), "{slices}");
 }
