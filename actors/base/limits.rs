@@ -1019,6 +1019,10 @@ pub const EXPIRY_OVERTAKING_DIVISOR: usize = 16;
 /// partitions have any.
 pub const EXPIRY_INDEX_LOOKUPS_MAX: usize = 64;
 
+/// Expired values that a page of the index subtracts on the thread that serves it, which is about one slice of work. A page
+/// with more waits for a thread of its own.
+pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
+
 /// After each step, the deletion of expired values pauses this many times as long as the step took. So it takes at most
 /// half of a lane's time.
 pub const EXPIRY_PAUSE_FACTOR: u32 = 1;

@@ -14,8 +14,9 @@ use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use super::range_read::merge::HashPage;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, WriterId};
-use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_base::limits::{EXPIRY_INDEX_ROWS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
 use troupe_store::range::KeyRange;
@@ -280,17 +281,23 @@ pub(super) async fn fetch_index_page(
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
     let (store, now) = (shards.store(), shards.time().now().hides_upto);
-    let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange| {
+    let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
         let budget = &mut PageBudget::new(PageLimits::default());
-        let mut page = index_page(snapshot, bucket, range, rows_max, budget)?;
-        page.expire(snapshot, bucket, now).map(|()| page)
+        index_page(snapshot, bucket, range, rows_max, budget)?.expire(snapshot, bucket, now, due_rows_max)
     };
     let rehearsal = || {
         let range = range.clone();
-        move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range)
+        move |snapshot: &StoreSnapshot<'_>| _ = read(snapshot, &range, EXPIRY_INDEX_ROWS_MAX)
     };
     shards.readers().fetch(store, rehearsal).done().await?;
-    read(&store.snapshot()?, range)
+    let page = read(&store.snapshot()?, range, EXPIRY_INDEX_ROWS_MAX)?;
+    if let Some(page) = page {
+        return Ok(page);
+    }
+    // The counters and the backlog must come from one snapshot, so this read cannot be cut into slices.
+    let (store, range) = (Arc::clone(store), range.clone());
+    let whole = move || read(&store.snapshot()?, &range, usize::MAX);
+    Ok(Box::pin(shards.readers().run_long(whole)).await??.expect("no store has that many rows"))
 }
 
 /// Advances a reader over one snapshot, until the budget is spent or the selection ends.

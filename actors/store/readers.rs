@@ -55,6 +55,7 @@ struct Pool {
     state: Mutex<PoolState>,
     to_reader: Condvar,
     threads_max: usize,
+    long_work: FairSemaphore,
 }
 
 #[derive(Default)]
@@ -80,7 +81,12 @@ impl Default for Readers {
 
 impl Readers {
     fn with_threads(threads_max: usize) -> Readers {
-        Readers(Arc::new(Pool { state: Mutex::default(), to_reader: Condvar::new(), threads_max }))
+        Readers(Arc::new(Pool {
+            state: Mutex::default(),
+            to_reader: Condvar::new(),
+            threads_max,
+            long_work: FairSemaphore::new(1),
+        }))
     }
 
     /// Brings the rows that a rehearsal reads into memory. `rehearsal` is called only if the store may lack pages. The
@@ -116,6 +122,27 @@ impl Readers {
     ) -> Result<T, StoreError> {
         let queued = self.queue(current_account(), work);
         queued.result().await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
+    }
+
+    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, and accounts take turns.
+    ///
+    /// # Errors
+    /// [`StoreError::Unreadable`] if it panics, or after [`DISK_READ_TIMEOUT_S`].
+    pub async fn run_long<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let run = async {
+            let turn = self.0.long_work.acquire(current_account(), 1, 1).await;
+            // The job keeps the turn, because it goes on when its caller gives up.
+            let job = move || {
+                let _turn = turn;
+                work()
+            };
+            self.run(job).await
+        };
+        let waited = timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), run).await;
+        waited.map_err(|_| StoreError::Unreadable(FailureCause::DiskSilent.into()))?
     }
 
     /// What the pool has done.

@@ -88,6 +88,7 @@ pub fn due_partitions(
 }
 
 /// A partition's stored `counters` without the values that are due at `now`. It reads no row of another partition.
+/// `None` if more than `rows_left` are due, which it counts down.
 ///
 /// # Errors
 /// [`StoreError::Unreadable`].
@@ -96,11 +97,15 @@ pub fn without_due(
     partition: PartitionHash,
     mut counters: PartitionCounters,
     now: WallMs,
-) -> Result<PartitionCounters, StoreError> {
-    for row in view.range(Keyspace::PartitionExpiries, expiries::due_bounds(partition, now), false)? {
+    rows_left: &mut usize,
+) -> Result<Option<PartitionCounters>, StoreError> {
+    // Descending, as in `due_partitions`.
+    for row in view.range(Keyspace::PartitionExpiries, expiries::due_bounds(partition, now), true)? {
+        let Some(left) = rows_left.checked_sub(1) else { return Ok(None) };
+        *rows_left = left;
         counters = expiries::decode(row?.1).and_then(|delta| counters.checked_add(delta)).unwrap_or(counters);
     }
-    Ok(counters)
+    Ok(Some(counters))
 }
 
 /// The changes to the schedule when an item changes from `old` to `new`. There are none if no value expires.

@@ -23,29 +23,34 @@ pub struct IndexPage {
 impl IndexPage {
     /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot` is the one that the
     /// page was read from. This reads no item, and no more due rows of other partitions than the page has rows.
+    /// Returns `None` if the page's partitions have more than `due_rows_max`.
     ///
     /// # Errors
     /// [`StoreError`].
     pub fn expire(
-        &mut self,
+        mut self,
         snapshot: &impl RowView,
         bucket: BucketId,
         now: WallMs,
-    ) -> Result<(), StoreError> {
+        mut due_rows_max: usize,
+    ) -> Result<Option<IndexPage>, StoreError> {
         let due = match self.rows.len() {
             ..=EXPIRY_INDEX_LOOKUPS_MAX => None,
             rows => schedule::due_partitions(snapshot, now, rows)?,
         };
         if due.as_ref().is_some_and(BTreeSet::is_empty) || is_on(Mutation::DueValuesCounted) {
-            return Ok(());
+            return Ok(Some(self));
         }
         for (key, state) in &mut self.rows {
             let hash = PartitionHash::of_bytes(&[&bucket.0, key.as_bytes()].concat());
             if due.as_ref().is_none_or(|due| due.contains(&hash)) {
-                state.counters = schedule::without_due(snapshot, hash, state.counters, now)?;
+                match schedule::without_due(snapshot, hash, state.counters, now, &mut due_rows_max)? {
+                    Some(counters) => state.counters = counters,
+                    None => return Ok(None),
+                }
             }
         }
-        Ok(())
+        Ok(Some(self))
     }
 }
 

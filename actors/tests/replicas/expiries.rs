@@ -4,7 +4,7 @@ use crate::world::{Cluster, partition, until, with_nodes};
 use actix::System;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
-use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_STEP_ROWS};
+use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIRY_STEP_ROWS};
 use troupe_causality::{Context, Expiry, Value};
 use troupe_shard::ItemWrite;
 use troupe_store::Snapshot;
@@ -58,9 +58,18 @@ fn a_long_index_omits_few_and_many_values_that_await_their_deletion() {
         }
         let before = cluster.index(0).await.unwrap();
         write(&cluster, vec![expired(&partition("u/ann/7"), 1)]).await;
-        for count in [1, 2 * EXPIRY_INDEX_LOOKUPS_MAX] {
+        for count in [1, 2 * EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX] {
             write(&cluster, (1..=count).map(|at| expired(&partition("u/eve/x"), at)).collect()).await;
+            let jobs = || {
+                let stats = cluster.nodes[0].shards.readers().stats();
+                stats.reads + stats.in_flight as u64
+            };
+            let earlier = jobs();
             assert_eq!(cluster.index(0).await.unwrap(), before);
+            assert!(
+                count < EXPIRY_INDEX_ROWS_MAX || jobs() > earlier,
+                "a long backlog is left to another thread"
+            );
         }
     });
 }

@@ -115,9 +115,9 @@ impl Replica {
     pub(super) fn check_index(&self, now: WallMs) -> Result<(), Broken> {
         let (snapshot, bucket) = (self.store.snapshot().expect("the store is intact"), PARTITION.bucket);
         let budget = &mut PageBudget::new(PageLimits::default());
-        let mut page =
-            index_page(&snapshot, bucket, &KeyRange::all(), 2, budget).expect("the store is intact");
-        page.expire(&snapshot, bucket, now).expect("the store is intact");
+        let page = index_page(&snapshot, bucket, &KeyRange::all(), 2, budget).expect("the store is intact");
+        let page =
+            page.expire(&snapshot, bucket, now, usize::MAX).ok().flatten().expect("the store is intact");
         let listed = page.rows.first().map(|(_, state)| state.counters).unwrap_or_default();
         let count = |item| {
             let mut item = self.item(item);
