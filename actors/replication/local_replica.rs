@@ -114,7 +114,8 @@ pub(super) fn fetch_items(
         let mut budget = budget.clone();
         for mut reader in readers.iter().cloned() {
             if !budget.is_spent() {
-                let _ = read_items(snapshot, *partition, &mut reader, &mut budget, &mut |_, _| ());
+                let _ =
+                    read_items(snapshot, *partition, &mut reader, usize::MAX, &mut budget, &mut |_, _| ());
             }
         }
     })
@@ -300,19 +301,26 @@ pub(super) async fn fetch_index_page(
     Ok(Box::pin(shards.readers().run_long(whole)).await??.expect("no store has that many rows"))
 }
 
-/// Advances a reader over one snapshot, until the budget is spent or the selection ends.
+/// Advances a reader over one snapshot, until the budget is spent, the selection ends, or the next item exceeds
+/// `item_bytes_max`.
 ///
 /// # Errors
-/// [`StoreError`] if the snapshot cannot be read.
+/// [`ReadError::TooLarge`] if that item is the first, or [`ReadError::Store`].
 pub fn read_items<'s>(
     snapshot: &'s impl Snapshot,
     partition: PartitionHash,
     reader: &mut ItemsReader,
+    item_bytes_max: usize,
     budget: &mut PageBudget,
     emit: &mut dyn FnMut(&str, &Item<'_>),
-) -> Result<ReadProgress, StoreError> {
+) -> Result<ReadProgress, ReadError> {
+    let emitted = reader.emitted();
     while let Some(query) = reader.query(budget) {
-        let page = items_page(snapshot, partition, query, budget)?;
+        let page = match items_page(snapshot, partition, query, budget)?.within(item_bytes_max) {
+            Ok(page) => page,
+            Err(_) if reader.emitted() > emitted => return Ok(ReadProgress::More),
+            Err(bytes) => return Err(ReadError::TooLarge(bytes)),
+        };
         let progress = reader.step(page, budget, emit);
         if progress != ReadProgress::More || budget.is_spent() {
             return Ok(progress);

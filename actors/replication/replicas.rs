@@ -182,7 +182,7 @@ impl Replicas {
     /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item would come from another node and exceeds `limits.item_bytes_max`.
+    /// [`ReadError::TooLarge`] if the next item exceeds `limits.item_bytes_max`.
     pub async fn read_range(
         &self,
         partition: &Partition,

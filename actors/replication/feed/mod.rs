@@ -38,7 +38,7 @@ pub trait Feed {
     /// Emits the next page, and returns whether nothing is left until [`Feed::changed`] returns.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item would come from another node and exceeds `item_bytes_max`. After any error
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`. After any error
     /// the events so far are valid, and the next page continues without a gap.
     fn next_page(
         &mut self,

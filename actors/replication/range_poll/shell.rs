@@ -106,7 +106,7 @@ impl RangeChanges {
     /// Emits the next page, and returns whether it was the last one.
     ///
     /// # Errors
-    /// [`ReadError::TooLarge`] if the next item would come from another node and exceeds `item_bytes_max`.
+    /// [`ReadError::TooLarge`] if the next item exceeds `item_bytes_max`.
     pub async fn next_page(
         &mut self,
         item_bytes_max: usize,
@@ -122,17 +122,19 @@ impl RangeChanges {
                     let readers = std::slice::from_ref(&reader.items);
                     local_replica::fetch_items(shards, partition.hash, readers, budget).done().await?;
                     let snapshot = shards.store().snapshot()?;
-                    if !std::mem::replace(has_emitted_marker, true) {
-                        emit(RangeChange::Marker(&reader.marker));
-                    }
-                    let mut emit = |key: &str, item: &Item<'_>| {
+                    // The marker comes first, but not from a read that has to be repeated.
+                    let mut marker = (!*has_emitted_marker).then_some(RangeChange::Marker(&reader.marker));
+                    let on_item = &mut |key: &str, item: &Item<'_>| {
+                        marker.take().into_iter().for_each(&mut *emit);
                         rest.pass(key);
                         emit(RangeChange::Item(key, item));
                     };
-                    let items = &mut reader.items;
+                    let (items, hash) = (&mut reader.items, partition.hash);
                     items.set_time(shards.time().now());
                     let progress =
-                        local_replica::read_items(&snapshot, partition.hash, items, budget, &mut emit)?;
+                        local_replica::read_items(&snapshot, hash, items, item_bytes_max, budget, on_item)?;
+                    marker.into_iter().for_each(emit);
+                    *has_emitted_marker = true;
                     return Ok(progress != ReadProgress::More);
                 }
                 State::Sole { rest, seen, .. } => {

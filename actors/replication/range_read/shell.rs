@@ -27,7 +27,7 @@ pub(crate) async fn read(
     let layout = router.layout();
     if router.is_sole(&layout, partition.shard()) {
         local_replica::fetch_items(router.shards(), partition.hash, readers, budget).done().await?;
-        return read_snapshot(router, partition, readers, budget, emit);
+        return read_snapshot(router, partition, readers, limits.item_bytes_max, budget, emit);
     }
     let mut results = Vec::new();
     while results.len() < readers.len() {
@@ -96,6 +96,7 @@ fn read_snapshot(
     router: &Router,
     partition: &Partition,
     readers: &mut [ItemsReader],
+    item_bytes_max: usize,
     budget: &mut PageBudget,
     emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
 ) -> Result<Vec<ReadProgress>, ReadError> {
@@ -104,8 +105,11 @@ fn read_snapshot(
     for (at, reader) in readers.iter_mut().enumerate() {
         reader.set_time(now);
         let emit = &mut |key: &str, item: &Item<'_>| emit(at, key, item);
-        results.push(local_replica::read_items(&snapshot, partition.hash, reader, budget, emit)?);
-        if budget.is_spent() {
+        match local_replica::read_items(&snapshot, partition.hash, reader, item_bytes_max, budget, emit) {
+            Err(ReadError::TooLarge(_)) if at > 0 => break,
+            progress => results.push(progress?),
+        }
+        if budget.is_spent() || results.last() == Some(&ReadProgress::More) {
             break;
         }
     }

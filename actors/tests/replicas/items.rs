@@ -1,4 +1,4 @@
-use crate::world::{partition, with_cluster};
+use crate::world::{partition, with_cluster, with_nodes};
 use troupe_base::ids::{ItemKey, SortKey};
 use troupe_causality::{Context, Item, Value};
 use troupe_replication::ReadError;
@@ -110,6 +110,29 @@ fn replicas_send_no_item_above_the_readers_limit() {
             // The key counts as well. The reader stops before the item, and continues there.
             assert_eq!(read(304).await, ("a".to_owned(), Err(ReadError::TooLarge(305))));
             assert_eq!(read(305).await, ("large z".to_owned(), Ok(ReadProgress::End)));
+        }
+    });
+}
+
+/// Regression: 500 users each had an item of 4 MiB rendered on the estimate for one page, while the others waited.
+#[test]
+fn a_sole_replica_lists_no_item_above_the_readers_limit() {
+    with_nodes(1, 1, async |cluster| {
+        for (key, bytes) in [("a", 1), ("large", 300), ("z", 1)] {
+            cluster.write(0, key, Context::empty(), &"v".repeat(bytes)).await.expect("nothing fails here");
+        }
+        let (pk, replicas) = (partition("pk"), &cluster.nodes[0].replicas);
+        let mut reader = ItemsReader::new(Selection::Range(KeyRange::all()), ItemFilter::default(), None);
+        for (item_bytes_max, keys, end) in [
+            (304, "a", Ok(ReadProgress::More)),
+            (304, "", Err(ReadError::TooLarge(305))),
+            (305, "large z", Ok(ReadProgress::End)),
+        ] {
+            let (limits, mut read) = (PageLimits { item_bytes_max, ..PageLimits::default() }, Vec::new());
+            let (budget, emit) =
+                (&mut PageBudget::new(limits), &mut |key: &str, _: &Item<'_>| read.push(key.to_owned()));
+            assert_eq!(replicas.read_range(&pk, &mut reader, limits, budget, emit).await, end);
+            assert_eq!(read.join(" "), keys);
         }
     });
 }

@@ -256,7 +256,7 @@ impl Source {
         };
         let hash = PARTITIONS[partition].hash;
         let mut items = Vec::new();
-        let progress = read_items(&snapshot, hash, reader, &mut budget, &mut |sort_key, item| {
+        let progress = read_items(&snapshot, hash, reader, usize::MAX, &mut budget, &mut |sort_key, item| {
             let sort_key = SortKey::new(sort_key).expect("a key that was written");
             let at = ItemIndex::of(&ItemKey { partition: hash, sort_key }).expect("an item that was written");
             items.push((at, item.clone().into_owned()));

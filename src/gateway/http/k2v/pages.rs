@@ -30,7 +30,7 @@ pub(crate) enum PageEnd {
 
 /// A response body that is written page by page.
 pub(crate) trait Pages: Unpin + 'static {
-    /// Appends the next page. Items from other nodes may have at most `item_bytes_max` bytes each.
+    /// Appends the next page. Items may have at most `item_bytes_max` bytes each.
     ///
     /// # Errors
     /// After [`ReadError::TooLarge`] it is called again with a higher limit, and must continue where it stopped. Any
