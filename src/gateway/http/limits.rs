@@ -145,6 +145,9 @@ pub(crate) const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The most bytes that a stream with a rate sends at once.
 pub(crate) const THROTTLED_SLICE_BYTES_MAX: u64 = 16 << 10;
 
+/// A stream divides a second's worth of its rate into at least so many slices, so that requests fit in between.
+pub(crate) const THROTTLED_SLICES_PER_S_MIN: u64 = 4;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -213,6 +216,3 @@ mod tests {
         check(page, "idle connection", &[KEEP_ALIVE.as_secs()]);
     }
 }
-
-/// A stream divides a second's worth of its rate into at least so many slices, so that requests fit in between.
-pub(crate) const THROTTLED_SLICES_PER_S_MIN: u64 = 4;
