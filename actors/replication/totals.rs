@@ -130,7 +130,7 @@ pub(super) async fn own_page(
         found.keep_largest();
         Some(found)
     };
-    let counted = router.shards().readers().run(ShardIndex::FIRST, count);
+    let counted = router.shards().readers().run(count);
     timeout(Duration::from_secs(DISK_READ_TIMEOUT_S), counted).await.ok()?.ok()?
 }
 
