@@ -126,17 +126,8 @@ fn a_watch_shows_no_other_partition_whichever_id_it_resumes_from() {
         follower.last_id.expect("a position")
     });
     tenants.master.put(OTHER, "secret", None, "x").expect(204);
-    // The id of a wider stream; its positions under the own scope; the start of the logs; a listing that is at "a".
-    let (scope, positions) = (own.split_once('.').unwrap().0, wide.split_once('.').unwrap().1);
-    let starts: Vec<_> =
-        positions.split('.').map(|log| format!("{}-0", log.split_once('-').unwrap().0)).collect();
-    let ids = [
-        wide.clone(),
-        format!("{scope}.{positions}"),
-        format!("{scope}.{}", starts.join(".")),
-        format!("{own}~YQ"),
-    ];
-    for id in ids {
+    // The id of a wider stream, alone and behind the own one; a listing that is at "a".
+    for id in [wide.clone(), format!("{own}.{wide}"), format!("{own}~YQ")] {
         let signing = Signing { presigned_for: Some(Duration::from_secs(300)), ..ann.signing() };
         let request = ann.credentials.sign_as(ann.watch_request(&[]), &signing).with("last-event-id", &id);
         let mut follower = Follower::open(Connection::open(node.addr).unwrap(), &request);

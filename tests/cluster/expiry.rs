@@ -222,7 +222,11 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
         put(&client, &format!("short {round}"), "expires", now_s() - 60);
         assert!(Item::of_answer(&get(&client, &format!("short {round}"))).holds(&[None]));
         if offset == AHEAD {
-            clocked.wait_until_deleted(1, 1);
+            // A peer may delete a value first, and pass the deletion on.
+            wait_until("the node with the wrong clock has run a pass", || {
+                put(&client, &troupe_harness::unique("short"), "expires", now_s() - 60);
+                (clocked.cluster.gauge(1, "expiry_items") > 0).then_some(()).ok_or("no deletion".to_owned())
+            });
         }
         (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));
     }

@@ -95,7 +95,7 @@ fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
     let mut asker = admitted(addr, 22);
     for subsystem in 0..=8 {
         for id in 0..50 {
-            asker.say(&[&[REQUEST, id, 100, subsystem][..], &random(40)].concat());
+            asker.say(&[&[REQUEST, id, 100, subsystem, 0, 0, 0][..], &random(40)].concat());
         }
     }
     drop(asker);

@@ -66,8 +66,8 @@ pub(crate) fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<
     member.say(&[&[TELL, Subsystem::Membership as u8][..], &loss].concat());
     let requests = requests(bucket);
     for (subsystem, body) in &requests {
-        // The subsystem's number is the request's id, too. The deadline is 16 s.
-        member.say(&[&[REQUEST, *subsystem as u8, 0xff, 0x7f, *subsystem as u8][..], body].concat());
+        // The subsystem's number is the request's id, too. The deadline is 16 s, and it is for no client.
+        member.say(&[&[REQUEST, *subsystem as u8, 0xff, 0x7f, *subsystem as u8, 0, 0, 0][..], body].concat());
     }
     let (mut wrongs, mut unanswered, mut has_layout) = (Vec::new(), requests.len(), false);
     while unanswered > 0 || !has_layout {

@@ -101,8 +101,8 @@ fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
 fn a_newer_format_is_refused_and_left_alone() {
     let newer = environment::encode_format(environment::FORMAT + 1);
     let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
-    assert!(matches!(error, OpenError::NewerFormat { found: 9, supported: 8, .. }), "{error}");
-    assert!(error.to_string().contains("format 9"), "{error}");
+    assert!(matches!(error, OpenError::NewerFormat { supported: environment::FORMAT, .. }), "{error}");
+    assert!(error.to_string().contains(&format!("has format {}", environment::FORMAT + 1)), "{error}");
 }
 
 #[test]
