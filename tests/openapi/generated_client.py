@@ -103,6 +103,7 @@ single_items()
 batches()
 transactions()
 watch()
+call("revoke", 204, body=models.RevokeQuery(prefix="generated/"))
 assert check_fields(operation("read_limits").sync(client=client)).sort_key_bytes_max == 1024
 assert not unused, f"not called: {unused}"
 print("the generated client makes every call")

@@ -117,10 +117,10 @@ def exceed_the_limits(page: Page) -> None:
     card(page, 0).get_by_label("Text").fill("A short story")
     expect(status).to_have_text("Saved")
 
-    # One request uses up the bytes of minutes.
+    # One request uses up the bytes of minutes. Only small requests pass that debt.
     page.evaluate(KEEP_CREDENTIALS)
     page.evaluate("kept.set('flood', 'v'.repeat(6e6)).catch(() => {})")
-    card(page, 0).get_by_label("Text").fill("A poem")
+    card(page, 0).get_by_label("Text").fill("A poem\n" * 1000)
     expect(status).to_contain_text("Slowed down")
 
 
