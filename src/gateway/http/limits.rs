@@ -106,15 +106,6 @@ pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
 /// The pause before each of these retries.
 pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Polls and watches of one user up to which its watches never rest between two events.
-pub(crate) const WATCHES_WITHOUT_REST_MAX: u64 = 32;
-
-/// The longest rest of a watch for each further one. Rests are random, so together they send about 500 times a second.
-pub(crate) const WATCH_REST_PER_POLL_MS: u64 = 4;
-
-/// The longest rest, which bounds the delay of an event.
-pub(crate) const WATCH_REST_MS_MAX: u64 = 2000;
-
 /// How long a stopping node still accepts connections that were being established.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
 

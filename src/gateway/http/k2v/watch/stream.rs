@@ -4,16 +4,13 @@
 //! then shows the items as they are by that time.
 
 use super::events::{push_comment, push_error};
-use crate::budget::{Payer, Share};
+use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
-use crate::http::limits::{
-    WATCH_KEEP_ALIVE, WATCH_REST_MS_MAX, WATCH_REST_PER_POLL_MS, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE,
-    WATCHES_WITHOUT_REST_MAX,
-};
+use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
 use crate::http::request_log;
 use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
@@ -22,7 +19,6 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
-use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::account::processor::in_turns;
 use troupe_base::job::Stop;
@@ -138,7 +134,6 @@ impl<R: Render> EventStream<R> {
         let keep_alive_at = Instant::now() + self.grant.shorten(WATCH_KEEP_ALIVE);
         loop {
             if self.state == State::CaughtUp {
-                self.rest().await;
                 // The source is also asked at a timeout, so that it can renew the client's position.
                 tokio::select! {
                     biased;
@@ -173,17 +168,6 @@ impl<R: Render> EventStream<R> {
                 push_comment(out);
                 return Ok(());
             }
-        }
-    }
-
-    /// One write can wake all of a user's watches. Turns alone would let that keep every processor busy, so many watches
-    /// rest, and then send the newest state.
-    async fn rest(&self) {
-        let Payer { account, request } = self.grant.payer();
-        let polls = request.filter(|_| account.is_user()).map_or(0, |request| request.polls_of(account));
-        if let excess @ 1.. = polls.saturating_sub(WATCHES_WITHOUT_REST_MAX) {
-            let longest_ms = (excess * WATCH_REST_PER_POLL_MS).min(WATCH_REST_MS_MAX);
-            sleep(Duration::from_millis(rand::random_range(0..=longest_ms))).await;
         }
     }
 
