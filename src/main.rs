@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 use tikv_jemallocator::Jemalloc;
+use troupe_admin::Program;
 
 /// Returns free memory to the system: a background thread releases pages that were unused for ten seconds, even in an
 /// idle process. The C library's allocator keeps everything below the last used block of each heap, so a node stayed at
@@ -10,5 +11,6 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    troupe::cli::main()
+    // deploy/release.sh sets the variable.
+    troupe::cli::main(Program::new(option_env!("TROUPE_COMMIT")))
 }

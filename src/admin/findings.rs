@@ -5,7 +5,7 @@
 
 use super::dates::rfc3339;
 use super::expiry::{ExpiringKey, next_keys};
-use super::health::{config_mismatches, version};
+use super::health::config_mismatches;
 use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE, QUOTA_NOTICE_PERCENT};
 use super::model::{FindingResp, FreeSpaceResp};
 use super::{Admin, PeerLiveness};
@@ -257,12 +257,14 @@ pub(crate) enum Finding {
     )]
     BucketClosed(String),
     /// An upgrade is incomplete.
-    #[error("{node} runs {theirs}, this one {}: upgrade the older one", version())]
+    #[error("{node} runs {theirs}, this one {ours}: upgrade the older one")]
     OtherProgram {
         /// The node.
         node: NodeLabel,
         /// The version that it runs.
         theirs: String,
+        /// The version that this node runs.
+        ours: String,
     },
     /// An operator removed this node from the layout.
     #[error(
@@ -520,8 +522,9 @@ fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
             let seconds = ahead_ms.unsigned_abs() / 1000;
             findings.push(Finding::ClockOff { node: named(*id), seconds, side });
         }
-        if let Some(theirs) = peer.version.clone().filter(|other| peer.state.is_up() && *other != version()) {
-            findings.push(Finding::OtherProgram { node: named(*id), theirs });
+        let ours = admin.identity.program.to_string();
+        if let Some(theirs) = peer.version.clone().filter(|other| peer.state.is_up() && *other != ours) {
+            findings.push(Finding::OtherProgram { node: named(*id), theirs, ours });
         }
     }
     let with_role = snapshot.layout.version().roles.keys().filter(|node| **node != admin.identity.node);

@@ -8,11 +8,6 @@ use troupe_base::limits::SHARD_COUNT;
 use troupe_control::layout::{LayoutParameters, LayoutVersion};
 use troupe_transport::DiskState;
 
-/// The name and version of this program.
-pub(super) fn version() -> String {
-    concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned()
-}
-
 /// A warning for each value in the configuration file that differs from the current layout.
 pub fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
     if layout.number == 0 {

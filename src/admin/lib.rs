@@ -31,6 +31,7 @@ pub mod local;
 pub mod model;
 mod node_view;
 mod openapi;
+mod program;
 mod rebinding;
 mod search;
 pub mod socket;
@@ -52,4 +53,5 @@ pub use node_view::{
     Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive, UsageError,
     VariableError,
 };
+pub use program::Program;
 pub use state::{Admin, ConsoleEntrance};

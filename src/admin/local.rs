@@ -1,13 +1,12 @@
 //! Calls that concern a single node. The node that receives such a call forwards it to the addressed nodes.
 
-use super::health::version;
 use super::model::{
     DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall, LocalGetNodeInfoResponse,
     LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest,
     LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp,
     WorkerVariable,
 };
-use super::{Admin, Gauge, NodeView, VariableError, activity, findings, top};
+use super::{Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, activity, findings, top};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -28,7 +27,9 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         }
         LocalCall::GetNodeStatistics => {
             admin.view.measure_store().await;
-            Ok(json!(LocalGetNodeStatisticsResponse { freeform: freeform(&*admin.view) }))
+            Ok(json!(LocalGetNodeStatisticsResponse {
+                freeform: freeform(admin.identity.program, &*admin.view)
+            }))
         }
         LocalCall::GetFreeSpace => {
             let space = admin.view.free_space().await.map(|space| json!(space));
@@ -45,8 +46,8 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
         LocalCall::GetTraffic => Ok(json!(activity::traffic(admin))),
         LocalCall::ListRecentRequests => Ok(json!(activity::recent_requests(admin))),
         call => {
-            let (node, view) = (admin.identity.node, admin.view.clone());
-            let answered = blocking::run(move || answer_blocking(node, &*view, call)).await;
+            let (identity, view) = (admin.identity.clone(), admin.view.clone());
+            let answered = blocking::run(move || answer_blocking(&identity, &*view, call)).await;
             answered.unwrap_or_else(|error| Err(error.to_string()))
         }
     };
@@ -81,7 +82,7 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
 }
 
 /// Handles the calls that may read stores or disks.
-fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
+fn answer_blocking(identity: &NodeIdentity, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
     match call {
         LocalCall::GetTop { .. }
         | LocalCall::ListFindings
@@ -91,9 +92,9 @@ fn answer_blocking(node: NodeId, view: &dyn NodeView, call: LocalCall) -> Result
         | LocalCall::GetTraffic
         | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
         LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
-            node_id: node.to_string(),
+            node_id: identity.node.to_string(),
             hostname: Some(hostname()),
-            garage_version: version(),
+            garage_version: identity.program.to_string(),
             garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
             rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
             db_engine: "lmdb".to_owned(),
@@ -160,8 +161,8 @@ pub(super) fn disk_counters(view: &dyn NodeView) -> impl Iterator<Item = Gauge> 
 }
 
 /// The version and the gauges, a line each.
-fn freeform(view: &dyn NodeView) -> String {
-    let mut text = format!("{}\n", version());
+fn freeform(program: Program, view: &dyn NodeView) -> String {
+    let mut text = format!("{program}\n");
     for gauge in view.gauges().into_iter().chain(disk_counters(view)) {
         // Writing into a string cannot fail.
         let _ = writeln!(text, "{:<32} {}", gauge.name, in_units(&gauge));

@@ -1,3 +1,4 @@
+use super::Program;
 use super::model::{
     BucketUsage, DiskReadsResp, FreeSpaceResp, ListLargestPartitionsResponse, LocalAnswer, LocalCall,
     LocalServing, MemoryResp, PartitionConflicts, RepairType, WorkerInfoResp,
@@ -297,6 +298,8 @@ pub struct Gauge {
 pub struct NodeIdentity {
     /// Its id.
     pub node: NodeId,
+    /// The build that it runs.
+    pub program: Program,
     /// Where other nodes reach it.
     pub rpc_addr: String,
     /// The configured region, which errors name.

@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use troupe_admin::Program;
 use troupe_base::whole_file;
 use troupe_config::{self as config, Config};
 use troupe_node::{Node, reachable};
@@ -33,7 +34,7 @@ const BUCKET: &str = "dev";
 const KEY_NAME: &str = "dev";
 const CONFIG_FILE: &str = "troupe.toml";
 
-pub(super) async fn run(args: DevArgs) -> Result<(), CliError> {
+pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
     logging::start();
     let unwritable = |source| CliError::WriteFile { path: args.dir.join(CONFIG_FILE), source };
     let file = config_file(&args.dir).map_err(unwritable)?;
@@ -42,7 +43,7 @@ pub(super) async fn run(args: DevArgs) -> Result<(), CliError> {
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
-    let mut node = Node::prepare(&config).await?;
+    let mut node = Node::prepare(&config, program).await?;
     // The folder is locked now, so this cannot overwrite the file of another node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {
         Ok(()) => provision(&config, &node).await,

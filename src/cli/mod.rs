@@ -52,6 +52,7 @@ use report::Format;
 use rustix::fs::Mode;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use troupe_admin::Program;
 use troupe_config::{Config, cleaned};
 use troupe_gateway::edge::check_descriptors;
 use troupe_node::NodeError;
@@ -161,8 +162,9 @@ impl Cli {
 }
 
 /// Runs the command that the arguments of this process name.
-pub fn main() -> ExitCode {
-    let cli = Cli::read(&definitions().get_matches()).unwrap_or_else(|error| error.exit());
+pub fn main(program: Program) -> ExitCode {
+    let command = definitions().version(&*program.version().leak());
+    let cli = Cli::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let is_node = matches!(
         cli.command,
         Command::Dev(_) | Command::Server(_) | Command::Meta(meta::MetaCommand::NewCluster { .. })
@@ -175,7 +177,7 @@ pub fn main() -> ExitCode {
     }
     let ready = if is_node { check_descriptors().map_err(NodeError::Descriptors) } else { Ok(()) };
     let result = match ready {
-        Ok(()) => actix_web::rt::System::new().block_on(run(cli)),
+        Ok(()) => actix_web::rt::System::new().block_on(run(cli, program)),
         Err(error) => Err(error.into()),
     };
     match result {
@@ -187,7 +189,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli) -> Result<(), CliError> {
+async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
     let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
     let clean = |file: PathBuf| file.to_str().map(|text| cleaned(text).into()).unwrap_or(file);
     let file = cli.config.or_else(from_garage).map(clean).filter(|file| !file.as_os_str().is_empty());
@@ -202,8 +204,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
     };
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
-        Command::Dev(args) => return dev::run(args).await,
-        Command::Server(args) => return server::run(load()?, args).await,
+        Command::Dev(args) => return dev::run(args, program).await,
+        Command::Server(args) => return server::run(load()?, args, program).await,
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(command) => node::run(&client()?, &command).await,
         Command::Alarms => alarms::run(&client()?).await,

@@ -6,6 +6,7 @@ use clap::Args;
 use std::path::PathBuf;
 use std::str::FromStr;
 use tokio::signal::unix::{SignalKind, signal};
+use troupe_admin::Program;
 use troupe_config::{Config, Secret, cleaned, variable};
 use troupe_control::Alias;
 use troupe_gateway::watchdog;
@@ -62,7 +63,7 @@ impl FromStr for KeyPair {
 
 const BUCKET_DEFAULT: &str = "default-bucket";
 
-pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError> {
+pub(super) async fn run(config: Config, args: ServerArgs, program: Program) -> Result<(), CliError> {
     logging::start();
     // Install the handler first, because an unhandled SIGHUP ends the process.
     let hangup = signal(SignalKind::hangup()).map_err(NodeError::Signals)?;
@@ -76,7 +77,7 @@ pub(super) async fn run(config: Config, args: ServerArgs) -> Result<(), CliError
     if args.default_access_key && key.is_none() {
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
     }
-    let mut node = Node::prepare(&config).await?;
+    let mut node = Node::prepare(&config, program).await?;
     warn_if_empty_beside_garage(&config, &node);
     let defaults = Defaults { bucket, key };
     let is_ready = match prepare(&config, &node, args.single_node, &defaults).await {

@@ -15,7 +15,7 @@ use troupe_config::Bytes;
 use troupe_config::duration::duration;
 
 /// The columns of the node table.
-const HEAD: [&str; 11] = [
+const HEAD: [&str; 12] = [
     "ID",
     "Hostname",
     "Address",
@@ -25,6 +25,7 @@ const HEAD: [&str; 11] = [
     "Shards",
     "Disk available",
     "Store / memory",
+    "Version",
     "Since",
     "State",
 ];
@@ -129,6 +130,7 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
         node.memory.map_or("-".to_owned(), |memory| {
             format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))
         }),
+        text(&node.garage_version).trim_start_matches("troupe ").to_owned(),
         node.state_secs.map_or("-".to_owned(), duration),
         node.state.clone().unwrap_or_else(|| if node.is_up { "up" } else { "down" }.to_owned()),
     ]

@@ -14,7 +14,7 @@ use troupe_admin::console::{Console, ConsoleItems};
 use troupe_admin::limits::LINK_LIFETIME;
 use troupe_admin::tickets::Tickets;
 use troupe_admin::{
-    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, findings, socket,
+    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, Program, findings, socket,
 };
 use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr};
@@ -50,6 +50,7 @@ pub(super) struct AdminServers {
 /// The dependencies of the servers.
 pub(super) struct AdminParts {
     pub(super) node: NodeId,
+    pub(super) program: Program,
     pub(super) rpc_addr: SocketAddr,
     pub(super) control: Control,
     pub(super) garage: GarageService,
@@ -165,9 +166,10 @@ fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
 }
 
 fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
-    let AdminParts { node, rpc_addr, control, garage, view, .. } = parts;
+    let AdminParts { node, program, rpc_addr, control, garage, view, .. } = parts;
     let identity = NodeIdentity {
         node,
+        program,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
         configured: first_layout::parameters(config)?,

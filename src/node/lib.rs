@@ -63,6 +63,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use troupe_actors::{Engine, EngineSettings, EngineStores};
+use troupe_admin::Program;
 use troupe_admin::deletion::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
@@ -135,7 +136,7 @@ impl Node {
     ///
     /// # Errors
     /// [`NodeError`] names the cause.
-    pub async fn prepare(config: &Config) -> Result<Node, NodeError> {
+    pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
         let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
         let (certificates, backup) = (Certificates::read(config)?, BackupSettings::read(config)?);
@@ -163,7 +164,7 @@ impl Node {
         let mut rpc = Rpc::bind(config, &identity, &lane.store, disk.clone())?;
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
-        let settings = engine_settings(config, &identity, &threads, had_store)?;
+        let settings = engine_settings(config, program, &identity, &threads, had_store)?;
         let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lane.store));
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
@@ -217,6 +218,7 @@ impl Node {
         let certificate = certificates.admin.clone();
         let parts = AdminParts {
             node: id,
+            program,
             rpc_addr: rpc.addr,
             garage: view.upkeep.garage.clone(),
             control: control.clone(),
@@ -406,6 +408,7 @@ fn engine_stores(dir: &Path, lane: &Lane, rpc: &Rpc) -> Result<EngineStores, Nod
 
 fn engine_settings(
     config: &Config,
+    program: Program,
     identity: &Identity,
     threads: &EngineThreads,
     had_store: bool,
@@ -414,7 +417,7 @@ fn engine_settings(
     Ok(EngineSettings {
         node_key: identity.key,
         seed: rand::random(),
-        about: About { version: concat!("troupe ", env!("CARGO_PKG_VERSION")).to_owned(), hostname },
+        about: About { version: program.to_string(), hostname },
         has_peers: !config.rpc.bootstrap_peers.is_empty(),
         first_parameters: first_layout::parameters(config)?,
         limits: ShardLimits {

@@ -94,6 +94,17 @@ fn a_key_is_imported_and_a_bucket_with_items_is_not_deleted() {
 }
 
 #[test]
+fn the_status_and_a_metric_name_the_same_commit_as_the_program() {
+    let node = start(Home::new(), &["--single-node"]);
+    let printed = node.cli.run(&["--version"]);
+    let build = printed.trim().strip_prefix("troupe ").unwrap();
+    let (version, commit) = build.trim_end_matches(')').split_once(" (commit ").unwrap();
+    let status = node.cli.run(&["status"]);
+    assert!(status.contains(build), "{status}");
+    assert_eq!(node.admin().gauge(&format!(r#"build_info{{version="{version}",commit="{commit}"}}"#)), 1);
+}
+
+#[test]
 fn mistakes_are_explained() {
     let mut node = start(Home::new(), &["--single-node"]);
     node.cli.run(&["status"]);

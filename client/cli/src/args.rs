@@ -5,6 +5,7 @@
 //! command alone, and the long forms are accepted on either side.
 
 use std::ffi::OsString;
+use std::sync::LazyLock;
 
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, Subcommand};
 
@@ -33,9 +34,14 @@ Where the server is:
   `k2v-cli doctor` says what is used, and whether it works.
   TRACEPARENT, if set, is sent with each request for the server's log.";
 
+/// deploy/release.sh sets the commit.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{} (commit {})", env!("CARGO_PKG_VERSION"), option_env!("TROUPE_COMMIT").unwrap_or("unknown"))
+});
+
 /// Reads and writes K2V servers, from scripts or interactively
 #[derive(Debug, Parser)]
-#[command(name = "k2v-cli", version, after_help = EXIT_CODES, arg_required_else_help = true)]
+#[command(name = "k2v-cli", version = VERSION.as_str(), after_help = EXIT_CODES, arg_required_else_help = true)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) globals: Globals,

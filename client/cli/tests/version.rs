@@ -6,5 +6,5 @@ use std::process::Command;
 fn the_program_prints_its_name_and_version() {
     let ran = Command::new(env!("CARGO_BIN_EXE_k2v-cli")).arg("--version").output().expect("it starts");
     assert!(ran.status.success(), "{ran:?}");
-    assert_eq!(ran.stdout, concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), "\n").as_bytes());
+    assert_eq!(ran.stdout, concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit unknown)\n").as_bytes());
 }

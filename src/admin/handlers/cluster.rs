@@ -82,7 +82,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         id: node.to_string(),
         garage_version: match peer {
             Some(peer) => peer.version.clone(),
-            None => is_self.then(health::version),
+            None => is_self.then(|| admin.identity.program.to_string()),
         },
         addr: match peer {
             Some(peer) => peer.addr.clone(),

@@ -113,6 +113,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     }
     expiry::write(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);
+    admin.identity.program.write(&mut out);
     admin.view.write_metrics(&mut out);
     Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text()))
 }

@@ -121,7 +121,7 @@ pub(super) const DEVIATIONS: &[Deviation] = &[
         reason: OWN_NAME,
         args: &["--version"],
         code: 0,
-        out: concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), "\n"),
+        out: concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit unknown)\n"),
         undone_by: None,
     },
 ];
