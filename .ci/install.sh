@@ -8,6 +8,7 @@ packages() {
     for name in kubernetes grafana signers openapi; do
         provide_python "$name" || true
     done
+    provide_conda helm kubernetes-helm || true
     provide_conda traefik || true
     provide chromium node-typescript node-keyv || true
     provide_python console || true
@@ -83,14 +84,14 @@ install_python() { # NAME
 }
 
 # Puts a program on the path, from conda-forge if it is missing.
-provide_conda() { # PROGRAM
+provide_conda() { # PROGRAM [PACKAGE]
     PATH=$PATH:$shared/conda-$1/bin
-    locked conda install_conda "$1"
+    locked conda install_conda "$1" "${2:-$1}"
 }
 
-install_conda() { # PROGRAM
+install_conda() { # PROGRAM PACKAGE
     command -v "$1" >/dev/null || {
         command -v micromamba >/dev/null \
-            && micromamba create --quiet --yes --prefix "$shared/conda-$1" --channel conda-forge "$1"
+            && micromamba create --quiet --yes --prefix "$shared/conda-$1" --channel conda-forge "$2"
     }
 }

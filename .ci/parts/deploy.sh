@@ -1,6 +1,6 @@
 # The files under deploy/, and the recipes for proxies.
 
-# The systemd unit and the Kubernetes manifests.
+# The systemd unit and the Helm chart.
 deployment() {
     local unit=$scratch/troupe.service
     if provide systemd; then
@@ -11,10 +11,10 @@ deployment() {
     else
         skip "the systemd unit" "apt cannot install systemd-analyze"
     fi
-    if provide_python kubernetes; then
-        "$python" -B tests/kubernetes/check.py deploy/kubernetes/*.yaml
+    if provide_python kubernetes && provide_conda helm kubernetes-helm; then
+        helm template troupe deploy/kubernetes --set image.repository=troupe | "$python" -B tests/kubernetes/check.py
     else
-        skip "the Kubernetes manifests" "pip cannot install kubernetes-validate here"
+        skip "the Helm chart" "kubernetes-validate or helm cannot be installed here"
     fi
 }
 

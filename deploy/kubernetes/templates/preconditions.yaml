@@ -1,0 +1,11 @@
+{{- /* A StatefulSet whose pods start in parallel replaces its last pod even while an earlier one is down. */}}
+{{- $nodes := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if and $nodes (not .Values.force) }}
+  {{- $ready := int $nodes.status.readyReplicas }}
+  {{- $all := int $nodes.spec.replicas }}
+  {{- if lt (int .Values.replicas) $all }}
+    {{- fail "the last nodes may still hold data: run `troupe layout remove` and `troupe layout apply`, wait for `troupe healthcheck --wait 1h`, then add --set force=true" }}
+  {{- else if and (gt $ready 0) (lt $ready $all) }}
+    {{- fail (printf "only %d of %d nodes are ready, and restarting another may stop the service: repair the others first, run `helm rollback`, or add --set force=true" $ready $all) }}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,160 @@
+{{- $peers := list }}
+{{- range until (int .Values.replicas) }}
+  {{- $peers = append $peers (printf "%s-%d.%s-nodes:3901" $.Release.Name . $.Release.Name) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{ include "troupe.labels" . }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ .Values.replicas }}
+  # No node gets ready before it has found the others.
+  podManagementPolicy: Parallel
+  updateStrategy:
+    type: RollingUpdate
+  selector:
+    matchLabels: {{ include "troupe.labels" . }}
+  template:
+    metadata:
+      labels: {{ include "troupe.labels" . }}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "3903"
+    spec:
+      # Nodes never call the Kubernetes API.
+      automountServiceAccountToken: false
+      # The variables for the service `troupe`, such as TROUPE_PORT, would look like misspelt settings.
+      enableServiceLinks: false
+      # A stopping node reports that it is not ready for five seconds, then drains for ten at most.
+      terminationGracePeriodSeconds: 40
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        # By default each mount changes the group of every file. A node takes a store whose change time differs for a restored one.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ include "troupe.labels" . }}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "troupe.labels" . }}
+      containers:
+        - name: troupe
+          image: {{ required "set image.repository to where you have pushed the image" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          args: ["server"]
+          # These override the image's /etc/troupe.toml.
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            # Machines fail independently, so each is its own zone. This applies to the first layout.
+            - name: TROUPE_ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
+            - name: TROUPE_RPC_PUBLIC_ADDR
+              value: $(POD_NAME).{{ .Release.Name }}-nodes:3901
+            - name: TROUPE_RPC_SECRET_FILE
+              value: /etc/troupe-secrets/rpc_secret
+            # The volume's mode lets the pod's group read them, and nobody else.
+            - name: TROUPE_ALLOW_WORLD_READABLE_SECRETS
+              value: "true"
+            {{- /* A new node that knows of peers waits for one, even if it is that peer itself. */}}
+            {{- if gt (len $peers) 1 }}
+            - name: TROUPE_BOOTSTRAP_PEERS
+              value: {{ join "," $peers }}
+            {{- end }}
+            - name: TROUPE_BOOTSTRAP_EXPECT
+              value: {{ .Values.replicas | quote }}
+            - name: TROUPE_REPLICATION_FACTOR
+              value: {{ min 3 .Values.replicas | quote }}
+            - name: TROUPE_CAPACITY
+              value: {{ .Values.storage.size }}B
+            # For probes and Prometheus. Without a token it serves only health and metrics.
+            - name: TROUPE_ADMIN__API_BIND_ADDR
+              value: "[::]:3903"
+            # The time that the readiness probe and the services need to stop sending requests to a stopping node.
+            - name: TROUPE_STOP_DELAY_SECONDS
+              value: "5"
+            - name: TROUPE_DEFAULT_BUCKET
+              value: {{ .Values.bucket | quote }}
+            - name: TROUPE_DEFAULT_KEY_FILE
+              value: /etc/troupe-secrets/default_key
+            {{- range .Values.env }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - name: rpc
+              containerPort: 3901
+            - name: admin
+              containerPort: 3903
+            - name: k2v
+              containerPort: 3904
+          # Allow ten minutes, because a store may first have to replay its journal.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 5
+            failureThreshold: 120
+          # Checks only that the process responds. A restart would not help with failures of other nodes.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: admin
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Checks that the node reaches a quorum, has caught up with its shards, and is not about to stop. The disruption
+          # budget and rolling updates rely on it.
+          readinessProbe:
+            httpGet:
+              path: /readyz?readOnly=true
+              port: admin
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 1
+          resources: {{ toJson .Values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/troupe
+            - name: secrets
+              mountPath: /etc/troupe-secrets
+              readOnly: true
+      volumes:
+        - name: secrets
+          secret:
+            secretName: {{ .Values.secretName | default .Release.Name }}
+            defaultMode: 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}
