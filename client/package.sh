@@ -1,22 +1,29 @@
 #!/usr/bin/env bash
-# Builds the files of a release for Python and JavaScript: troupe_k2v-VERSION-py3-none-any.whl and troupe-k2v-VERSION.tgz.
+# Builds the clients of a release: troupe_k2v-VERSION-py3-none-any.whl, troupe-k2v-VERSION.tgz and troupe-k2v-VERSION.crate.
 #
-#   client/package.sh FOLDER [python] [javascript]    both unless one is named; they need pip and npm
+#   client/package.sh FOLDER [python] [javascript] [rust]    all unless one is named; they need pip, npm and cargo
 set -euo pipefail
 mkdir -p "$1"
 out=$(realpath "$1")
 shift
-[ $# -gt 0 ] || set -- python javascript
+[ $# -gt 0 ] || set -- python javascript rust
 cd "$(dirname "${BASH_SOURCE[0]}")"
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
+# pip and npm take the licence only from the package's own folder.
+cp -r python javascript "$scratch"
+cp LICENSE "$scratch/python"
+cp LICENSE "$scratch/javascript"
+
 for language; do
-    # Both tools take the licence only from the package's own folder.
-    cp -r "$language" "$scratch"
-    cp ../LICENSE "$scratch/$language"
     case $language in
         python) "${PYTHON:-python3}" -m pip wheel --quiet --no-deps --wheel-dir "$out" "$scratch/python" ;;
         javascript) (cd "$scratch/javascript" && npm pack --silent --offline --pack-destination "$out") ;;
+        rust)
+            cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$scratch"
+            cp "$scratch"/package/*.crate "$out"
+            ;;
+        *) echo "there is no client for \`$language\`: use python, javascript or rust" >&2 && exit 2 ;;
     esac
 done

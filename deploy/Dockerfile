@@ -11,20 +11,24 @@ FROM ${BUILD_IMAGE} AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends make && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 COPY . .
+# What `--version` names.
+ARG TROUPE_COMMIT=unknown
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/build/target \
     cargo build --profile dist --locked \
-    && install -D --strip target/dist/troupe target/dist/k2v-cli --target-directory=/out
+    && install -D --strip target/dist/troupe target/dist/k2v-cli --target-directory=/out/bin \
+    && mkdir /out/empty
 
+# deploy/release.sh uses this stage too, also for other architectures, so it must have no RUN.
 FROM ${RUNTIME_IMAGE}
-RUN useradd --system --uid 10001 --home-dir /var/lib/troupe --create-home --shell /usr/sbin/nologin troupe
-COPY --from=build /out/ /usr/local/bin/
+COPY --from=build --chown=10001:10001 /out/empty /var/lib/troupe
+COPY --from=build /out/bin/ /usr/local/bin/
 # For backups to an S3 store over https.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY deploy/troupe.toml /etc/troupe.toml
-USER troupe
+USER 10001:10001
 # A restore sorts in a temporary file, and only the volume may be writable.
-ENV TMPDIR=/var/lib/troupe
+ENV HOME=/var/lib/troupe TMPDIR=/var/lib/troupe
 VOLUME /var/lib/troupe
 EXPOSE 3901 3903 3904
 # SIGTERM stops the node gracefully; it drains for ten seconds at most.

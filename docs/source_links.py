@@ -1,6 +1,7 @@
 """An mdBook preprocessor: points the links that leave the book, such as `../../deploy/troupe.toml`, at the repository.
 
-The repository is this checkout, unless TROUPE_SOURCE_URL names the address of its root on the web.
+The repository is this checkout, unless TROUPE_SOURCE_URL names the address of its root on the web. If that variable is
+empty, the links become plain text.
 """
 
 import json
@@ -15,10 +16,12 @@ SOURCE = os.environ.get("TROUPE_SOURCE_URL", Path(__file__).resolve().parent.par
 
 def rewrite(chapter):
     def link(match):
-        target = posixpath.normpath(posixpath.join("docs", posixpath.dirname(chapter["source_path"]), match[1]))
-        return match[0] if target.startswith("docs/") else f"]({SOURCE}/{target})"
+        target = posixpath.normpath(posixpath.join("docs", posixpath.dirname(chapter["source_path"]), match[2]))
+        if target.startswith("docs/"):
+            return match[0]
+        return f"[{match[1]}]({SOURCE}/{target})" if SOURCE else match[1]
 
-    chapter["content"] = re.sub(r"\]\((\.\./[^)]*)\)", link, chapter["content"])
+    chapter["content"] = re.sub(r"\[((?:[^][]|\[[^][]*\])*)\]\((\.\./[^)]*)\)", link, chapter["content"])
 
 
 def visit(node):

@@ -2,10 +2,10 @@
 
 # The black-box and cluster tests on the program that users get, with the one test that waits for a minute.
 dist() {
-    cargo build --profile dist --locked
+    provide_programs
     provide libfaketime || skip "the test of wrong clocks" "apt cannot install libfaketime"
     provide_conda garage || skip "backups to an S3 server, and the move from Garage" "Garage cannot be installed from conda-forge"
-    TROUPE_TEST_PROGRAM=$built/dist/troupe TROUPE_TEST_CLUSTER_CUT_OFFS=1 \
+    TROUPE_TEST_PROGRAM=$staged/troupe TROUPE_TEST_CLUSTER_CUT_OFFS=1 \
         cargo test --workspace --no-fail-fast --test blackbox --test cluster
 }
 
@@ -91,33 +91,6 @@ benchmarks() {
     cargo test --workspace --bench lane -- --partitions 1000
     cargo test --workspace --bench neighbours -- --writes 20
     cargo test --workspace --bench scale -- 10
-}
-
-# The image, the compose files and the unit under a real systemd, on machines with a container engine.
-containers() {
-    local why
-    why=$(container_obstacle)
-    if [ -n "$why" ]; then
-        skip "the container image and the compose files" "$why"
-        return
-    fi
-    tests/containers/base.sh minimal systemd
-    tests/containers/image.sh
-    tests/containers/compose.sh
-    TROUPE_TEST_CARGO_BENCH="test --workspace" tests/containers/compose.sh --bench \
-        --no-disk-probe --seconds 0.05 --rounds 1 --partitions 10 --only read,insert
-    tests/containers/systemd.sh "$built/dist/troupe"
-}
-
-# Prints why this machine cannot run the containers, if it cannot.
-container_obstacle() {
-    if ! docker info >/dev/null 2>&1; then
-        echo "no container engine runs here"
-    elif ! docker compose version >/dev/null 2>&1 && ! command -v docker-compose >/dev/null; then
-        echo "there is no docker compose"
-    elif ! provide debootstrap age >&2; then
-        echo "apt cannot install debootstrap for the base image, or age for a key"
-    fi
 }
 
 # Exports a new seed, unless the variable is set, and adds it to the command that repeats the part.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Brings the compose files up, uses what they promise, and takes everything away again.
 #
-#   tests/containers/compose.sh             needs the image `troupe`, see image.sh
+#   tests/containers/compose.sh             needs the image `troupe`, see docs/how-to/install.md
 #   tests/containers/compose.sh --parse     only looks at what needs no image
 #   tests/containers/compose.sh --bench --only read,insert
 #                                           measures the first of three nodes, with arguments of the gateway's benchmark
@@ -103,7 +103,7 @@ three_nodes() {
 
 # The commands of the guides behind `<!-- tried in containers: NAME -->`, with this test's secrets.
 documented() { # NAME
-    sed -n "/^<!-- tried in containers: $1 -->\$/,/^\`\`\`\$/p" docs/how-to/*.md | sed "1,2d;\$d;s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
+    tests/containers/documented.sh "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
 }
 
 # `docker`, where `docker compose` may only be there as the older docker-compose, which cannot wait until services are healthy.

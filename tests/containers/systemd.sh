@@ -2,56 +2,14 @@
 # Has a real systemd run deploy/troupe.service: ready, reloaded, hung, killed and stopped, with secrets in files of
 # root, snapshots outside its folder, and `meta new-cluster`.
 #
-# The machine is a container whose base is made of Debian packages, with systemd as its first process. It is given what the unit's
-# sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
-#
-#   tests/containers/systemd.sh PROGRAM      the program `troupe`, built for the same Debian or an older one
+#   tests/containers/systemd.sh FOLDER      the files of a release
 set -euo pipefail
-program=$(realpath "$1")
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+source "$(dirname "${BASH_SOURCE[0]}")/machine.sh"
 
-base=troupe-test-systemd:bookworm
-machine=troupe-test-systemd-$$
-scratch=$(mktemp -d)
-cleanup() {
-    docker rm --force --volumes "$machine" >/dev/null 2>&1 || true
-    rm -rf "$scratch"
-}
-trap cleanup EXIT
-
-fail() {
-    echo "error: $*" >&2
-    docker exec "$machine" journalctl --no-pager --lines 60 >&2 || docker logs "$machine" >&2 || true
-    exit 1
-}
-
-inside() {
-    docker exec "$machine" "$@"
-}
-
-# Waits until a command inside succeeds, for a minute at most.
-wait_for() { # WHAT COMMAND...
-    local what=$1 deadline=$((SECONDS + 60))
-    shift
-    until inside "$@" >"$scratch/output" 2>&1; do
-        [ $SECONDS -lt $deadline ] || fail "not within a minute: $what: $(cat "$scratch/output")"
-        sleep 0.2
-    done
-}
-
-tests/containers/base.sh systemd
-docker run --detach --name "$machine" --cap-add SYS_ADMIN --cap-add NET_ADMIN --cap-add SYS_PTRACE --cap-add SYS_TIME \
-    --cap-add SYSLOG --cap-add IPC_LOCK --cap-add SYS_NICE --cap-add SYS_BOOT --cap-add SYS_TTY_CONFIG --cap-add LINUX_IMMUTABLE \
-    --cap-add DAC_READ_SEARCH --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
-    --tmpfs /run --tmpfs /run/lock --tmpfs /tmp --tmpfs /sys/fs/cgroup \
-    --env container=docker "$base" /sbin/init >/dev/null
-wait_for "systemd has started" sh -c 'systemctl is-system-running | grep -E "running|degraded"'
-
-# As the unit says at its top. The watchdog is made impatient, and the ports speak TLS.
-docker cp "$program" "$machine:/usr/local/bin/troupe"
-docker cp deploy/troupe.service "$machine:/etc/systemd/system/troupe.service"
+start_machine "$1"
+follow deb
+# The watchdog is made impatient, and the ports speak TLS.
 inside sh -euc '
-    useradd --system --home-dir /var/lib/troupe --shell /usr/sbin/nologin troupe
     install -d -o troupe -m 700 /srv/backup
     mkdir -p /etc/troupe /etc/systemd/system/troupe.service.d
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=first \

@@ -1,0 +1,93 @@
+# The files that deploy/release.sh makes, tried as a user would. They stay in target/artefacts.
+
+release() {
+    provide_release "the files of a release" || return 0
+    check_documents
+    check_lints
+    tests/containers/package.sh "$artefacts"
+    tests/containers/archive.sh "$artefacts" "$built/staging/tools"
+}
+
+# Part of `release`: the notices, the SBOM and the book.
+check_documents() {
+    local name
+    for name in "OpenLDAP Public License" jemalloc/COPYING zstd/LICENSE; do
+        grep -q "$name" "$artefacts/NOTICES.txt" || fail "the notices lack $name"
+    done
+    tar --directory "$scratch" -xf "$artefacts"/*-book.tar.gz
+    ! grep -rl 'href="file:' "$scratch"/*-book || fail "these pages link to the builder's disk"
+    if ! provide_conda syft || ! provide_conda lychee; then
+        skip "reading the SBOM and the book" "micromamba cannot install syft and lychee"
+        return
+    fi
+    lychee --offline --no-progress --root-dir "$scratch"/*-book "$scratch/*-book/**/*.html"
+    SYFT_CHECK_FOR_APP_UPDATE=false syft convert --quiet "$artefacts"/*.cdx.json --output purls >"$scratch/crates"
+    for name in actix-web indicatif lmdb-master-sys; do
+        grep -q "^pkg:cargo/$name@" "$scratch/crates" || fail "the SBOM lacks $name"
+    done
+    ! grep -E '/(proptest|windows-sys)@' "$scratch/crates" || fail "the SBOM names crates that are not in the programs"
+}
+
+# Part of `release`: the package, the chart and the workflows.
+check_lints() {
+    if ! provide lintian || ! provide_conda actionlint; then
+        skip "lintian and actionlint" "they cannot be installed here"
+        return
+    fi
+    # Without DEBEMAIL, the maintainer has no address.
+    lintian --allow-root --fail-on error --suppress-tags malformed-contact "$artefacts"/*.deb
+    "$built/staging/tools/bin/helm" lint --strict --set image.repository=troupe "$artefacts"/troupe-[0-9]*.tgz
+    actionlint .{github,forgejo}/workflows/*.yml
+}
+
+# The compose files with the release's image, and its package's unit under a real systemd.
+containers() {
+    provide_release "the compose files and the unit" || return 0
+    tests/containers/systemd.sh "$artefacts"
+    if ! { docker compose version || command -v docker-compose; } >/dev/null 2>&1 || ! provide age; then
+        skip "the compose files" "there is no docker compose, or apt cannot install age for a key"
+        return
+    fi
+    load_image
+    tests/containers/compose.sh
+    TROUPE_TEST_CARGO_BENCH="test --workspace" tests/containers/compose.sh --bench \
+        --no-disk-probe --seconds 0.05 --rounds 1 --partitions 10 --only read,insert
+}
+
+# The Helm chart on a real API server.
+chart() {
+    provide_release "the Helm chart" || return 0
+    if ! provide_conda kube-apiserver kubernetes-server || ! provide_conda kubectl kubernetes-client \
+        || ! provide_conda helm kubernetes-helm || ! provide_conda etcd; then
+        skip "the Helm chart" "micromamba cannot install Kubernetes, helm and etcd"
+        return
+    fi
+    load_image
+    tests/kubernetes/chart.sh "$artefacts"
+}
+
+load_image() {
+    tests/containers/documented.sh image | (cd "$artefacts" && bash -e)
+}
+
+# Sets $staged to the folder of the release's programs. A run compiles them once, or never with TROUPE_TEST_STAGED=1.
+provide_programs() {
+    staged=$built/staging/$(dpkg --print-architecture)
+    [ -n "${TROUPE_TEST_STAGED:-}" ] || release_once programs
+}
+
+# Sets $artefacts to the folder of the release's files. Returns 1 if this machine cannot make them.
+provide_release() { # WHAT-IS-SKIPPED
+    if ! docker info >/dev/null 2>&1 || ! command -v micromamba >/dev/null || ! provide mmdebstrap; then
+        skip "$1" "this needs a container engine, micromamba and mmdebstrap"
+        return 1
+    fi
+    artefacts=$built/artefacts
+    provide_programs
+    release_once packages
+}
+
+release_once() { # STEP
+    [ -e "$shared/release-$1" ] || deploy/release.sh "$1" || fail "\`deploy/release.sh $1\` failed"
+    touch "$shared/release-$1"
+}

@@ -1,0 +1,245 @@
+#!/usr/bin/env bash
+# Makes the files of a release in target/artefacts, and publishes nothing. docs/how-to/install.md lists them.
+#
+#   deploy/release.sh             everything: `programs`, then `packages`
+#   deploy/release.sh programs    compiles both programs into target/staging/amd64 or arm64
+#   deploy/release.sh packages    makes all files from the staged programs, and compiles nothing
+#   deploy/release.sh STEP...     repeats steps of `packages`, such as `debs checksums`
+#
+# It runs on Debian or Ubuntu, and needs cargo, make, micromamba, docker and mmdebstrap. It installs its other tools into
+# target/staging/tools. After `rustup target add aarch64-unknown-linux-gnu` it also builds for arm64.
+#
+# DEBFULLNAME and DEBEMAIL name the maintainer of the package. TROUPE_SOURCE_URL is the address of the repository's files,
+# for the links of the book.
+set -euo pipefail
+shopt -s inherit_errexit
+cd -P "$(dirname "${BASH_SOURCE[0]}")/.."
+umask 022
+
+# That of Debian 10 and Red Hat Enterprise Linux 8.
+glibc=2.28
+declare -A cpu=([amd64]=x86_64 [arm64]=aarch64) conda_platform=([amd64]=linux-64 [arm64]=linux-aarch64)
+package_steps=(inventory archives debs images chart clients book checksums)
+
+built=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+staging=$built/staging out=$built/artefacts
+version=$(sed -n '0,/^version = /s/^version = "\(.*\)"/\1/p' Cargo.toml)
+maintainer="${DEBFULLNAME:-The maintainers of Troupe}${DEBEMAIL:+ <$DEBEMAIL>}"
+PATH=$staging/tools/bin:$PATH
+
+main() {
+    local step
+    [ $# -gt 0 ] || { require docker mmdebstrap && set -- programs packages; }
+    for step; do
+        [[ " programs packages ${package_steps[*]} " == *" $step "* ]] \
+            || fail "there is no step \`$step\`. The steps are: programs packages ${package_steps[*]}"
+    done
+    require cargo make micromamba dpkg
+    host=$(dpkg --print-architecture)
+    mapfile -t architectures < <(installed_architectures)
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    install_tools
+    run "$@"
+}
+
+programs() {
+    local arch commit target gcc
+    commit=$(current_commit)
+    rm -rf "$staging"/{amd64,arm64}
+    for arch in "${architectures[@]}"; do
+        target=${cpu[$arch]}-unknown-linux-gnu gcc=$staging/tools/bin/${cpu[$arch]}-conda-linux-gnu
+        # Our RUSTFLAGS replace the builder's, which may select its own processor. jemalloc aborts if the kernel's pages are
+        # larger than it was built for, and kernels for arm64 use up to 64 KiB.
+        env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo" \
+            AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
+            cargo build --profile dist --locked --target "$target" --config "target.$target.linker='$gcc-gcc'"
+        [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
+        check_portable "$gcc-objdump" "$built/$target"/dist/{troupe,k2v-cli}
+        install -D --strip --strip-program "$gcc-strip" -t "$staging/$arch" "$built/$target"/dist/{troupe,k2v-cli}
+    done
+}
+
+packages() {
+    rm -rf "$out"
+    run "${package_steps[@]}"
+    echo "$("$staging/$host/troupe" --version) is in $out"
+}
+
+inventory() {
+    python3 -B deploy/release/inventory.py "$version" "$out/troupe-$version.cdx.json" "$out/NOTICES.txt"
+}
+
+archives() {
+    local arch name
+    for arch in "${architectures[@]}"; do
+        name=troupe-$version-linux-$arch
+        install -D -t "$scratch/$name" "$staging/$arch"/*
+        install -m 644 -t "$scratch/$name" deploy/troupe.{service,toml}
+        write_share "$scratch/$name/share" site-functions
+        compress "$name"
+    done
+}
+
+debs() {
+    local arch tree
+    for arch in "${architectures[@]}"; do
+        tree=$scratch/deb-$arch
+        install -D -t "$tree/usr/bin" "$staging/$arch"/*
+        install -D -m 644 -t "$tree/usr/share/troupe" deploy/troupe.toml
+        install -d "$tree/lib/systemd/system"
+        sed -n '/^\[Unit\]/,$ { s,/usr/local/bin/,/usr/bin/,; p }' deploy/troupe.service >"$tree/lib/systemd/system/troupe.service"
+        write_share "$tree/usr/share" vendor-completions
+        rm "$tree/usr/share/doc/troupe/LICENSE"
+        install -m 644 -t "$tree/usr/share/doc/troupe" deploy/release/debian/copyright
+        gzip -9n <CHANGELOG.md >"$tree/usr/share/doc/troupe/changelog.gz"
+        install -D -t "$tree/DEBIAN" deploy/release/debian/{postinst,prerm,postrm}
+        (cd "$tree" && find lib usr -type f -exec md5sum {} + >DEBIAN/md5sums)
+        {
+            cat deploy/release/debian/control
+            printf '%s: %s\n' Version "${version/-/\~}" Architecture "$arch" Maintainer "$maintainer" \
+                Depends "adduser, libc6 (>= $glibc), libgcc-s1 | libgcc1" Installed-Size "$(du -sk "$tree" | cut -f1)"
+        } >"$tree/DEBIAN/control"
+        # Ubuntu's default is zstd, which Debian 11 cannot unpack.
+        dpkg-deb --build --root-owner-group -Zgzip "$tree" "$out/troupe_${version}_$arch.deb"
+    done
+}
+
+# The last stage of deploy/Dockerfile, on a base of a few Debian packages. No program runs in it, so any machine builds it for
+# any architecture. The engine keeps this machine's as troupe:VERSION.
+images() {
+    local arch context image=troupe:$version
+    require docker mmdebstrap
+    for arch in "${architectures[@]}"; do
+        context=$scratch/image-$arch
+        install -D -t "$context/out/bin" "$staging/$arch"/*
+        install -D -m 644 -t "$context/deploy" deploy/troupe.toml
+        install -D -m 644 -t "$context/doc" LICENSE "$out/NOTICES.txt"
+        # Mozilla's authorities. The builder's own file may hold private ones.
+        install -D -m 644 "$staging/tools/ssl/cacert.pem" "$context/etc/ssl/certs/ca-certificates.crt"
+        mkdir "$context/out/empty"
+        deploy/release/image-base.sh "$arch" | docker import --platform "linux/$arch" - "troupe-base:$arch"
+        {
+            echo "FROM troupe-base:$arch"
+            sed -e '1,/^FROM .*RUNTIME_IMAGE/d' -e 's/^COPY --from=build /COPY /' deploy/Dockerfile
+            echo "COPY doc /usr/share/doc/troupe"
+            echo "LABEL org.opencontainers.image.version=$version org.opencontainers.image.revision=$(staged_commit)"
+        } >"$context/Dockerfile"
+        docker build --quiet --platform "linux/$arch" --tag "$image" "$context"
+        docker save "$image" | gzip -n >"$out/troupe-$version-image-$arch.tar.gz"
+    done
+}
+
+chart() {
+    helm package deploy/kubernetes --version "$version" --app-version "$version" --destination "$out"
+}
+
+clients() {
+    local file
+    # For pip, 0 switches the isolation off: hatchling is among the tools.
+    PIP_NO_BUILD_ISOLATION=0 client/package.sh "$out"
+    for file in "troupe_k2v-$version-py3-none-any.whl" "troupe-k2v-$version.tgz" "troupe-k2v-$version.crate"; do
+        [ -e "$out/$file" ] || fail "$file was not made: give each client the version of Cargo.toml"
+    done
+}
+
+book() {
+    TROUPE_SOURCE_URL=${TROUPE_SOURCE_URL:-} mdbook build docs --dest-dir "$scratch/troupe-$version-book"
+    compress "troupe-$version-book"
+}
+
+checksums() {
+    (cd "$out" && rm -f SHA256SUMS && sha256sum -- * >"$scratch/SHA256SUMS" && mv "$scratch/SHA256SUMS" .)
+}
+
+run() { # STEP...
+    local step
+    for step; do
+        echo "--- $step"
+        [ "$step" = programs ] || [ -d "$staging/$host" ] || fail "no programs are staged: run \`deploy/release.sh programs\`"
+        mkdir -p "$out"
+        "$step"
+    done
+}
+
+# Those that Rust has a standard library for, with this machine's last.
+installed_architectures() {
+    local arch
+    for arch in "${!cpu[@]}"; do
+        if [ "$arch" != "$host" ] && [ -d "$(rustc --print target-libdir --target "${cpu[$arch]}-unknown-linux-gnu")" ]; then
+            echo "$arch"
+        fi
+    done
+    echo "$host"
+}
+
+install_tools() {
+    local arch
+    cp deploy/release/tools.yml "$scratch"
+    for arch in "${architectures[@]}"; do
+        printf '  - %s\n' "gcc_impl_${conda_platform[$arch]} 14.*" "sysroot_${conda_platform[$arch]} $glibc.*"
+    done >>"$scratch/tools.yml"
+    ! cmp --silent "$scratch/tools.yml" "$staging/tools/tools.yml" || return 0
+    rm -rf "$staging/tools"
+    micromamba create --quiet --yes --prefix "$staging/tools" --file "$scratch/tools.yml"
+    # This compiler would make the programs search its own folder for libraries.
+    find "$staging/tools/lib/gcc" -name specs -exec sed -i 's/%{!static:-rpath [^}]*}//' {} +
+    cp "$scratch/tools.yml" "$staging/tools"
+}
+
+current_commit() {
+    # Without .git, git might find a repository that the source was unpacked into.
+    [ -e .git ] || { echo unknown && return; }
+    local commit changes
+    commit=$(git rev-parse --short=12 HEAD)
+    changes=$(git status --porcelain --untracked-files=normal)
+    echo "$commit${changes:+-modified}"
+}
+
+staged_commit() {
+    "$staging/$host/troupe" --version | sed -n 's/.*(commit \(.*\))/\1/p'
+}
+
+# Fails if a program needs more than the libraries of a distribution with glibc $glibc.
+check_portable() { # OBJDUMP PROGRAM...
+    local headers newest
+    headers=$("$1" --private-headers "${@:2}")
+    newest=$({ grep -oP 'GLIBC_\K\S+' <<<"$headers" && echo "$glibc"; } | sort --version-sort | tail -1)
+    [ "$newest" = "$glibc" ] || fail "the programs need glibc $newest, and must run with $glibc"
+    ! grep -E 'NEEDED|RPATH|RUNPATH' <<<"$headers" | grep -vE ' (lib(c|dl|gcc_s|m|pthread|rt|util)|ld-linux.*)\.so' \
+        || fail "the programs need the above, which other machines may lack"
+}
+
+# Man pages, completions and licences. zsh looks into one folder under /usr, and into another under /usr/local.
+write_share() { # FOLDER ZSH-FOLDER
+    local name program
+    install -D -m 644 -t "$1/doc/troupe" LICENSE "$out/NOTICES.txt"
+    mkdir -p "$1"/{man/man1,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
+    for name in troupe k2v-cli; do
+        program=$staging/$host/$name
+        "$program" man "$1/man/man1" >/dev/null
+        "$program" completions bash >"$1/bash-completion/completions/$name"
+        "$program" completions fish >"$1/fish/vendor_completions.d/$name.fish"
+        "$program" completions zsh >"$1/zsh/$2/_$name"
+    done
+    chmod 644 "$1"/man/man1/*
+    gzip -9n "$1"/man/man1/*
+}
+
+compress() { # FOLDER-IN-SCRATCH
+    tar --directory "$scratch" --owner root --group root --sort name --create --gzip --file "$out/$1.tar.gz" "$1"
+}
+
+require() { # PROGRAM...
+    local name
+    for name; do
+        command -v "$name" >/dev/null || fail "\`$name\` is missing: install it, and start again"
+    done
+}
+
+fail() { # WHY
+    echo "error: $1" >&2
+    exit 1
+}
+
+main "$@"

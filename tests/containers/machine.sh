@@ -1,0 +1,62 @@
+# A machine for the tests of a release: Debian 11 with systemd, without a network or the source. It is a container that is given
+# what the unit's sandbox takes, not all privileges: engines that run in containers themselves have none to give away.
+
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+machine=troupe-test-machine-$$
+scratch=$(mktemp -d)
+cleanup() {
+    docker rm --force --volumes "$machine" >/dev/null 2>&1 || true
+    rm -rf "$scratch"
+}
+trap cleanup EXIT
+
+fail() {
+    echo "error: $*" >&2
+    docker exec "$machine" journalctl --no-pager --lines 60 >&2 || docker logs "$machine" >&2 || true
+    exit 1
+}
+
+inside() {
+    docker exec "$machine" "$@"
+}
+
+# Waits until a command inside succeeds, for a minute at most.
+wait_for() { # WHAT COMMAND...
+    local what=$1 deadline=$((SECONDS + 60))
+    shift
+    until inside "$@" >"$scratch/output" 2>&1; do
+        [ $SECONDS -lt $deadline ] || fail "not within a minute: $what: $(cat "$scratch/output")"
+        sleep 0.2
+    done
+}
+
+# Replaces the machine with a new one, whose working folder is a copy of the release.
+start_machine() { # RELEASE DOCKER-OPTION...
+    local base=troupe-test-machine:bullseye
+    if ! docker image inspect "$base" >/dev/null 2>&1; then
+        mmdebstrap --quiet --variant apt --dpkgopt force-unsafe-io --include systemd-sysv,curl,openssl,man-db,bash-completion \
+            bullseye "$scratch/base.tar"
+        docker import "$scratch/base.tar" "$base" >/dev/null
+    fi
+    docker rm --force --volumes "$machine" >/dev/null 2>&1 || true
+    docker run --detach --name "$machine" --network none --workdir /srv/release --env container=docker \
+        --cap-add={SYS_{ADMIN,PTRACE,TIME,NICE,BOOT,TTY_CONFIG},NET_ADMIN,SYSLOG,IPC_LOCK,LINUX_IMMUTABLE,DAC_READ_SEARCH} \
+        --security-opt={seccomp,apparmor}=unconfined --tmpfs={/run,/run/lock,/tmp,/sys/fs/cgroup} \
+        "${@:2}" "$base" /sbin/init >/dev/null
+    docker cp --quiet "$1/." "$machine:/srv/release"
+    wait_for "systemd has started" sh -c 'systemctl is-system-running | grep -E "running|degraded"'
+}
+
+# Runs the block of docs/how-to/install.md behind `<!-- tried in containers: NAME -->`.
+follow() { # NAME
+    local commands
+    commands=$("$root/tests/containers/documented.sh" "$1")
+    inside bash -euc "$commands" >"$scratch/output" 2>&1 || fail "$commands: $(cat "$scratch/output")"
+}
+
+# Checks that a user without privileges finds the man pages, and that bash finds the completions.
+check_manuals() {
+    inside runuser -u nobody -- bash -c 'source /usr/share/bash-completion/bash_completion
+        man troupe-bucket-create && man k2v-cli-get && __load_completion troupe && __load_completion k2v-cli \
+            && complete -p troupe k2v-cli' >/dev/null || fail "man pages or completions are missing"
+}
