@@ -236,9 +236,15 @@ mod tests {
         };
         let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
-        Control::start(rows, LaneHandle::new(lane.recipient()), NoPeers::peers(), Box::new(drop), options)
-            .await
-            .unwrap()
+        Control::start(
+            rows,
+            LaneHandle::new(lane.recipient()),
+            NoPeers::peers(),
+            Box::new(|_, _| ()),
+            options,
+        )
+        .await
+        .unwrap()
     }
 
     fn credentials(secret: u8) -> Credentials {

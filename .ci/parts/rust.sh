@@ -51,6 +51,7 @@ tests() {
 release_build() {
     cargo tree --edges normal,build,features >"$scratch/features"
     ! grep mutations "$scratch/features" || fail "the program is built with the simulator's feature \`mutations\`"
+    ! cargo tree --edges normal --format '{f}' | grep next-version || fail "the program is built with the tests' feature \`next-version\`"
     reuse_allocator
     cargo build --release
 }

@@ -5,6 +5,7 @@
 //! | [`ids`] | a type for every key and id |
 //! | [`account`] | who causes a piece of work |
 //! | [`limits`] | every bound of the engine, with its reason |
+//! | [`mod@format`] | the version of all stored and sent formats |
 //! | [`clock`] | the only reader of this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
@@ -22,6 +23,7 @@ pub mod clock;
 pub mod cluster_time;
 pub mod correlation;
 pub mod coverage;
+pub mod format;
 pub mod ids;
 pub mod job;
 pub mod limits;

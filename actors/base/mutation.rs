@@ -230,6 +230,12 @@ mutations! {
     SecretsSentToNodeWithoutRole,
     /// The control plane accepts a stamp that no later one can exceed.
     EveryStampTaken,
+    /// A cluster uses a new format version although some node has not raised its store.
+    FormatActivatedWithoutAllNodes,
+    /// A node reports its store as raised before that is durable.
+    RaiseReportedBeforePersist,
+    /// A node raises its store to the newest format version of its program, without an operator.
+    StoreRaisedByTheProgram,
     /// A voter withdraws a layout version whose new nodes it cannot reach, although the other voters can.
     NewcomersJudgedByOneVoter,
     /// A layout change stops waiting for a new node that is cut off but may still serve requests.

@@ -106,7 +106,7 @@ async fn start(store: Arc<NodeStore>, lane: &Arbiter, shards: &Arbiter) -> Shard
         incarnation: OpenedIncarnation::in_memory(Vec::new(), 1, 1),
     };
     let own = MemberId::new(NODE, 1, None);
-    let transport = EngineTransport { peers: NoPeers::peers(), own, on_cluster: Box::new(drop) };
+    let transport = EngineTransport { peers: NoPeers::peers(), own, on_cluster: Box::new(|_, _| ()) };
     let settings = EngineSettings {
         node_key: NODE.0,
         seed: NODE.0,

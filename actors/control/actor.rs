@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONTROL_INBOX_MAX, CONTROL_TICK_MS};
 use troupe_store::Write;
@@ -25,9 +26,15 @@ use troupe_store::lane::{LaneHandle, Owner, PersistError};
 use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
 
 /// Persists control plane rows as one batch in the lane that the shards use.
-pub(super) async fn write_rows(lane: LaneHandle, rows: Vec<Row>, grows: bool) -> Result<(), PersistError> {
+pub(super) async fn write_rows(
+    lane: LaneHandle,
+    rows: Vec<Row>,
+    grows: bool,
+    raise_to: Option<FormatVersion>,
+) -> Result<(), PersistError> {
     let row = |(key, value)| Write::PutControl { key, value, grows };
-    lane.store(Owner::Control, rows.into_iter().map(row).collect()).await
+    lane.store(Owner::Control, rows.into_iter().map(row).chain(raise_to.map(Write::RaiseFormat)).collect())
+        .await
 }
 
 /// The shell of a [`ControlCore`]: it persists rows, publishes snapshots, answers callers and sends messages.
@@ -41,8 +48,7 @@ struct ControlActor {
     callers: BTreeMap<RequestId, oneshot::Sender<Result<(), ControlError>>>,
     next_request: u64,
     peers: Peers,
-    /// Until the cluster has an id.
-    on_cluster: Option<OnCluster>,
+    on_cluster: OnCluster,
     linked: BTreeSet<NodeId>,
     layouts: PublishedLayouts,
 }
@@ -56,8 +62,8 @@ struct PublishedState {
     started: Instant,
 }
 
-/// A callback that receives the cluster id as soon as there is one.
-pub type OnCluster = Box<dyn Fn(ClusterId) + Send>;
+/// A callback that receives the id and the active format version of the cluster, before each snapshot that has them.
+pub type OnCluster = Box<dyn Fn(ClusterId, FormatVersion) + Send>;
 
 /// The control plane of a running node. Cheap to clone.
 #[derive(Clone)]
@@ -104,7 +110,7 @@ impl Control {
             callers: BTreeMap::new(),
             next_request: 0,
             peers,
-            on_cluster: Some(on_cluster),
+            on_cluster,
             linked: BTreeSet::new(),
             layouts: PublishedLayouts::default(),
         };
@@ -284,7 +290,7 @@ impl ControlActor {
     fn run(&mut self, event: Event, context: &mut Context<Self>) {
         for effect in self.core.step(wall_now(), event) {
             match effect {
-                Effect::Persist { rows, grows } => self.persist(rows, grows, context),
+                Effect::Persist { rows, grows, raise_to } => self.persist(rows, grows, raise_to, context),
                 Effect::Publish(snapshot) => {
                     self.publish(snapshot);
                     self.shared.published.send_replace(());
@@ -307,10 +313,8 @@ impl ControlActor {
 
     fn publish(&mut self, snapshot: Arc<ControlSnapshot>) {
         let is_new = self.layouts.publish(&snapshot.layout);
-        if let Some(cluster) = snapshot.cluster
-            && let Some(on_cluster) = self.on_cluster.take()
-        {
-            on_cluster(cluster);
+        if let Some(cluster) = snapshot.cluster {
+            (self.on_cluster)(cluster, snapshot.format.active);
         }
         self.shared.snapshot.store(snapshot);
         if is_new {
@@ -350,8 +354,14 @@ impl ControlActor {
         }
     }
 
-    fn persist(&mut self, rows: Vec<Row>, grows: bool, context: &mut Context<Self>) {
-        let outcome = write_rows(self.lane.clone(), rows, grows);
+    fn persist(
+        &mut self,
+        rows: Vec<Row>,
+        grows: bool,
+        raise_to: Option<FormatVersion>,
+        context: &mut Context<Self>,
+    ) {
+        let outcome = write_rows(self.lane.clone(), rows, grows, raise_to);
         context.spawn(outcome.into_actor(self).map(|outcome, actor, context| {
             if let Err(error) = &outcome {
                 log::error!("control: a change could not be made durable: {error}");

@@ -9,6 +9,8 @@ use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::revocation::Revocation;
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
+use std::collections::BTreeSet;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, REPLICATION_FACTOR_MAX};
 use troupe_store::CommitError;
@@ -253,6 +255,18 @@ pub enum Command {
         /// The version's number.
         version: u64,
     },
+    /// Has every node raise its store, after which the cluster uses the new format version. No command undoes it.
+    FinalizeUpgrade {
+        /// The version after the active one. The caller has checked that the nodes support it.
+        version: FormatVersion,
+    },
+    /// Makes the finalised format version the active one. Nodes issue it themselves.
+    ActivateFormat {
+        /// The version.
+        version: FormatVersion,
+        /// The nodes whose stores have it.
+        raised: BTreeSet<NodeId>,
+    },
     /// A command of an admin token. The token is checked against the state that the command changes, so no change is
     /// decided after the token's revocation.
     ByToken {
@@ -353,6 +367,16 @@ pub enum ControlError {
         given: u64,
         /// The current version.
         current: u64,
+    },
+    /// The format version is neither the active one nor the next.
+    #[error(
+        "format version {given} cannot be finalised: the cluster uses {active}, and rises by one at a time. See `troupe upgrade status`"
+    )]
+    WrongFormatVersion {
+        /// The requested version.
+        given: FormatVersion,
+        /// The active version.
+        active: FormatVersion,
     },
     /// The version cannot be withdrawn.
     #[error(

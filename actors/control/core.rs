@@ -11,7 +11,8 @@
 //! 6. Joining a cluster.
 //! 7. Restricting peers without a role.
 //! 8. The node's own updates.
-//! 9. Readiness to serve.
+//! 9. Raising the format version.
+//! 10. Readiness to serve.
 
 use super::change;
 use super::command::{Command, ControlError};
@@ -35,12 +36,14 @@ use super::stamps::HybridClock;
 use super::state::ControlState;
 use super::status::{Readiness, StatusTracker};
 use super::trusted::Trusted;
+use super::upgrade::{self, ClusterFormat};
 use crate::layout::{Incarnation, Layout, LayoutParameters, LayoutsInUse, ShardSet, Tracker};
 use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
+use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{
     CONTROL_CONFIRM_S, CONTROL_INBOX_MAX, CONTROL_MERGE_BATCH_MAX, CONTROL_QUEUE_MAX,
@@ -93,6 +96,12 @@ pub struct ControlCore {
     recovery: Option<AcceptorRecovery>,
     status: StatusTracker,
     exchanges: ExchangeSchedule,
+    /// The format versions that this program supports.
+    program: FormatRange,
+    /// The store has at least this format version.
+    store_format: FormatVersion,
+    /// The format versions of the peers' stores, as reported over their present links.
+    peer_store_formats: BTreeMap<NodeId, FormatVersion>,
 }
 
 /// Work that waits for the disk.
@@ -116,6 +125,8 @@ enum Job {
     AcceptorRequest { from: NodeId, request: DecreeMessage },
     /// Restore the acceptor from a finished recovery.
     RestoreAcceptor,
+    /// Raise the store to the finalised format version.
+    RaiseStore,
     /// Persist an update that the node makes on its own.
     OwnUpdate(OwnUpdate),
 }
@@ -234,6 +245,9 @@ impl ControlCore {
             recovery: None,
             status: StatusTracker::default(),
             exchanges: ExchangeSchedule::new(node),
+            program: SUPPORTED,
+            store_format: SUPPORTED.oldest,
+            peer_store_formats: BTreeMap::new(),
         };
         core.update_trusted(true);
         Ok(core)
@@ -244,6 +258,12 @@ impl ControlCore {
     #[must_use]
     pub fn signing_with(self, node_key: &[u8; 32]) -> ControlCore {
         ControlCore { signing_key: Some(SigningKey::from_bytes(node_key)), ..self }
+    }
+
+    /// The core of a program that supports other format versions than this build.
+    #[cfg(test)]
+    pub(super) fn of_program(self, program: FormatRange) -> ControlCore {
+        ControlCore { program, store_format: program.oldest, ..self }
     }
 
     /// Handles one event and returns the effects to run, in order.
@@ -310,6 +330,7 @@ impl ControlCore {
     }
 
     fn on_persisted(&mut self, now: WallMs) -> Vec<Effect> {
+        let raised = self.due_raise();
         let Some(PendingPersist { delta, dropped, acceptor, position, then }) = self.in_flight.take() else {
             return Vec::new();
         };
@@ -319,6 +340,7 @@ impl ControlCore {
         dropped.iter().for_each(|key| _ = self.row_bytes.insert(key.clone(), 0));
         self.acceptor = acceptor.unwrap_or_else(|| self.acceptor.clone());
         self.position = position.unwrap_or(self.position);
+        self.store_format = raised.unwrap_or(self.store_format);
         if !dropped.is_empty() {
             let kept = self.state.to_rows().into_iter().filter(|(key, _)| !dropped.contains(key));
             let kept: Vec<Row> = kept.collect();
@@ -439,6 +461,11 @@ impl ControlCore {
             Job::Join { cluster, peer } => self.join_cluster(cluster, peer),
             Job::AcceptorRequest { from, request } => self.ask_acceptor(now, from, request),
             Job::RestoreAcceptor => self.restore_acceptor(now).into_iter().collect(),
+            Job::RaiseStore if self.due_raise().is_some() => {
+                self.in_flight = Some(PendingPersist::default());
+                vec![self.persist_effect(vec![position_row(self.position)])]
+            }
+            Job::RaiseStore => Vec::new(),
             Job::OwnUpdate(own) => {
                 let delta = self.own_delta(now, own);
                 self.persist(now, &delta, AfterPersist::Broadcast)
@@ -485,17 +512,19 @@ impl ControlCore {
             !is_local(key) && self.row_bytes.get(key).is_none_or(|bytes| value.len() > *bytes)
         };
         let grows = rows.iter().any(grows);
-        Effect::Persist { rows, grows }
+        Effect::Persist { rows, grows, raise_to: self.due_raise() }
     }
 
     fn publish(&self) -> Effect {
-        Effect::Publish(Arc::new(ControlSnapshot::of(
+        let mut snapshot = ControlSnapshot::of(
             &self.state,
             self.position.cluster,
             &self.token_key,
             &self.layout,
             self.trusted.clone(),
-        )))
+        );
+        snapshot.format = snapshot.format.seen_by(self.program);
+        Effect::Publish(Arc::new(snapshot))
     }
 
     fn send(&self, now: WallMs, to: NodeId, message: ControlMessage) -> Effect {
@@ -576,11 +605,13 @@ impl ControlCore {
         }
     }
 
-    /// Proposes the first decree. It contains only the layout, and discards the staged changes on every node.
+    /// Proposes the first decree. It contains only the layout and the format version, and discards the staged changes on
+    /// every node.
     fn found_cluster(&mut self, now: WallMs, pending: PendingCommand, mut first: Decree) -> Vec<Effect> {
         let ControlState { layouts, electorate, .. } = ControlState::from_peer(&first.rows);
         first.founders = layouts.values().flat_map(|version| version.storage_nodes()).collect();
-        first.rows = ControlState { layouts, electorate, ..ControlState::default() }.to_rows();
+        let format = ClusterFormat::founded_by(self.program);
+        first.rows = ControlState { layouts, electorate, format, ..ControlState::default() }.to_rows();
         let (founders, since_ms) = (first.founders.clone(), pending.since_ms);
         let attempt = self.clock.next_attempt(now, &self.state);
         let is_alone = founders == BTreeSet::from([self.node]) && self.acceptor.accepted(1).is_none();
@@ -1139,7 +1170,7 @@ impl ControlCore {
             return self.receive_untrusted(now, from, &envelope);
         }
         let decreed = envelope.message.decree().map(|decree| ControlState::from_peer(&decree.rows));
-        if decreed.is_some_and(|state| !self.clock.can_overwrite(now, &self.state, &state)) {
+        if decreed.is_some_and(|state| !self.may_merge(now, &state)) {
             return Vec::new();
         }
         self.absences.record_contact(from);
@@ -1150,12 +1181,17 @@ impl ControlCore {
         effects
     }
 
+    /// Whether a peer's rows are acceptable. A program that is too old for them leaves its store as it can read it.
+    fn may_merge(&self, now: WallMs, offered: &ControlState) -> bool {
+        offered.format.active <= self.program.newest && self.clock.can_overwrite(now, &self.state, offered)
+    }
+
     fn on_message(&mut self, now: WallMs, from: NodeId, envelope: Envelope) -> Vec<Effect> {
         match envelope.message {
             ControlMessage::Rows { is_broadcast, rows } => {
                 let (state, sender) =
                     (Box::new(ControlState::from_peer(&rows)), (!is_broadcast).then_some(from));
-                if self.clock.can_overwrite(now, &self.state, &state) {
+                if self.may_merge(now, &state) {
                     self.queue_peer_job(Job::MergeRows { sender, state, cluster: envelope.cluster });
                 }
                 Vec::new()
@@ -1188,6 +1224,10 @@ impl ControlCore {
             ControlMessage::Wanted { buckets } => self.send_buckets(now, from, &buckets),
             ControlMessage::Decree(message) => self.on_decree_message(now, from, message),
             ControlMessage::LayoutWanted { after } => self.send_layout(now, from, after),
+            ControlMessage::StoreRaised { version } => {
+                self.peer_store_formats.insert(from, version);
+                Vec::new()
+            }
             ControlMessage::Absent { version, nodes } => {
                 self.absences.record_report(from, version, nodes);
                 Vec::new()
@@ -1241,6 +1281,8 @@ impl ControlCore {
     fn link(&mut self, now: WallMs, peer: NodeId, is_up: bool) -> Vec<Effect> {
         if !is_up {
             self.linked.remove(&peer);
+            // The peer may return with another disk.
+            self.peer_store_formats.remove(&peer);
             self.clock.remove_peer(peer);
             return Vec::new();
         }
@@ -1262,6 +1304,7 @@ impl ControlCore {
         effects.extend(self.queue_own_update(OwnUpdate::Progress));
         effects.extend(self.retry_confirmations(now));
         self.move_electorate();
+        effects.extend(self.continue_upgrade(now));
         effects.extend(self.give_up_absent_newcomers(now));
         effects.extend(self.retry_proposal(now));
         effects.extend(self.retry_recovery(now));
@@ -1439,7 +1482,8 @@ impl ControlCore {
         envelope.message.decree().is_none_or(|decree| {
             let mut state = ControlState::from_peer(&decree.rows);
             let is_first = decree.number == 1 && state.layouts.remove(&1).is_some();
-            is_first && state == ControlState { electorate: 1, ..ControlState::default() }
+            is_first
+                && state == ControlState { electorate: 1, format: state.format, ..ControlState::default() }
         })
     }
 
@@ -1471,7 +1515,7 @@ impl ControlCore {
         let offered = ControlState::from_peer(rows);
         let proven =
             self.state.proven_layouts(self.position.cluster, self.oldest_trusted_version(), &offered);
-        if proven.layouts.is_empty() || !self.clock.can_overwrite(now, &self.state, &offered) {
+        if proven.layouts.is_empty() || !self.may_merge(now, &offered) {
             return;
         }
         let has_role = proven.layouts.values().any(|version| version.roles.contains_key(&from));
@@ -1499,6 +1543,7 @@ impl ControlCore {
             trackers: state.trackers.clone(),
             skipped: state.skipped.clone(),
             electorate: state.electorate,
+            format: state.format,
             ..ControlState::default()
         };
         let newer = state.layouts.iter().filter(|(number, _)| **number > after);
@@ -1529,6 +1574,7 @@ impl ControlCore {
             | ControlMessage::Buckets { .. }
             | ControlMessage::Wanted { .. }
             | ControlMessage::Absent { .. }
+            | ControlMessage::StoreRaised { .. }
             | ControlMessage::Decree(_) => return None,
         };
         Some(Effect::Send { to, envelope: Envelope { decided: 0, decreed: 0, message, ..envelope } })
@@ -1572,6 +1618,46 @@ impl ControlCore {
             delta.incarnations.insert(self.node, Latest::after(current.as_ref(), stamp, self.incarnation));
         }
         delta
+    }
+
+    // ---- Raising the format version ----
+    //
+    // The protocol is drawn in `upgrade.rs`.
+
+    /// The version to which the store is raised before the change in flight is written. A target counts only once it is
+    /// durable, because a sole voter has decided nothing before that.
+    fn due_raise(&self) -> Option<FormatVersion> {
+        let arriving = self.in_flight.as_ref().map(|change| change.delta.format.active);
+        arriving.max(Some(self.state.format.of_store(self.program))).filter(|due| *due > self.store_format)
+    }
+
+    /// Takes this node's next step towards the finalised version.
+    fn continue_upgrade(&mut self, now: WallMs) -> Option<Effect> {
+        let ClusterFormat { active, target: version } = self.state.format;
+        if version <= active || !self.program.contains(version) {
+            return None;
+        }
+        if self.store_format < version && !is_on(Mutation::RaiseReportedBeforePersist) {
+            if !self.waiting.iter().any(|job| matches!(job, Job::RaiseStore)) {
+                self.waiting.push_back(Job::RaiseStore);
+            }
+            return None;
+        }
+        let first_voter = *self.state.voters().first()?;
+        if first_voter != self.node {
+            return Some(self.send(now, first_voter, ControlMessage::StoreRaised { version }));
+        }
+        let peers = self.peer_store_formats.iter().filter(|(_, theirs)| **theirs >= version);
+        let raised = peers.map(|(peer, _)| *peer).chain([self.node]).collect();
+        let proposed = self.proposal.iter().flat_map(|proposal| &proposal.pending);
+        let is_under_way = proposed
+            .chain(&self.commands)
+            .any(|pending| matches!(pending.command, Command::ActivateFormat { .. }));
+        if !is_under_way && upgrade::are_all(&self.state, &self.layout, &raised) {
+            let command = Command::ActivateFormat { version, raised };
+            self.commands.push_back(PendingCommand { request: None, command, since_ms: self.uptime_ms });
+        }
+        None
     }
 
     // ---- Readiness to serve ----

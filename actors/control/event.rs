@@ -5,6 +5,7 @@ use super::snapshot::ControlSnapshot;
 use super::status::ControlStatus;
 use crate::layout::{Incarnation, LayoutsInUse, ShardSet};
 use std::sync::Arc;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::NodeId;
 use troupe_store::lane::PersistError;
 
@@ -79,6 +80,8 @@ pub enum Effect {
         rows: Vec<Row>,
         /// Whether a row is new or longer than the one it replaces. A full store refuses only such changes.
         grows: bool,
+        /// The format version to which the store must be raised first, if it may have an older one.
+        raise_to: Option<FormatVersion>,
     },
     /// Use this snapshot for all later requests. Everything in it is durable.
     Publish(Arc<ControlSnapshot>),

@@ -54,6 +54,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod trusted;
+mod upgrade;
 
 pub use actor::{Control, OnCluster};
 pub use command::{Command, ControlError, ImportChange};
@@ -78,3 +79,4 @@ pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket
 pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};
 pub use trusted::Trusted;
+pub use upgrade::ClusterFormat;

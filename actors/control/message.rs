@@ -9,6 +9,7 @@ use super::rows::Row;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 
 /// A message with the header that every receiver checks first.
@@ -92,6 +93,11 @@ pub enum ControlMessage {
         version: u64,
         /// The nodes with a role that it has had no contact with for [`troupe_base::limits::NEWCOMER_ABSENT_MS`].
         nodes: BTreeSet<NodeId>,
+    },
+    /// A node's report to the first voter, while a finalised format version is not active yet.
+    StoreRaised {
+        /// The version that its store durably has.
+        version: FormatVersion,
     },
 }
 

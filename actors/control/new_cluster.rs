@@ -86,7 +86,7 @@ impl NewCluster {
     /// # Errors
     /// [`StartError::Persist`] if it was not stored.
     pub async fn make(self, lane: LaneHandle) -> Result<(), StartError> {
-        Ok(write_rows(lane, self.rows, true).await?)
+        Ok(write_rows(lane, self.rows, true, None).await?)
     }
 }
 

@@ -25,6 +25,7 @@
 //! 16                                 the import revision u64
 //! 17 ‖ key id                        Latest<Limits>
 //! 18 ‖ key id ‖ slot u16 BE          Latest<Revocation>
+//! 19                                 ClusterFormat; missing while both versions are the first
 //! 80                                 Acceptor: local, never sent
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
@@ -38,6 +39,7 @@ use super::merge::Merge;
 use super::names::{AdminTokenId, Alias};
 use super::position::DecreePosition;
 use super::state::ControlState;
+use super::upgrade::ClusterFormat;
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -94,9 +96,10 @@ const IMPORTED: u8 = 21;
 const IMPORT_REVISION: u8 = 22;
 const KEY_LIMITS: u8 = 23;
 const REVOCATION: u8 = 24;
+const CLUSTER_FORMAT: u8 = 25;
 
 /// The last kind that this version knows.
-const KIND_MAX: u8 = REVOCATION;
+const KIND_MAX: u8 = CLUSTER_FORMAT;
 
 /// Row kinds from here on are local to this node.
 const LOCAL: u8 = 0x80;
@@ -123,10 +126,19 @@ pub(super) fn is_decreed(key: &[u8]) -> bool {
     !matches!(key.first(), None | Some(&(CLUSTER_SECRET | INCARNATION | TRACKER | LOCAL..)))
 }
 
-/// Whether nodes without a role may see a row: the layout and the progress of its changes.
+/// Whether nodes without a role may see a row: the layout, the progress of its changes, and the format version.
 pub(super) fn is_public(key: &[u8]) -> bool {
-    const PUBLIC: [u8; 8] =
-        [LAYOUT, LAYOUT_SIGNATURE, STAGED_ROLE, STAGED_PARAMETERS, INCARNATION, TRACKER, SKIPPED, ELECTORATE];
+    const PUBLIC: [u8; 9] = [
+        LAYOUT,
+        LAYOUT_SIGNATURE,
+        STAGED_ROLE,
+        STAGED_PARAMETERS,
+        INCARNATION,
+        TRACKER,
+        SKIPPED,
+        ELECTORATE,
+        CLUSTER_FORMAT,
+    ];
     key.first().is_some_and(|kind| PUBLIC.contains(kind))
 }
 
@@ -173,6 +185,7 @@ impl ControlState {
         keys.extend(self.imported.iter().map(|mark| key(IMPORTED, &[&value(mark)])));
         keys.extend((self.import_revision > 0).then(|| key(IMPORT_REVISION, &[])));
         keys.extend((self.electorate > 0).then(|| key(ELECTORATE, &[])));
+        keys.extend((self.format != ClusterFormat::default()).then(|| key(CLUSTER_FORMAT, &[])));
         keys
     }
 
@@ -215,6 +228,7 @@ impl ControlState {
             IMPORTED => self.imported.contains(&read(id.strip_prefix(&[FORMAT])?)?).then(|| value(&())),
             IMPORT_REVISION => (self.import_revision > 0).then(|| value(&self.import_revision)),
             ELECTORATE => (self.electorate > 0).then(|| value(&self.electorate)),
+            CLUSTER_FORMAT => (self.format != ClusterFormat::default()).then(|| value(&self.format)),
             _ => None,
         }
     }
@@ -297,6 +311,7 @@ impl ControlState {
             IMPORTED if body.is_empty() => _ = self.imported.insert(read(id.strip_prefix(&[FORMAT])?)?),
             IMPORT_REVISION if id.is_empty() => self.import_revision = read(body)?,
             ELECTORATE if id.is_empty() => self.electorate = read(body)?,
+            CLUSTER_FORMAT if id.is_empty() => self.format.merge_with(&read(body)?),
             _ => return None,
         }
         Some(())

@@ -10,6 +10,7 @@ use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
 use super::revocation::Revocations;
 use super::state::ControlState;
 use super::trusted::Trusted;
+use super::upgrade::ClusterFormat;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
@@ -199,6 +200,8 @@ pub struct ControlSnapshot {
     pub voters: BTreeSet<NodeId>,
     /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
     pub electorate: u64,
+    /// The format version.
+    pub format: ClusterFormat,
     /// The nodes that may read and write items and make operators' calls.
     pub trusted: Trusted,
     /// See [`DeletedBucket::can_return`].
@@ -303,6 +306,7 @@ impl ControlSnapshot {
             withdrawn_version: state.withdrawn_version(),
             voters: state.voters(),
             electorate: state.electorate,
+            format: state.format,
             trusted,
             deleted_buckets: state.deleted_buckets().collect(),
             bucket_ids: state.buckets.keys().copied().collect(),

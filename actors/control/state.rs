@@ -6,6 +6,7 @@ use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias};
 use super::revocation::Revocation;
+use super::upgrade::ClusterFormat;
 use crate::layout::{
     Incarnation, Layout, LayoutVersion, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
 };
@@ -65,6 +66,8 @@ pub struct ControlState {
     pub import_revision: u64,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
     pub electorate: u64,
+    /// The format version.
+    pub format: ClusterFormat,
 }
 
 impl Merge for Arc<LayoutVersion> {
@@ -121,6 +124,7 @@ impl Merge for ControlState {
         self.imported.extend(&other.imported);
         self.import_revision = self.import_revision.max(other.import_revision);
         self.electorate = self.electorate.max(other.electorate);
+        self.format.merge_with(&other.format);
     }
 }
 
@@ -190,6 +194,7 @@ impl ControlState {
                 0
             },
             electorate: if other.electorate > self.electorate { other.electorate } else { 0 },
+            format: self.format.gain(other.format),
         }
     }
 

@@ -148,6 +148,7 @@ impl ChangeLogs {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. } => None,
         });

@@ -928,6 +928,7 @@ impl ShardCore {
                 | Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::RaiseFormat(_)
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => continue,
             };

@@ -7,6 +7,7 @@ use super::partition::PartitionDelta;
 use super::schedule::ScheduleChange;
 use super::{ShardMeta, Write};
 use std::collections::BTreeMap;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 
 /// The changes of one commit.
@@ -27,6 +28,8 @@ pub(crate) struct Group<'w> {
     pub(crate) control: BTreeMap<&'w [u8], &'w [u8]>,
     /// The final state of rows of the schedule, by key; `None` removes one.
     pub(crate) schedule: BTreeMap<Vec<u8>, Option<CountersDelta>>,
+    /// The format version that the store must have.
+    pub(crate) format: Option<FormatVersion>,
     /// Whether any write grows the store.
     pub(crate) grows: bool,
 }
@@ -69,6 +72,7 @@ impl<'w> Group<'w> {
             outcomes: Vec::new(),
             control: BTreeMap::new(),
             schedule: BTreeMap::new(),
+            format: None,
             grows: false,
         };
         let (mut changes, mut recounts) = (Vec::new(), Vec::new());
@@ -90,6 +94,7 @@ impl<'w> Group<'w> {
                 }
                 Write::Recount { partition, delta } => recounts.push((partition, *delta)),
                 Write::Rebuild { shard, unnamed } => _ = group.rebuilds.insert(*shard, unnamed),
+                Write::RaiseFormat(version) => group.format = group.format.max(Some(*version)),
                 Write::PutShardMeta { shard, meta } => {
                     group.shards.insert(*shard, meta);
                 }

@@ -55,6 +55,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::atomic::AtomicBool;
 use troupe_base::clock::WallMs;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Expiry, Item};
@@ -191,6 +192,9 @@ pub enum Write {
         /// Its partitions that have lost their row in the names, but not in the index.
         unnamed: Vec<Partition>,
     },
+    /// Raises the store to this format version, unless it has it. Older programs refuse the store from then on. This
+    /// precedes the other writes of the commit, and may stay if they fail.
+    RaiseFormat(FormatVersion),
     /// Replaces a row of the control plane.
     PutControl {
         /// The row's key.
@@ -243,6 +247,7 @@ impl Write {
             Write::RemoveItem { .. }
             | Write::PutShardMeta { .. }
             | Write::Recount { .. }
+            | Write::RaiseFormat(_)
             | Write::Rebuild { .. } => false,
         }
     }
@@ -257,6 +262,7 @@ impl Write {
                 partition.key.as_str().len() + sort_key.as_str().len()
             }
             Write::PutShardMeta { meta, .. } => 8 * meta.writers.len() + 16 * meta.clock.pairs().len(),
+            Write::RaiseFormat(version) => size_of_val(version),
             Write::PutRegister { register, .. } => register.len(),
             Write::Outcomes { added, purged, .. } => added.bytes() + size_of_val(&purged[..]),
             Write::Recount { partition, .. } => partition.key.as_str().len(),

@@ -12,6 +12,7 @@ use super::round_trip::RoundTrip;
 use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
     LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, LINK_SUSPECT_MS,
@@ -51,8 +52,8 @@ pub enum LinkError {
     /// The received bytes are not valid frames.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame has another wire version than was agreed on.
-    #[error("a frame of wire version {0}")]
+    /// A frame has an older format version than was agreed on, or an unknown one.
+    #[error("a frame of format version {0}")]
     Version(u8),
     /// The pieces of a message exceed the message limit.
     #[error("a message of more than {MESSAGE_BYTES_MAX} bytes")]
@@ -98,7 +99,7 @@ pub struct LinkProtocol<A> {
 }
 
 impl<A> LinkProtocol<A> {
-    /// A link on which both sides have agreed on the wire version `version`.
+    /// A link on which both sides have agreed on the format version `version`.
     pub fn new(now: Instant, version: u8) -> LinkProtocol<A> {
         LinkProtocol {
             version,
@@ -116,7 +117,7 @@ impl<A> LinkProtocol<A> {
         }
     }
 
-    /// The wire version.
+    /// The version with which the link began.
     pub(crate) fn version(&self) -> u8 {
         self.version
     }
@@ -139,7 +140,9 @@ impl<A> LinkProtocol<A> {
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
         self.last_received = now;
-        if frame.version != self.version {
+        // The peer switches as soon as it learns that the cluster's version has risen.
+        let has_risen = frame.version > self.version && SUPPORTED.contains(FormatVersion(frame.version));
+        if frame.version != self.version && !has_risen {
             return Err(LinkError::Version(frame.version));
         }
         let Head::Piece { is_last } = frame.head else {

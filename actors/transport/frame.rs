@@ -1,7 +1,7 @@
 //! The wire format of a link.
 //!
 //! ```text
-//! frame   length u32 ‖ wire version u8 ‖ head ‖ body      length: of what follows it; big-endian
+//! frame   length u32 ‖ format version u8 ‖ head ‖ body      length: of what follows it; big-endian
 //! head    postcard of [`Head`]
 //! body    the rest: of a request, an answer, a tell, or of the piece of a longer message
 //!
@@ -11,11 +11,12 @@
 use super::hello::{Goodbye, Hello};
 use super::{Environment, NodeCondition, Refusal};
 use serde::{Deserialize, Serialize};
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::FRAME_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
 
-/// Bytes of a frame's length and wire version.
+/// Bytes of a frame's length and format version.
 const PREFIX_BYTES: usize = 5;
 
 /// The kind and header of a frame. The variant order is the wire format: append only.
@@ -86,7 +87,7 @@ pub enum Read<'a> {
 /// A frame that was read.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
-    /// Its wire version.
+    /// Its format version.
     pub version: u8,
     /// Its header.
     pub head: Head,
@@ -116,6 +117,8 @@ pub fn read(bytes: &[u8]) -> Result<Read<'_>, FrameError> {
     }
     let Some(payload) = rest.get(..length) else { return Ok(Read::Incomplete) };
     let (version, message) = payload.split_first().ok_or(FrameError::Malformed)?;
+    let flags_bytes = usize::from(FormatVersion(*version).has_test_changes());
+    let message = message.get(flags_bytes..).ok_or(FrameError::Malformed)?;
     let bytes = 4 + length;
     match message.first() {
         Some(kind) if *kind >= KINDS => Ok(Read::Unknown { kind: *kind, bytes }),
@@ -145,6 +148,7 @@ pub(crate) fn head_bytes(head: &Head) -> Vec<u8> {
 pub(crate) fn write(to: &mut Vec<u8>, version: u8, head: &Head, body: &[u8]) {
     let start = to.len();
     to.extend_from_slice(&[0; PREFIX_BYTES]);
+    to.extend(FormatVersion(version).has_test_changes().then_some(0));
     if postcard::to_io(head, &mut *to).is_err() {
         // Encoding a head into memory cannot fail.
         return to.truncate(start);

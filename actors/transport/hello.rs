@@ -10,25 +10,23 @@
 //! `rpc_secret`. It is valid for one session and one side, so it can be neither replayed nor reflected. During a
 //! rotation a node proves both of its secrets, and two nodes link if they have one in common.
 
+use super::version::{VersionMismatch, agree};
 use super::{Duplicate, Environment, Link};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use std::ops::RangeInclusive;
+use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{PEER_ADDR_BYTES_MAX, PEER_ENVIRONMENTS_MAX};
 
-/// The wire versions that this build supports. A release supports its own and the previous one, which allows rolling
-/// upgrades. Versions 1 to 3 were never released.
-pub(crate) const WIRE_VERSIONS: RangeInclusive<u8> = 11..=11;
+/// The version of the frames of a handshake. It never changes, so that any two programs can tell why they do not link.
+pub(crate) const HANDSHAKE_VERSION: u8 = FormatVersion::FIRST.0;
 
 /// A node's first message on a connection. Fields are only ever appended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The oldest wire version that it supports.
-    pub(crate) version_oldest: u8,
-    /// The newest wire version that it supports.
-    pub(crate) version_newest: u8,
+    /// The format versions that it supports.
+    pub(crate) program: FormatRange,
     /// Proof that it knows `rpc_secret`: HMAC-SHA256 over its side and this TLS session.
     pub(crate) proof: [u8; 32],
     /// Its cluster, once it has one.
@@ -49,6 +47,8 @@ pub struct Hello {
     pub(crate) duplicate: Option<Box<Duplicate>>,
     /// The same proof under `rpc_secret_previous`, while the secret is rotated.
     pub(crate) previous_proof: Option<[u8; 32]>,
+    /// The format version of its cluster, once it has one.
+    pub(crate) format: Option<FormatVersion>,
 }
 
 /// Why a node rejects another. The variant order is the wire format: append only.
@@ -63,9 +63,9 @@ pub enum Goodbye {
          it holds is lost) and start it"
     )]
     OtherCluster,
-    /// The nodes have no wire version in common.
-    #[error("the nodes have no protocol version in common: upgrade the older one")]
-    OtherVersion,
+    /// One of the programs is too old or too new.
+    #[error("{0}")]
+    OtherVersion(VersionMismatch),
     /// The node was removed from the cluster.
     #[error("the node was removed from the cluster: `node connect` readmits it")]
     Removed,
@@ -151,12 +151,14 @@ pub struct HelloCheck<'a> {
     pub secret: &'a RpcSecret,
     /// This node's cluster, once it has one.
     pub cluster: Option<ClusterId>,
+    /// That cluster's format version.
+    pub format: Option<FormatVersion>,
     /// The keying material that TLS exports for this session.
     pub session: [u8; 32],
 }
 
 impl HelloCheck<'_> {
-    /// Checks the hello that `peer` sent from `side`, and returns the wire version to use.
+    /// Checks the hello that `peer` sent from `side`, and returns the format version with which the link begins.
     pub fn admit(&self, peer: NodeId, side: ConnectionSide, hello: &Hello) -> Result<u8, Goodbye> {
         if !self.secret.is_proven(side, &self.session, hello) {
             return Err(Goodbye::WrongSecret);
@@ -173,15 +175,10 @@ impl HelloCheck<'_> {
             (Some(own), Some(other)) if own != other => return Err(Goodbye::OtherCluster),
             (Some(_) | None, Some(_) | None) => {}
         }
-        common_version(WIRE_VERSIONS, hello.version_oldest..=hello.version_newest)
-            .ok_or(Goodbye::OtherVersion)
+        // One of the two may not know yet that the version has risen.
+        let agreed = agree(self.format.max(hello.format), SUPPORTED, hello.program);
+        agreed.map(|version| version.0).map_err(Goodbye::OtherVersion)
     }
-}
-
-/// The newest version that both sides support.
-fn common_version(own: RangeInclusive<u8>, other: RangeInclusive<u8>) -> Option<u8> {
-    let newest = *own.end().min(other.end());
-    (own.contains(&newest) && other.contains(&newest)).then_some(newest)
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ mod roster;
 mod round_trip;
 mod service;
 pub mod tcp;
+mod version;
 
 pub use answer::PendingAnswer;
 pub use condition::{DiskState, Duplicate, NodeCondition};
@@ -35,3 +36,4 @@ pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownO
 pub use link::{Environment, Link, LinkState};
 pub use peer_addr::{NotAPeerAddr, PeerAddr};
 pub use service::{PeerService, Refusal, Services, Subsystem};
+pub use version::VersionMismatch;

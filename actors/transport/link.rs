@@ -1,5 +1,6 @@
 use super::NodeCondition;
 use serde::{Deserialize, Serialize};
+use troupe_base::format::FormatRange;
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -40,6 +41,8 @@ pub struct LinkState {
     pub answer_p95_us: Option<u64>,
     /// The peer's boot number, which increases with each of its starts. 0 before the first contact.
     pub boot: u64,
+    /// The format versions that the peer's program supports. `None` before the first contact.
+    pub program: Option<FormatRange>,
     /// The peer's stores as of its latest hello or ping: at most a few seconds old while the link is up.
     pub environments: Vec<Environment>,
     /// The health that the peer reported in its latest ping.

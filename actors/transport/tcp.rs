@@ -40,6 +40,7 @@ use std::time::Duration;
 use tls::Tls;
 use tokio::sync::{mpsc, watch};
 use troupe_base::clock;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{CONNECT_MS_MAX, REQUEST_DEADLINE_MS_MAX};
 use troupe_base::request_context::RequestOrigin;
@@ -232,6 +233,11 @@ impl Tcp {
     /// Rejects nodes of other clusters from now on.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.hub.set_cluster(cluster);
+    }
+
+    /// Speaks this format version from now on, also on the links that are up. Peers that do not support it are rejected.
+    pub fn raise_format(&self, version: FormatVersion) {
+        self.hub.raise_format(version);
     }
 
     /// The peers to persist.

@@ -5,6 +5,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use troupe_backup::BackupError;
 use troupe_base::blocking::BlockingError;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
@@ -58,6 +59,11 @@ pub(super) enum AdminError {
     NoSuchNode(String),
     #[error("bucket {0} is not empty: delete its items first")]
     BucketNotEmpty(BucketId),
+    #[error(
+        "nothing was changed, because {}. Every node with a role must be up and support format version {version}: start or \
+         upgrade these, or remove them from the layout", .obstacles.join(", ")
+    )]
+    UpgradeNotReady { version: FormatVersion, obstacles: Vec<String> },
     #[error(
         "the port of the admin API needs a token: set `admin_token` in section [admin], or create one with the \
          command `troupe admin-token create`"
@@ -136,6 +142,7 @@ impl AdminError {
             AdminError::NoTokenFound(_) => (StatusCode::NOT_FOUND, "NoSuchAdminToken"),
             AdminError::NoSuchNode(_) => (StatusCode::NOT_FOUND, "NoSuchNode"),
             AdminError::BucketNotEmpty(_) => (StatusCode::CONFLICT, "BucketNotEmpty"),
+            AdminError::UpgradeNotReady { .. } => (StatusCode::CONFLICT, "UpgradeNotReady"),
             AdminError::NoTokenConfigured
             | AdminError::NoToken
             | AdminError::TokenRefused
@@ -195,6 +202,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::Role { .. }
         | ControlError::ReplicationFactor
         | ControlError::WrongLayoutVersion { .. }
+        | ControlError::WrongFormatVersion { .. }
         | ControlError::NothingStaged
         | ControlError::NoSuchLayoutVersion { .. }
         | ControlError::NotUnderWay(_)

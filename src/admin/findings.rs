@@ -7,8 +7,8 @@ use super::dates::rfc3339;
 use super::expiry::{ExpiringKey, next_keys};
 use super::health::config_mismatches;
 use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE, QUOTA_NOTICE_PERCENT};
-use super::model::{FindingResp, FreeSpaceResp};
-use super::{Admin, PeerLiveness};
+use super::model::{FindingResp, FreeSpaceResp, UpgradeState};
+use super::{Admin, PeerLiveness, upgrade};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -21,7 +21,7 @@ use troupe_control::{ControlSnapshot, Readiness};
 use troupe_garage::FollowerStatus;
 use troupe_garage::limits::AGE_ALARM;
 use troupe_gateway::metrics::Exposition;
-use troupe_transport::{DiskState, Duplicate, Goodbye};
+use troupe_transport::{DiskState, Duplicate, Goodbye, VersionMismatch};
 
 /// The clock skew from which it is reported. Dots and timestamps from a node whose clock is ahead win over later writes
 /// of other nodes.
@@ -117,9 +117,11 @@ pub(crate) enum Finding {
         /// The peer's address.
         addr: String,
     },
-    /// A peer has no protocol version in common with this node.
-    #[error("the node at {addr} has no protocol version in common with this one: upgrade the older one")]
+    /// This node or a peer is too old or too new.
+    #[error("there is no link to the peer at {addr}: {mismatch}")]
     OtherVersion {
+        /// The versions.
+        mismatch: VersionMismatch,
         /// The peer's address.
         addr: String,
     },
@@ -266,6 +268,18 @@ pub(crate) enum Finding {
         /// The version that this node runs.
         ours: String,
     },
+    /// Some node supports this newer format version.
+    #[error(
+        "the upgrade to format version {0} is not finalised, so nodes can still go back: once all run the new program and \
+         work well, run `troupe upgrade finalize`"
+    )]
+    UpgradeUnfinalized(u8),
+    /// This format version is finalised, but not active.
+    #[error(
+        "format version {0} is finalised, and is used once every node with a role runs the new program and has raised its \
+         store: `troupe upgrade status` shows the nodes"
+    )]
+    UpgradeFinalizing(u8),
     /// An operator removed this node from the layout.
     #[error(
         "this node was removed from the layout, and the others refuse its connections: stop it, or run `troupe node \
@@ -290,7 +304,7 @@ fn of(node: &Option<NodeLabel>) -> String {
 }
 
 /// Every kind of finding, by its name in the metrics. Each has a series, so alerts can rely on it.
-const KINDS: [(&str, Severity); 31] = [
+const KINDS: [(&str, Severity); 32] = [
     ("duplicate", Severity::Critical),
     ("not_served", Severity::Critical),
     ("cut_off", Severity::Critical),
@@ -322,6 +336,7 @@ const KINDS: [(&str, Severity); 31] = [
     ("garage_failed", Severity::Warning),
     ("garage_late", Severity::Warning),
     ("quota_low", Severity::Warning),
+    ("upgrade_unfinalized", Severity::Notice),
 ];
 
 impl Finding {
@@ -359,6 +374,7 @@ impl Finding {
             Finding::GarageFailed(_) => 28,
             Finding::GarageLate(_) => 29,
             Finding::BucketQuotaLow(_) | Finding::KeyQuotaLow(..) => 30,
+            Finding::UpgradeUnfinalized(_) | Finding::UpgradeFinalizing(_) => 31,
         }]
     }
 
@@ -455,6 +471,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     }
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_quotas(admin, &snapshot));
+    findings.extend(of_upgrade(admin));
     findings.extend(of_withdrawal(&snapshot));
     findings.extend(admin.view.data_loss_warning().map(Finding::DataLoss));
     let unlike = config_mismatches(snapshot.layout.version(), admin.identity.configured);
@@ -493,7 +510,7 @@ fn turned_away(addr: String, why: Goodbye) -> Option<Finding> {
     match why {
         Goodbye::WrongSecret => Some(Finding::WrongSecret { addr }),
         Goodbye::OtherCluster => Some(Finding::OtherCluster { addr }),
-        Goodbye::OtherVersion => Some(Finding::OtherVersion { addr }),
+        Goodbye::OtherVersion(mismatch) => Some(Finding::OtherVersion { mismatch, addr }),
         Goodbye::Removed | Goodbye::Oneself | Goodbye::Malformed | Goodbye::Stopping => None,
     }
 }
@@ -556,6 +573,15 @@ fn of_quotas(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
         is_low(used, max).then(|| Finding::KeyQuotaLow(key.id.to_string(), used, max))
     });
     buckets.map(|bucket| Finding::BucketQuotaLow(bucket.name())).chain(keys).collect()
+}
+
+fn of_upgrade(admin: &Admin) -> Option<Finding> {
+    let status = upgrade::status(admin);
+    match status.state {
+        UpgradeState::Finalized => None,
+        UpgradeState::Unfinalized => Some(Finding::UpgradeUnfinalized(status.target_format_version)),
+        UpgradeState::Finalizing => Some(Finding::UpgradeFinalizing(status.target_format_version)),
+    }
 }
 
 fn of_withdrawal(snapshot: &ControlSnapshot) -> Option<Finding> {

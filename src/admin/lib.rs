@@ -42,6 +42,7 @@ pub mod tickets;
 mod top;
 mod undeclared;
 mod unused;
+mod upgrade;
 
 pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};

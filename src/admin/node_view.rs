@@ -9,6 +9,7 @@ use std::io::Read;
 use troupe_backup::{BackupError, BackupRequest, BackupStatus};
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::WallMs;
+use troupe_base::format::FormatRange;
 use troupe_base::ids::{BucketId, NodeId};
 use troupe_control::AccessKey;
 use troupe_control::layout::LayoutParameters;
@@ -274,6 +275,8 @@ pub struct PeerInfo {
     pub addr: Option<String>,
     /// The program that it runs.
     pub version: Option<String>,
+    /// The format versions that it supported when it was last linked.
+    pub program: Option<FormatRange>,
     /// The host name of its machine.
     pub hostname: Option<String>,
     /// How far its clock is ahead of this node's.

@@ -77,6 +77,10 @@ pub(super) enum CliError {
         "shards are still moving to their nodes of layout version {version}; `troupe status` shows the progress"
     )]
     Moving { version: u64 },
+    #[error(
+        "the upgrade is finalised, but has not ended: it does so by itself once all nodes with a role run the new program"
+    )]
+    StillFinalizing,
     #[error("there is no link with {peer}, and nothing was changed: {reason}")]
     NotConnected { peer: PeerAddr, reason: String },
     #[error("node {node}: {reason}")]
@@ -163,6 +167,7 @@ impl CliError {
             | CliError::NotServed { .. }
             | CliError::NotWhole { .. }
             | CliError::Moving { .. }
+            | CliError::StillFinalizing
             | CliError::NotConnected { .. }
             | CliError::NodeRefused { .. }
             | CliError::NodesDown { .. }

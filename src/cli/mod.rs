@@ -42,6 +42,7 @@ mod server;
 mod status;
 mod table;
 mod top;
+mod upgrade;
 mod worker;
 
 use clap::{Arg, ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
@@ -118,6 +119,9 @@ enum Command {
     /// Manage the layout, which assigns shards to nodes
     #[command(subcommand)]
     Layout(layout::LayoutCommand),
+    /// Show how far an upgrade is, or finalise it
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Manage buckets, their aliases and their permissions
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
@@ -223,6 +227,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
         Command::Repair(args) => repair::run(&client()?, &args).await,
         Command::Layout(command) => layout::run(&client()?, command).await,
+        Command::Upgrade(command) => upgrade::run(&client()?, command).await,
         Command::Bucket(command) => bucket::run(&client()?, command).await,
         Command::Key(command) => key::run(&client()?, command).await,
         Command::AdminToken(command) => admin_token::run(&client()?, command).await,

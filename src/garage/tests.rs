@@ -48,10 +48,15 @@ async fn troupe() -> Control {
         Arc::new(memory_store(Epoch(1))),
         Box::new(|reason| panic!("{reason}")),
     );
-    let control =
-        Control::start(&[], LaneHandle::new(lane.recipient()), NoPeers::peers(), Box::new(drop), options)
-            .await
-            .unwrap();
+    let control = Control::start(
+        &[],
+        LaneHandle::new(lane.recipient()),
+        NoPeers::peers(),
+        Box::new(|_, _| ()),
+        options,
+    )
+    .await
+    .unwrap();
     let role = NodeRole { zone: "a".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
     let (secret, name) = ("0".repeat(64).parse().unwrap(), "own".parse().unwrap());
     for command in [

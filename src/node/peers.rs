@@ -21,6 +21,7 @@ pub(super) fn seen(
             since_s: member.map(|member| membership.ago(member.since).as_secs()),
             addr: gossiped_addr.or_else(|| link.and_then(|link| link.addr.clone())),
             version: about.map(|about| about.version.clone()),
+            program: link.and_then(|link| link.program),
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
             disk: link.filter(|link| link.is_up).map(|link| link.condition.disk).unwrap_or_default(),

@@ -103,7 +103,10 @@ impl Rpc {
         EngineTransport {
             peers: self.counted(),
             own: MemberId::new(node, self.boot(), addr),
-            on_cluster: Box::new(move |cluster| tcp.set_cluster(cluster)),
+            on_cluster: Box::new(move |cluster, format| {
+                tcp.raise_format(format);
+                tcp.set_cluster(cluster);
+            }),
         }
     }
 

@@ -7,7 +7,7 @@ use troupe_harness::{Cluster, Connection, Home, Node, Request, wait_for_text};
 /// The calls that change nothing, and reveal no secret and no item. The reference lists all others.
 const NOT_AUDITED: &str = "CheckDomain CleanupIncompleteUploads GetAdminTokenInfo GetBlockInfo GetBucketInfo \
     GetBucketTotals GetClusterHealth GetClusterLayout GetClusterLayoutHistory GetClusterStatistics GetClusterStatus \
-    GetCurrentAdminTokenInfo GetNodeInfo GetNodeStatistics GetPollers GetShardMap GetTop GetTraffic GetWorkerInfo \
+    GetCurrentAdminTokenInfo GetNodeInfo GetNodeStatistics GetPollers GetShardMap GetTop GetTraffic GetUpgradeStatus GetWorkerInfo \
     GetWorkerVariable Health InspectObject K2vOpenApi ListAdminTokens ListBlockErrors ListBuckets ListConflicts \
     ListDeletedBuckets ListFindings ListKeys ListLargestPartitions ListRecentRequests ListWorkers Live Metrics OpenApi \
     PreviewClusterLayoutChanges PurgeBlocks Ready RetryBlockResync";

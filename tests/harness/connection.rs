@@ -89,6 +89,14 @@ impl Connection {
         self.reader.read_to_end(bytes)
     }
 
+    /// Whether the server has left an idle connection open, as a client's pool checks before it sends a request.
+    pub fn is_reusable(&self) -> bool {
+        let stream = self.reader.get_ref();
+        let peeked = stream.set_nonblocking(true).and_then(|()| stream.peek(&mut [0]));
+        stream.set_nonblocking(false).is_ok()
+            && peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     /// Waits for the server to close the connection, and returns whether it did.
     pub fn is_closed_by_server(&mut self) -> bool {
         use std::io::BufRead;

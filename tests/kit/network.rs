@@ -333,6 +333,7 @@ impl Transport for MemoryNode {
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: Some(1),
                 answer_p95_us: Some(1),
+                program: None,
                 boot: node.boot,
                 environments: node.environments.clone(),
                 condition: NodeCondition::default(),

@@ -35,6 +35,8 @@ pub(crate) struct Member {
     /// Holds `meta`, the log, and copies of `meta`.
     pub(crate) dir: PathBuf,
     pub(crate) process: Option<Process>,
+    /// The program of its next start.
+    pub(crate) program: PathBuf,
     /// Whether it holds shards in the newest layout.
     pub(crate) has_role: bool,
     /// Whether it lost its role. The other nodes no longer connect to it.
@@ -55,6 +57,8 @@ pub(crate) struct Arena {
     pub(crate) service: Arc<Service>,
     pub(crate) findings: Findings,
     pub(crate) allows_damage: bool,
+    /// Whether a client may be left without the outcome of a write.
+    pub(crate) allows_unknown: bool,
     pub(crate) lost_data: bool,
     /// More lines for each configuration file.
     pub(crate) extra: String,
@@ -83,6 +87,7 @@ impl Arena {
             addr: network.address(at, 0).ip(),
             dir: root.join(at.to_string()),
             process: None,
+            program: program(),
             has_role: at < plan.nodes,
             is_cut_off: false,
             hindrances: 0,
@@ -97,6 +102,7 @@ impl Arena {
             service,
             findings: findings.clone(),
             allows_damage: false,
+            allows_unknown: true,
             lost_data: false,
             extra: plan.extra.clone(),
             fakes_clocks: plan.fakes_clocks,
@@ -336,7 +342,7 @@ impl Arena {
             command.arg(format!("FAKETIME_TIMESTAMP_FILE={}", offset.display()));
             command.args(["DONT_FAKE_MONOTONIC=1", "FAKETIME_NO_CACHE=1"]);
         }
-        command.arg(program());
+        command.arg(&self.members[at].program);
         command.env("TROUPE_DEFAULT_BUCKET", PROVISIONED_BUCKET);
         command.env("TROUPE_DEFAULT_KEY", format!("{PROVISIONED_KEY}:{}", "5".repeat(64)));
         command.arg("-c").arg(self.members[at].dir.join("troupe.toml"));

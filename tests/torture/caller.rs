@@ -70,6 +70,10 @@ pub(crate) struct Caller {
     connections: BTreeMap<IpAddr, Connection>,
     /// Whether an item whose row was damaged may be answered with 500.
     pub(crate) allows_damage: bool,
+    /// If not, a write that is not acknowledged must be unsent, or marked as not applied.
+    pub(crate) allows_unknown: bool,
+    /// Whether the last request found a connection.
+    was_sent: bool,
     pub(crate) findings: Findings,
 }
 
@@ -87,6 +91,8 @@ impl Caller {
             credentials: credentials.clone(),
             connections: BTreeMap::new(),
             allows_damage: false,
+            allows_unknown: true,
+            was_sent: false,
             findings: findings.clone(),
         }
     }
@@ -121,10 +127,11 @@ impl Caller {
         self.count.operations += 1;
         let addr = SocketAddr::new(node, K2V_PORT);
         let request = self.credentials.sign(request.with("host", &addr.to_string()));
-        let connection = match self.connections.remove(&node) {
+        let connection = match self.connections.remove(&node).filter(Connection::is_reusable) {
             Some(connection) => Some(connection),
             None => open(addr).ok(),
         };
+        self.was_sent = connection.is_some();
         let Some(mut connection) = connection else {
             // The node is down: pause, so that this does not spin.
             std::thread::sleep(Duration::from_millis(20));
@@ -143,6 +150,17 @@ impl Caller {
             }
             // Too many values, no free space, a clock that is far off, or a revoked key.
             Some(409 | 507 | 403) => Outcome::Refused,
+            None | Some(503) if !self.allows_unknown => {
+                if !self.was_sent
+                    || answer.is_some_and(|answer| answer.header("x-troupe-applied") == Some("no"))
+                {
+                    return Outcome::Refused;
+                }
+                self.count.unknown += 1;
+                self.findings
+                    .add(format!("{place}: an unknown outcome: {:?}", answer.map(ToString::to_string)));
+                Outcome::Unknown
+            }
             None | Some(503) => {
                 self.count.unknown += 1;
                 Outcome::Unknown

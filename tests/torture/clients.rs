@@ -68,6 +68,7 @@ impl Clients {
             let own_seed = seed.wrapping_mul(1_000).wrapping_add(number as u64);
             let mut caller = Caller::new(addrs.clone(), &arena.credentials, findings, own_seed);
             caller.allows_damage = arena.allows_damage;
+            caller.allows_unknown = arena.allows_unknown;
             let is_over = Arc::clone(&is_over);
             std::thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {

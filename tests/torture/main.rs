@@ -5,7 +5,7 @@
 //! `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
 //! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
-//! `table` of a report, or a `race` of conditional writes, transactions and takes. See `docs/design/reliability.md`.
+//! `table` of a report, an `upgrade`, or a `race` of conditional writes, transactions and takes. See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
@@ -33,6 +33,7 @@ mod report;
 mod service;
 mod soak;
 mod table;
+mod upgrade;
 
 use driver::{Options, Pace};
 
@@ -68,7 +69,8 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         "many" => many::run(),
         "race" => race::run(),
         "soak" => soak::run(),
+        "upgrade" => upgrade::run(),
         "latency" => latency::run(),
-        other => panic!("there is no mode `{other}`: backups, many, race, soak, latency, table"),
+        other => panic!("there is no mode `{other}`: backups, many, race, soak, latency, table, upgrade"),
     }
 }

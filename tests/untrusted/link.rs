@@ -39,7 +39,13 @@ pub(crate) fn feed_peer_bytes(mut bytes: &[u8]) {
 pub(crate) fn admits_first_bytes(bytes: &[u8]) -> bool {
     let Ok(Read::Frame(Frame { head: Head::Hello(hello), .. })) = frame::read(bytes) else { return false };
     let secret = RpcSecret::new([1; 32]).with_previous(Some([2; 32]));
-    let hello_check =
-        HelloCheck { own: NodeId([3; 32]), run: 1, secret: &secret, cluster: None, session: [4; 32] };
+    let hello_check = HelloCheck {
+        own: NodeId([3; 32]),
+        run: 1,
+        secret: &secret,
+        cluster: None,
+        format: None,
+        session: [4; 32],
+    };
     hello_check.admit(NodeId([5; 32]), ConnectionSide::Dialer, &hello).is_ok()
 }

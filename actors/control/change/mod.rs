@@ -11,6 +11,7 @@ mod provision;
 use super::command::{Command, ControlError};
 use super::merge::Stamp;
 use super::state::ControlState;
+use super::upgrade;
 use crate::layout::LayoutParameters;
 
 /// The delta that applies `command` to `state`, empty if nothing changes. `first` are the parameters of a first layout
@@ -81,6 +82,8 @@ pub(super) fn delta_of(
         Command::WithdrawStalledLayout { version, back_to } => {
             layout::withdraw_stalled(state, stamp, version, back_to)
         }
+        Command::FinalizeUpgrade { version } => upgrade::finalize(state, version),
+        Command::ActivateFormat { version, raised } => Ok(upgrade::activate(state, version, &raised)),
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }

@@ -37,7 +37,7 @@ async fn start(
             &rows,
             LaneHandle::new(lane.recipient()),
             NoPeers::peers(),
-            Box::new(drop),
+            Box::new(|_, _| ()),
             options(1),
         )
         .await,
@@ -140,7 +140,7 @@ async fn nothing_is_published_before_the_lane_has_stored_it() {
     let lane = LaneHandle::new(SlowLane(sender).start().recipient());
     let answer = |batch: Batch| batch.payload.send(Ok(()));
     let start = actix_rt::spawn(async move {
-        Control::start(&[], lane, NoPeers::peers(), Box::new(drop), options(1)).await.unwrap()
+        Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options(1)).await.unwrap()
     });
     let secret = batches.recv().await.unwrap();
     assert!(!start.is_finished());

@@ -8,6 +8,7 @@ use crate::rows::{read_acceptor, read_position};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::limits::CONTROL_TICK_MS;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::CommitError;
@@ -24,6 +25,10 @@ pub(super) enum Promise {
     Denied(BucketId),
 }
 
+/// The program that nodes run unless a test installs another.
+pub(super) const OLD: FormatRange =
+    FormatRange { oldest: FormatVersion::FIRST, newest: FormatVersion::FIRST };
+
 pub(super) struct Member {
     core: ControlCore,
     disk: StoredRows,
@@ -31,6 +36,8 @@ pub(super) struct Member {
     stored: std::cell::OnceCell<ControlState>,
     /// The rows that are being persisted.
     writing: Option<Vec<Row>>,
+    /// The format version to which the store is raised before them.
+    raising: Option<FormatVersion>,
     clock_ms: i64,
     uptime_ms: u64,
     asked: BTreeMap<RequestId, Promise>,
@@ -63,7 +70,11 @@ pub(super) struct Cluster {
     node_keys: BTreeMap<NodeId, [u8; 32]>,
     /// The decrees that nodes announced as chosen, by number.
     chosen: BTreeMap<u64, Decree>,
-    broken: Option<String>,
+    /// The installed programs other than [`OLD`].
+    pub(super) programs: BTreeMap<NodeId, FormatRange>,
+    /// The format versions of the stores that were raised.
+    pub(super) raised: BTreeMap<NodeId, FormatVersion>,
+    pub(super) broken: Option<String>,
 }
 
 /// The default bucket that every node is configured with.
@@ -91,6 +102,8 @@ impl Cluster {
             strangers: BTreeSet::new(),
             node_keys: BTreeMap::new(),
             chosen: BTreeMap::new(),
+            programs: BTreeMap::new(),
+            raised: BTreeMap::new(),
             broken: None,
         };
         for node in (1..=nodes).map(|number| NodeId([number; 32])) {
@@ -102,6 +115,7 @@ impl Cluster {
 
     fn start(&mut self, node: NodeId, disk: StoredRows, clock_ms: i64, has_lost_data: bool) {
         let mut core = ControlCore::load(node, LayoutParameters::replicated(1), &listed(&disk)).unwrap();
+        core = core.of_program(self.programs.get(&node).copied().unwrap_or(OLD));
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
         }
@@ -111,6 +125,7 @@ impl Cluster {
             disk,
             stored,
             writing: None,
+            raising: None,
             clock_ms,
             uptime_ms: 0,
             asked,
@@ -228,7 +243,9 @@ impl Cluster {
         let now_ms = 1_700_000_000_000 + member.clock_ms + i64::try_from(member.uptime_ms).unwrap();
         for effect in member.core.step(WallMs(now_ms.unsigned_abs()), event) {
             match effect {
-                Effect::Persist { rows, .. } => member.writing = Some(rows),
+                Effect::Persist { rows, raise_to, .. } => {
+                    (member.writing, member.raising) = (Some(rows), raise_to)
+                }
                 Effect::Publish(snapshot) => {
                     let durable =
                         member.stored.get_or_init(|| ControlState::from_rows(&listed(&member.disk)).unwrap());
@@ -310,6 +327,10 @@ impl Cluster {
             5..15 => return self.attack(node),
             _ => {}
         }
+        self.disturb_keeping_disks(node);
+    }
+
+    pub(super) fn disturb_keeping_disks(&mut self, node: NodeId) {
         match self.random.random_range(0..1_000) {
             0..4 => self.crash(node),
             4..8 => {
@@ -335,9 +356,19 @@ impl Cluster {
         }
     }
 
+    /// Kills a node and starts it with `program`, unless that refuses the store.
+    pub(super) fn install(&mut self, node: NodeId, program: FormatRange) {
+        let Some(member) = self.end(node) else { return };
+        if self.raised.get(&node).is_none_or(|store| program.contains(*store)) {
+            self.programs.insert(node, program);
+        }
+        self.start(node, member.disk, member.clock_ms, member.has_lost_data);
+    }
+
     fn crash(&mut self, node: NodeId) {
         let Some(mut member) = self.end(node) else { return };
         if self.random.random_bool(0.5) {
+            self.raised.extend(member.raising.map(|version| (node, version)));
             member.disk.extend(member.writing.take().into_iter().flatten());
         }
         self.start(node, member.disk, member.clock_ms, member.has_lost_data);
@@ -346,6 +377,7 @@ impl Cluster {
     /// The node starts again on an empty disk.
     pub(super) fn lose_disk(&mut self, node: NodeId) {
         let Some(member) = self.end(node) else { return };
+        self.raised.remove(&node);
         self.start(node, StoredRows::default(), member.clock_ms, !self.strangers.contains(&node));
     }
 
@@ -377,6 +409,8 @@ impl Cluster {
         let fails = may_fail && self.random.random_bool(0.1);
         let member = self.members.get_mut(&node).unwrap();
         let Some(rows) = member.writing.take() else { return };
+        // The raise is a transaction of its own, and stays if the rows are refused.
+        self.raised.extend(member.raising.take().map(|version| (node, version)));
         if fails {
             let full = PersistError::Full(CommitError::DiskFull);
             return self.step(node, Event::PersistFailed(full));
@@ -484,7 +518,7 @@ impl Cluster {
     }
 
     /// Ends all faults. After a while all nodes hold the same state, including every acknowledged change.
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.rest(15);
         let asked = self.promises.len() + self.members.len() - self.strangers.len();
         for node in self.members.keys().copied().collect::<Vec<_>>() {

@@ -209,6 +209,7 @@ fn what_was_provisioned_and_who_votes() {
 fn what_was_imported() {
     check(with(|d| _ = d.imported.insert(crate::Imported::Bucket(BUCKET))), "15 01 00 B", "01");
     check(with(|d| d.import_revision = 300), "16", "01 ac02");
+    check(with(|d| d.format.target.0 = 12), "19", "01 0b 0c");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use proptest::option;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
 // Few values each, so that two states often contain the same entity.
@@ -231,6 +232,10 @@ fn state() -> impl Strategy<Value = ControlState> {
                 provisioned,
                 imported: imports.0,
                 import_revision: imports.1,
+                format: crate::ClusterFormat {
+                    active: FormatVersion(11 + (electorate % 3) as u8),
+                    target: FormatVersion(11 + (imports.1 % 3) as u8),
+                },
                 electorate,
             }
         },

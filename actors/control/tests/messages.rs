@@ -3,6 +3,7 @@
 use super::*;
 use crate::decree::{Accepted, Ballot, Decree, DecreeMessage};
 use crate::message::{ControlMessage, Envelope};
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::ClusterId;
 
 /// The message has these bytes behind the sender's cluster and clock, and is read back from them. Spaces are for the
@@ -31,6 +32,7 @@ fn the_bytes_of_messages_never_change() {
     check(ControlMessage::Buckets { digests: vec![1, 300] }, "05 02 01 ac02");
     check(ControlMessage::Wanted { buckets: vec![1, 255] }, "06 02 01 ff");
     check(ControlMessage::LayoutWanted { after: 300 }, "08 ac02");
+    check(ControlMessage::StoreRaised { version: FormatVersion(12) }, "0a 0c");
     check(
         ControlMessage::Absent { version: 2, nodes: [NODE].into() },
         &format!("09 02 01 {}", "aa".repeat(32)),

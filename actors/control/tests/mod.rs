@@ -12,6 +12,7 @@ mod ordering;
 mod prefixes;
 mod revocations;
 mod trust;
+mod upgrades;
 
 use super::*;
 use crate::layout::{LayoutParameters, NodeRole, StagedRole};

@@ -69,6 +69,7 @@ impl Replica {
                     | Write::PutRegister { .. }
                     | Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::RaiseFormat(_)
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {
                         panic!("nothing is removed")

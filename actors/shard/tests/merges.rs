@@ -82,6 +82,7 @@ impl Replica {
                     Write::PutRegister { .. }
                     | Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::RaiseFormat(_)
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {
                         panic!("a shard has no such row")

@@ -17,6 +17,7 @@
 
 use super::{RecordStamp, SECTOR_BYTES};
 use crate::rows::{Keyspace, RowChange};
+use troupe_base::format::FormatVersion;
 
 const MAGIC: &[u8; 4] = b"TRPR";
 
@@ -43,7 +44,8 @@ impl RecordHead {
     /// Reads the head of what may be a record. Only [`is_intact`] proves it to be one.
     pub(crate) fn decode(bytes: &[u8]) -> Option<RecordHead> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        if head[..4] != *MAGIC || head[12..16] != [0; 4] {
+        let is_known = matches!(head[12..16], [0, 0, 0, version] if version == 0 || FormatVersion(version).has_test_changes());
+        if head[..4] != *MAGIC || !is_known {
             return None;
         }
         Some(RecordHead {
@@ -85,6 +87,14 @@ impl RecordBuilder {
         let mut bytes = Vec::with_capacity(padded_bytes(rows_bytes));
         bytes.resize(HEAD_BYTES, 0);
         RecordBuilder(bytes)
+    }
+
+    /// Gives the record the form that it has in a store of this format version.
+    pub(crate) fn in_format(mut self, version: FormatVersion) -> RecordBuilder {
+        if version.has_test_changes() {
+            self.0[15] = version.0;
+        }
+        self
     }
 
     /// Adds a row. Keys are shorter than 64 KiB, values and records than 4 GiB: LMDB takes no longer ones.

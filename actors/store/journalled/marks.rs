@@ -3,12 +3,13 @@
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::ReplayStart;
 use crate::journal::{JournalError, JournalHeader, RecordStamp};
-use crate::keys::environment::{self, APPLIED_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
+use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENING_KEY, SUMS_KEY};
 use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
 use crate::{CommitError, StoreError};
 use std::collections::BTreeSet;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
 /// The header of the tree's journal; `None` if it never had one.
@@ -38,6 +39,11 @@ pub(super) fn write_opening<T: Tree>(
     let opening = environment::encode_u64s([opening]);
     let rows = [mark(JOURNAL_KEY, &journal), mark(OPENING_KEY, &opening)];
     tree.apply(&mut rows.into_iter())
+}
+
+/// Records the format version of the tree and its journal.
+pub(super) fn write_format(tree: &impl Tree, version: FormatVersion) -> Result<(), CommitError> {
+    tree.apply(&mut std::iter::once(mark(FORMAT_KEY, &environment::encode_format(version))))
 }
 
 /// Encodes the `applied` row: the last record that the tree holds completely, and the last of which it may hold some

@@ -12,7 +12,7 @@ use crate::journal::log::Journal;
 use crate::journal::record::{self, HEAD_BYTES, RecordBuilder, row_bytes};
 use crate::journal::{JournalError, JournalFile, JournalHeader, RecordStamp};
 use crate::keys::summary::{CHANGE_KEY, encode_change};
-use crate::keys::{buckets, items};
+use crate::keys::{buckets, environment, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
@@ -27,6 +27,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
 use troupe_base::coverage::{self, Situation};
+use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
     CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
     CHECKPOINT_STEP_PARTITIONS_MAX, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
@@ -51,8 +52,8 @@ pub struct JournalledStore<T, F> {
     syncing: Mutex<()>,
     /// The checksums of the tree's rows of shards; `None` if they are not maintained.
     sums: Mutex<Option<ShardSums>>,
-    /// Held during a commit, so that groups become durable in order.
-    committing: Mutex<()>,
+    /// Held during a commit, so that groups become durable in order. Holds the store's format version.
+    committing: Mutex<FormatVersion>,
     /// The checkpoint in progress. Lock it before `writer`, never after.
     checkpoint: Mutex<Option<Checkpoint>>,
     /// Wakes the checkpoint thread.
@@ -147,6 +148,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         header: JournalHeader,
         durability: Durability,
     ) -> Result<JournalledStore<T, F>, JournalError> {
+        let format = environment::read_format(&tree.view()?)?;
         let known = marks::read(&tree, header)?;
         let mut active = Memtable::default();
         let journal = Journal::replay(file, header, known, |record, _| active.insert(&record))?;
@@ -175,7 +177,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             writer: Mutex::new(writer),
             syncing: Mutex::new(()),
             sums: Mutex::new(None),
-            committing: Mutex::new(()),
+            committing: Mutex::new(format),
             checkpoint: Mutex::new(None),
             to_checkpointer: Condvar::new(),
             to_writer: Condvar::new(),
@@ -300,8 +302,12 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 /// Commits.
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
-        let _committing = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut format = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
         let (group, began) = (Group::of(writes)?, monotonic_now());
+        if let Some(raised) = group.format.filter(|raised| *raised > *format) {
+            self.raise_format(raised)?;
+            *format = raised;
+        }
         // Only commits change rows, so what is read here stays valid while `committing` is held.
         let snapshot = self.snapshot()?;
         let rows = WriteSet::of(&group, &snapshot, &self.digests)?;
@@ -323,7 +329,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             coverage::reach(Situation::GroupBypassesJournal);
             return self.commit_to_tree(&rows);
         }
-        let mut record = RecordBuilder::with_capacity(rows_bytes);
+        let mut record = RecordBuilder::with_capacity(rows_bytes).in_format(*format);
         journalled().for_each(|row| record.push(&row));
         let mut writer = self.wait_for_space(rows_bytes)?;
         let record = self.append(&mut writer, record, rows_bytes)?;
@@ -342,6 +348,17 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if writer.is_checkpoint_due() {
             self.to_checkpointer.notify_one();
         }
+        Ok(())
+    }
+
+    /// Writes the format version past the journal, so that an older program finds it before it reads a record.
+    fn raise_format(&self, version: FormatVersion) -> Result<(), CommitError> {
+        let _no_checkpoint_runs = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(broken) = &self.writer().broken {
+            return Err(broken.clone());
+        }
+        marks::write_format(&self.tree, version).inspect_err(|error| self.writer().record_error(error))?;
+        log::info!("the store has format version {version} now, and older programs refuse it");
         Ok(())
     }
 

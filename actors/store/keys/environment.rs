@@ -1,7 +1,7 @@
 //! The store's own metadata. (The keyspace [`CONTROL`] has no layout here: the control plane encodes its rows.)
 //!
 //! ```text
-//! "format"  →  u32 BE                        version of every layout in `keys`
+//! "format"  →  u32 BE                        the format version of the store and its journal
 //! "epoch"   →  u64 BE                        random, new after possible data loss
 //! "lane"    →  00 00 00 01                   lane 0 of 1: the store holds all shards
 //! "clean"   →  u64 BE                        only while closed: the nonce that the witness file repeats
@@ -12,6 +12,10 @@
 //! "sums"                                     see [`shard_sums`](crate::integrity::shard_sums)
 //! "segments", "totals"                       see [`summary`](super::summary)
 //! ```
+
+use crate::StoreError;
+use crate::rows::{Keyspace, RowView};
+use troupe_base::format::{FormatVersion, SUPPORTED};
 
 pub(crate) const NAME: &str = "environment";
 
@@ -27,18 +31,21 @@ pub(crate) const OPENING_KEY: &[u8] = b"opening";
 pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
 
-/// The only format that this version reads and writes.
-pub(crate) const FORMAT: u32 = 9;
-
 /// The row under [`LANE_KEY`].
 pub(crate) const ONLY_LANE: &[u8] = &[0, 0, 0, 1];
 
-pub(crate) fn encode_format(format: u32) -> [u8; 4] {
-    format.to_be_bytes()
+pub(crate) fn encode_format(format: FormatVersion) -> [u8; 4] {
+    [0, 0, 0, format.0]
 }
 
-pub(crate) fn decode_format(row: &[u8]) -> Option<u32> {
-    row.try_into().ok().map(u32::from_be_bytes)
+pub(crate) fn decode_format(row: &[u8]) -> Option<FormatVersion> {
+    if let [0, 0, 0, version] = row { Some(FormatVersion(*version)) } else { None }
+}
+
+/// The format version of an open store.
+pub(crate) fn read_format(view: &impl RowView) -> Result<FormatVersion, StoreError> {
+    let Some(row) = view.row(Keyspace::Environment, FORMAT_KEY)? else { return Ok(SUPPORTED.oldest) };
+    decode_format(row).ok_or_else(|| StoreError::corrupt(NAME, FORMAT_KEY))
 }
 
 /// An epoch or a nonce.
@@ -71,14 +78,15 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        assert_eq!(encode_format(FORMAT), [0, 0, 0, 9]);
+        assert_eq!(encode_format(FormatVersion::FIRST), [0, 0, 0, 11]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
     }
 
     proptest! {
         #[test]
-        fn rows_are_read_as_they_were_written(format: u32, number: u64, several: [u64; 3]) {
+        fn rows_are_read_as_they_were_written(format: u8, number: u64, several: [u64; 3]) {
+            let format = FormatVersion(format);
             prop_assert_eq!(decode_u64s(&encode_u64s(several)), Some(several));
             prop_assert_eq!(decode_format(&encode_format(format)), Some(format));
             prop_assert_eq!(decode_u64(&encode_u64(number)), Some(number));
@@ -86,7 +94,7 @@ mod tests {
 
         #[test]
         fn a_row_of_another_length_is_not_read(row in prop::collection::vec(any::<u8>(), 0..12)) {
-            prop_assert_eq!(decode_format(&row).is_some(), row.len() == 4);
+            prop_assert_eq!(decode_format(&row).is_some(), row.len() == 4 && row[..3] == [0; 3]);
             prop_assert_eq!(decode_u64(&row).is_some(), row.len() == 8);
             prop_assert_eq!(decode_u64s::<1>(&row).is_some(), row.len() == 8);
         }

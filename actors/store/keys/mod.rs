@@ -1,6 +1,6 @@
 //! The on-disk format. Each keyspace has one file with its layout, its codec and golden bytes.
 //!
-//! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`environment::FORMAT`] counts
+//! Integers in keys are big-endian, so that the order of bytes is the order of numbers. [`troupe_base::format`] counts
 //! the changes of these layouts.
 
 pub(crate) mod buckets;

@@ -7,16 +7,17 @@ use super::OpenError;
 use super::destination::Destination;
 use super::env::lock;
 use crate::StoreError;
-use crate::keys::environment::{self, FORMAT, FORMAT_KEY, LANE_KEY, ONLY_LANE};
+use crate::keys::environment::{self, FORMAT_KEY, LANE_KEY, ONLY_LANE};
 use crate::rows::{Keyspace, RowChange, RowView};
 use std::fs;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
+use troupe_base::format::FormatVersion;
 use troupe_base::limits::CHECKPOINT_STEP_BYTES_MAX;
 use troupe_base::whole_file::sync_dir;
 
 /// The format number of an unfinished copy. Every version refuses it.
-const UNFINISHED: u32 = 0;
+const UNFINISHED: FormatVersion = FormatVersion(0);
 
 /// A copy or compaction failed.
 #[derive(Debug, thiserror::Error)]
@@ -68,7 +69,7 @@ pub(crate) fn copy_rows(
             }
         }
     }
-    let format = environment::encode_format(FORMAT);
+    let format = environment::encode_format(environment::read_format(view)?);
     copy.append(&rows)?.apply(&[environment_row(FORMAT_KEY, &format)])?.close()?;
     // The lock files belong to this process. Opening the copy creates new ones.
     drop(in_use);

@@ -6,6 +6,7 @@ use crate::{CommitError, FailureCause, StoreError};
 use heed::MdbError;
 use std::io;
 use std::path::{Path, PathBuf};
+use troupe_base::format::{FormatVersion, SUPPORTED};
 
 /// The environment was not opened.
 #[derive(Debug, thiserror::Error)]
@@ -17,14 +18,28 @@ pub enum OpenError {
         dir: PathBuf,
     },
     /// A later version of this program wrote it.
-    #[error("{} has format {found}; this version reads format {supported}: install a newer one", dir.display())]
+    #[error(
+        "{} has format version {found}, and this program supports {SUPPORTED}: a node cannot go back after an upgrade was \
+         finalised. Install the newer program; the store is unchanged",
+        dir.display()
+    )]
     NewerFormat {
         /// The environment's folder.
         dir: PathBuf,
         /// The format that is stored.
-        found: u32,
-        /// The format that this version reads.
-        supported: u32,
+        found: FormatVersion,
+    },
+    /// An upgrade was skipped, or not finalised.
+    #[error(
+        "{} has format version {found}, and this program supports {SUPPORTED}: first install the release that added format \
+         version {}, and run `troupe upgrade finalize`. The store is unchanged",
+        dir.display(), found.0 + 1
+    )]
+    OlderFormat {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The format that is stored.
+        found: FormatVersion,
     },
     /// A development build wrote it in a format that was never released.
     #[error(
@@ -32,7 +47,7 @@ pub enum OpenError {
          save each bucket with `k2v-cli export`, and load it into a new node with `k2v-cli import`",
         dir.display()
     )]
-    OlderFormat {
+    UnreleasedFormat {
         /// The environment's folder.
         dir: PathBuf,
     },

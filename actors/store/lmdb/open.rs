@@ -9,6 +9,7 @@ use crate::integrity::witness;
 use crate::keys::environment::{self, LANE_KEY, ONLY_LANE};
 use heed::{Env, RwTxn, WithoutTls};
 use std::path::Path;
+use troupe_base::format::{FormatVersion, SUPPORTED};
 
 /// Runs the transaction. `data_file` is the identity of the file before it was opened.
 pub(super) fn set_up(
@@ -27,24 +28,25 @@ pub(super) fn set_up(
     Ok((tables, epoch))
 }
 
-/// Refuses a format that this version cannot read, before anything is changed. A new store gets the current one.
+/// Refuses a format that this version cannot read, before anything is changed. A new store gets the oldest one, because
+/// its cluster may still use that.
 fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
-    let found = match environment.get(txn, environment::FORMAT_KEY)? {
-        Some(row) => environment::decode_format(row).ok_or_else(|| corrupt(dir, "format"))?,
-        None => environment::FORMAT,
+    let Some(row) = environment.get(txn, environment::FORMAT_KEY)? else {
+        return Ok(environment.put(
+            txn,
+            environment::FORMAT_KEY,
+            &environment::encode_format(SUPPORTED.oldest),
+        )?);
     };
-    if found == 0 {
-        return Err(corrupt(dir, "format"));
-    }
-    if found > environment::FORMAT {
-        let (dir, supported) = (dir.to_path_buf(), environment::FORMAT);
-        return Err(OpenAbort::Known(OpenError::NewerFormat { dir, found, supported }));
-    }
-    if found < environment::FORMAT {
-        return Err(OpenAbort::Known(OpenError::OlderFormat { dir: dir.to_path_buf() }));
-    }
-    environment.put(txn, environment::FORMAT_KEY, &environment::encode_format(environment::FORMAT))?;
-    Ok(())
+    let found =
+        environment::decode_format(row).filter(|found| found.0 > 0).ok_or_else(|| corrupt(dir, "format"))?;
+    let dir = dir.to_path_buf();
+    Err(OpenAbort::Known(match found {
+        found if found > SUPPORTED.newest => OpenError::NewerFormat { dir, found },
+        found if found < FormatVersion::FIRST => OpenError::UnreleasedFormat { dir },
+        found if found < SUPPORTED.oldest => OpenError::OlderFormat { dir, found },
+        _ => return Ok(()),
+    }))
 }
 
 /// Refuses an environment that holds only some of the shards.

@@ -366,6 +366,7 @@ impl Cluster {
                 Write::PutRegister { .. }
                 | Write::Outcomes { .. }
                 | Write::PutControl { .. }
+                | Write::RaiseFormat(_)
                 | Write::Recount { .. }
                 | Write::Rebuild { .. } => {}
             }
@@ -418,6 +419,7 @@ fn newest_dot(writes: &[Write], writer: WriterId) -> Option<Dot> {
         | Write::PutRegister { .. }
         | Write::Outcomes { .. }
         | Write::PutControl { .. }
+        | Write::RaiseFormat(_)
         | Write::Recount { .. }
         | Write::Rebuild { .. } => None,
     })

@@ -315,7 +315,7 @@ impl Node {
             incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
         };
         let transport =
-            EngineTransport { peers, own: MemberId::new(id, 1, None), on_cluster: Box::new(drop) };
+            EngineTransport { peers, own: MemberId::new(id, 1, None), on_cluster: Box::new(|_, _| ()) };
         let settings = EngineSettings {
             node_key: id.0,
             seed: id.0,

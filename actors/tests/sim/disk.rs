@@ -394,6 +394,7 @@ impl Disk {
             | Write::PutRegister { .. }
             | Write::Outcomes { .. }
             | Write::PutControl { .. }
+            | Write::RaiseFormat(_)
             | Write::Recount { .. }
             | Write::Rebuild { .. }) => other,
         };

@@ -3,12 +3,13 @@ use crate::Link;
 use proptest::prelude::*;
 use troupe_base::account::Account;
 use troupe_base::correlation::CorrelationId;
+use troupe_base::format::FormatRange;
 use troupe_base::limits::PIECE_BYTES_MAX;
 
 fn hello() -> Box<Hello> {
     Box::new(Hello {
-        version_oldest: 1,
-        version_newest: 1,
+        program: FormatRange { oldest: FormatVersion(1), newest: FormatVersion(1) },
+        format: Some(FormatVersion(1)),
         proof: [7; 32],
         cluster: None,
         boot: 5,
@@ -35,8 +36,11 @@ fn check(head: Head, body: &[u8], expected: &str) {
 #[test]
 fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
-    check(Head::Hello(hello()), b"", &format!("0000003401000101{proof}00050907010103613a3101ac02020000"));
+    check(Head::Hello(hello()), b"", &format!("0000003601000101{proof}00050907010103613a3101ac020200000101"));
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
+    let mismatch =
+        crate::version::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
+    check(Head::Goodbye(Goodbye::OtherVersion(mismatch)), b"", "00000009010102010201010102");
     let request = |origin| Head::Request { id: 300, deadline_ms: 5, subsystem: 3, origin };
     check(request(RequestOrigin::default()), b"hi", "0000000b0102ac0205030000006869");
     let origin = RequestOrigin { account: Some(Account::of_key([7; 12])), ids: CorrelationId([7; 8]).into() };

@@ -1,7 +1,6 @@
 use super::*;
-use proptest::prelude::*;
 
-const VERSION: u8 = *WIRE_VERSIONS.end();
+const VERSION: u8 = SUPPORTED.oldest.0;
 const OWN: NodeId = NodeId([1; 32]);
 const PEER: NodeId = NodeId([2; 32]);
 const SESSION: [u8; 32] = [3; 32];
@@ -13,8 +12,8 @@ fn secret() -> RpcSecret {
 
 fn hello() -> Hello {
     Hello {
-        version_oldest: VERSION,
-        version_newest: VERSION,
+        program: SUPPORTED,
+        format: None,
         proof: secret().prove(ConnectionSide::Dialer, &SESSION),
         cluster: Some(CLUSTER),
         boot: 1,
@@ -32,8 +31,14 @@ fn check(change: impl FnOnce(&mut Hello), expected: Result<u8, Goodbye>) {
     let mut hello = hello();
     change(&mut hello);
     let secret = secret();
-    let hello_check =
-        HelloCheck { own: OWN, run: 6, secret: &secret, cluster: Some(CLUSTER), session: SESSION };
+    let hello_check = HelloCheck {
+        own: OWN,
+        run: 6,
+        secret: &secret,
+        cluster: Some(CLUSTER),
+        format: None,
+        session: SESSION,
+    };
     assert_eq!(hello_check.admit(PEER, ConnectionSide::Dialer, &hello), expected, "{hello:?}");
 }
 
@@ -82,7 +87,8 @@ fn a_hello_beyond_the_limits_is_rejected() {
 #[test]
 fn a_node_does_not_link_with_itself() {
     let secret = secret();
-    let hello_check = |run| HelloCheck { own: OWN, run, secret: &secret, cluster: None, session: SESSION };
+    let hello_check =
+        |run| HelloCheck { own: OWN, run, secret: &secret, cluster: None, format: None, session: SESSION };
     assert_eq!(hello_check(5).admit(OWN, ConnectionSide::Dialer, &hello()), Err(Goodbye::Oneself));
     assert_eq!(
         hello_check(6).admit(OWN, ConnectionSide::Dialer, &hello()),
@@ -92,26 +98,10 @@ fn a_node_does_not_link_with_itself() {
 }
 
 #[test]
-fn a_version_and_the_one_before_it_understand_each_other() {
-    assert_eq!(common_version(1..=2, 2..=3), Some(2));
-    assert_eq!(common_version(2..=3, 1..=2), Some(2));
-    assert_eq!(common_version(2..=3, 2..=3), Some(3));
-    assert_eq!(common_version(1..=2, 3..=4), None);
-    check(|hello| (hello.version_oldest, hello.version_newest) = (VERSION - 1, VERSION), Ok(VERSION));
-    check(
-        |hello| (hello.version_oldest, hello.version_newest) = (VERSION - 2, VERSION - 1),
-        Err(Goodbye::OtherVersion),
-    );
-    check(
-        |hello| (hello.version_oldest, hello.version_newest) = (VERSION + 1, VERSION + 2),
-        Err(Goodbye::OtherVersion),
-    );
-}
-
-proptest! {
-    #[test]
-    fn both_sides_choose_the_same_version(a: u8, b: u8, c: u8, d: u8) {
-        let (one, other) = (a.min(b)..=a.max(b), c.min(d)..=c.max(d));
-        prop_assert_eq!(common_version(one.clone(), other.clone()), common_version(other, one));
-    }
+fn a_newer_program_is_admitted_until_its_cluster_uses_a_newer_version() {
+    let program = SUPPORTED.next();
+    check(|hello| (hello.program, hello.format) = (program, Some(program.oldest)), Ok(program.oldest.0));
+    let format = Some(program.newest);
+    let mismatch = agree(format, SUPPORTED, program).unwrap_err();
+    check(|hello| (hello.program, hello.format) = (program, format), Err(Goodbye::OtherVersion(mismatch)));
 }

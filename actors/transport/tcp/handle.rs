@@ -8,11 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Duration;
 use tokio::sync::watch;
+use troupe_base::format::FormatRange;
 use troupe_base::wake::wake_soon;
 
 /// The end of a link that the rest of the node holds.
 pub(super) struct LinkHandle {
     serial: u64,
+    program: FormatRange,
     outbox: Mutex<Outbox<OnOutcome>>,
     waker: Arc<AtomicWaker>,
     has_ended: AtomicBool,
@@ -30,10 +32,11 @@ struct Probes {
 }
 
 impl LinkHandle {
-    pub(super) fn new(serial: u64) -> LinkHandle {
+    pub(super) fn new(serial: u64, program: FormatRange) -> LinkHandle {
         let outbox = Mutex::new(Outbox::new());
         LinkHandle {
             serial,
+            program,
             outbox,
             waker: Arc::default(),
             has_ended: AtomicBool::new(false),
@@ -73,6 +76,11 @@ impl LinkHandle {
 
     pub(super) fn serial(&self) -> u64 {
         self.serial
+    }
+
+    /// The format versions that the peer supports.
+    pub(super) fn program(&self) -> FormatRange {
+        self.program
     }
 
     /// Queues a message.

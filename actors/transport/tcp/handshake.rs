@@ -6,7 +6,7 @@ use super::hub::Hub;
 use super::link::{LinkSocket, LinkTask};
 use super::tls::Tls;
 use crate::frame::{self, Head, Read};
-use crate::hello::{ConnectionSide, Goodbye, Hello, WIRE_VERSIONS};
+use crate::hello::{ConnectionSide, Goodbye, HANDSHAKE_VERSION, Hello};
 use crate::roster::{Dial, PeerProcess};
 use crate::{Duplicate, Link, NodeCondition, Services};
 use std::future::poll_fn;
@@ -113,6 +113,9 @@ impl Handshake {
             let hello = match opened.receive_hello().await? {
                 Ok(hello) if hello.link == dial.link => hello,
                 Ok(_) => return Err(HandshakeError::NoNode),
+                Err(Goodbye::OtherVersion(theirs)) => {
+                    return Err(HandshakeError::Rejected(Goodbye::OtherVersion(theirs.reversed())));
+                }
                 Err(Goodbye::Oneself) => return Ok(None),
                 Err(goodbye) => return Err(HandshakeError::Rejected(goodbye)),
             };
@@ -175,7 +178,7 @@ impl Handshake {
                 Ok(handle) => {
                     // The hello must precede every message queued for the link.
                     let mut unsent = Unsent::default();
-                    frame::write(unsent.next(), *WIRE_VERSIONS.start(), &Head::Hello(Box::new(own)), b"");
+                    frame::write(unsent.next(), HANDSHAKE_VERSION, &Head::Hello(Box::new(own)), b"");
                     Ok(self.link(opened, peer, hello.link, version, handle, unsent))
                 }
                 Err(goodbye) => Err(opened.reject(goodbye).await),
@@ -246,7 +249,7 @@ impl TlsSession {
 
     async fn send(&mut self, head: &Head) -> io::Result<()> {
         let mut unsent = Unsent::default();
-        frame::write(unsent.next(), *WIRE_VERSIONS.start(), head, b"");
+        frame::write(unsent.next(), HANDSHAKE_VERSION, head, b"");
         poll_fn(|cx| unsent.poll_write(&mut self.stream, cx)).await
     }
 

@@ -3,18 +3,19 @@
 use super::TcpOptions;
 use super::handle::LinkHandle;
 use super::traffic::Counters;
-use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck, WIRE_VERSIONS};
+use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
     DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use troupe_base::clock;
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
 
@@ -37,6 +38,8 @@ pub(super) struct Hub {
     /// Set when an older process with this node's key is running. This process must then exit.
     superseded: watch::Sender<Option<Duplicate>>,
     cluster: Mutex<Option<ClusterId>>,
+    /// The cluster's format version; 0 without a cluster.
+    format: AtomicU8,
     roster: Mutex<Roster>,
     routes: ArcSwap<BTreeMap<NodeId, PeerLinks>>,
     states: ArcSwap<BTreeMap<NodeId, LinkState>>,
@@ -77,6 +80,7 @@ impl Hub {
             duplicates: Mutex::default(),
             superseded: watch::Sender::new(None),
             cluster: Mutex::new(options.cluster),
+            format: AtomicU8::new(0),
             roster: Mutex::new(roster),
             routes: ArcSwap::default(),
             states: ArcSwap::from_pointee(states),
@@ -109,6 +113,14 @@ impl Hub {
 
     pub(super) fn set_cluster(&self, cluster: ClusterId) {
         *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+    }
+
+    pub(super) fn format(&self) -> Option<FormatVersion> {
+        Some(FormatVersion(self.format.load(Ordering::Acquire))).filter(|version| version.0 > 0)
+    }
+
+    pub(super) fn raise_format(&self, version: FormatVersion) {
+        self.format.fetch_max(version.0, Ordering::AcqRel);
     }
 
     pub(super) fn environments(&self) -> Vec<Environment> {
@@ -217,14 +229,21 @@ impl Hub {
 
     /// The check of a peer's hello in a session.
     pub(super) fn hello_check(&self, session: [u8; 32]) -> HelloCheck<'_> {
-        HelloCheck { own: self.own, run: self.run, secret: &self.secret, cluster: self.cluster(), session }
+        HelloCheck {
+            own: self.own,
+            run: self.run,
+            secret: &self.secret,
+            cluster: self.cluster(),
+            format: self.format(),
+            session,
+        }
     }
 
     /// This node's hello in a session.
     pub(super) fn hello(&self, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
         Hello {
-            version_oldest: *WIRE_VERSIONS.start(),
-            version_newest: *WIRE_VERSIONS.end(),
+            program: SUPPORTED,
+            format: self.format(),
             proof: self.secret.prove(side, session),
             cluster: self.cluster(),
             boot: self.boot,
@@ -268,12 +287,13 @@ impl Hub {
             ConnectionSide::Listener => peer,
         };
         let link = hello.link;
-        let handle = Arc::new(LinkHandle::new(serial));
+        let handle = Arc::new(LinkHandle::new(serial, hello.program));
         let mut roster = self.roster();
         let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
         roster.set_process(peer, run);
         roster.note(peer, |state| {
             state.boot = hello.boot;
+            state.program = Some(hello.program);
             state.environments.clone_from(&hello.environments);
             if let Some(addr) = &hello.public_addr {
                 state.addr = Some(addr.clone());

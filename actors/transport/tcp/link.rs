@@ -9,6 +9,7 @@ use crate::connection::{Effect, LATE, LinkError, LinkProtocol};
 use crate::frame::{self, Head, Read};
 use crate::hello::Goodbye;
 use crate::outbox::OutgoingMessage;
+use crate::version::agree;
 use crate::{Link, NotSent, OnOutcome, Refusal, Services, UnknownOutcome};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -21,6 +22,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsStream;
 use troupe_base::clock;
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
 
@@ -325,7 +327,10 @@ impl LinkTask {
         loop {
             if self.unsent.is_empty() {
                 let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
-                let (now, version) = (clock::monotonic_now(), connection.version());
+                let cluster = self.hub.format().max(Some(FormatVersion(connection.version())));
+                let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
+                    .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
+                let now = clock::monotonic_now();
                 let frames = self.unsent.next();
                 let encoded = self.handle.outbox().fill(now, version, connection.pending(), frames);
                 connection.record_encoded(&encoded);

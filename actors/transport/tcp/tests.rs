@@ -11,9 +11,10 @@ use std::future::poll_fn;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsStream;
+use troupe_base::format::{FormatRange, SUPPORTED};
 use troupe_base::limits::{FRAME_BYTES_MAX, HANDSHAKE_MS_MAX};
 
-const VERSION: u8 = *crate::hello::WIRE_VERSIONS.end();
+const VERSION: u8 = SUPPORTED.oldest.0;
 
 /// A timeout that no expected event reaches.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -118,8 +119,8 @@ impl RawPeer {
 
     fn hello(&self) -> Hello {
         Hello {
-            version_oldest: VERSION,
-            version_newest: VERSION,
+            program: SUPPORTED,
+            format: None,
             proof: secret().prove(ConnectionSide::Dialer, &self.session),
             cluster: None,
             boot: 1,
@@ -239,7 +240,7 @@ async fn a_peer_that_breaks_the_rules_loses_its_link_and_nothing_else() {
     let target = NodeUnderTest::start();
     let too_long = u32::try_from(FRAME_BYTES_MAX + 1).unwrap().to_be_bytes();
     let mut other_version = Vec::new();
-    frame::write(&mut other_version, VERSION + 1, &request(), b"x");
+    frame::write(&mut other_version, SUPPORTED.newest.0 + 1, &request(), b"x");
     let mut nested = Vec::new();
     frame::write(
         &mut nested,
@@ -299,7 +300,8 @@ async fn a_request_that_crosses_the_goodbye_of_a_stopping_peer_is_refused_and_no
 async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     let target = NodeUnderTest::start();
     let mut peer = RawPeer::connect(&target, 2).await;
-    let newer = Hello { version_newest: VERSION + 1, ..peer.hello() };
+    let newer =
+        Hello { program: FormatRange { oldest: SUPPORTED.oldest, ..SUPPORTED.next() }, ..peer.hello() };
     peer.send(&[(Head::Hello(Box::new(newer)), b"a field of a later version")]).await;
     peer.receive_until(|head| matches!(head, Head::Hello(_))).await;
     peer.send_bytes(&[0, 0, 0, 4, VERSION, 100, 1, 2]).await;
@@ -312,9 +314,9 @@ async fn what_a_newer_version_sends_is_refused_and_the_link_stays() {
     peer.receive_until(|head| *head == Head::Refused { id: 5, refusal: Refusal::NotServed }).await;
 
     let mut newest = RawPeer::connect(&target, 3).await;
-    let hello = Hello { version_oldest: VERSION + 1, version_newest: VERSION + 2, ..newest.hello() };
+    let hello = Hello { program: SUPPORTED.next().next(), ..newest.hello() };
     newest.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
-    assert_eq!(newest.receive().await, Some(Head::Goodbye(Goodbye::OtherVersion)));
+    assert!(matches!(newest.receive().await, Some(Head::Goodbye(Goodbye::OtherVersion(_)))));
 }
 
 #[tokio::test]

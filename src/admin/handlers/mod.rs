@@ -16,6 +16,7 @@ mod node;
 mod permission;
 mod snapshot;
 mod token;
+mod upgrade;
 
 use super::access::Audience;
 use super::call::{AdminCall, json};
@@ -72,6 +73,7 @@ fn endpoints() -> Vec<Endpoint> {
         permission::endpoints,
         snapshot::endpoints,
         token::endpoints,
+        upgrade::endpoints,
         description,
         not_offered,
     ];

@@ -12,6 +12,7 @@ mod layout;
 mod local;
 mod statistics;
 mod token;
+mod upgrade;
 mod worker;
 
 pub use activity::*;
@@ -23,6 +24,7 @@ pub use layout::*;
 pub use local::*;
 pub use statistics::*;
 pub use token::*;
+pub use upgrade::*;
 pub use worker::*;
 
 use schemars::JsonSchema;

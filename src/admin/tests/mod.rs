@@ -141,6 +141,7 @@ impl NodeView for FixedView {
         let text = |text: &str| Some(text.to_owned());
         let state = *self.peer_state.lock().unwrap();
         let peer = PeerInfo {
+            program: None,
             state: state.unwrap_or(PeerLiveness::Up),
             since_s: Some(90),
             addr: text("b:1"),
@@ -317,10 +318,15 @@ impl Api {
         };
         let store = Arc::new(memory_store(Epoch(1)));
         let lane = LaneActor::start_on(&Arbiter::current(), store, Box::new(|reason| panic!("{reason}")));
-        let control =
-            Control::start(&[], LaneHandle::new(lane.recipient()), NoPeers::peers(), Box::new(drop), options)
-                .await
-                .unwrap();
+        let control = Control::start(
+            &[],
+            LaneHandle::new(lane.recipient()),
+            NoPeers::peers(),
+            Box::new(|_, _| ()),
+            options,
+        )
+        .await
+        .unwrap();
         let view = Arc::new(FixedView::default());
         let identity = NodeIdentity {
             node: NODE,

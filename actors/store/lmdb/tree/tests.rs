@@ -5,6 +5,7 @@ use crate::journalled::{Durability, JournalOptions, NodeStore};
 use crate::range::KeyRange;
 use crate::{Position, Snapshot, Store, Write};
 use std::ops::ControlFlow;
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
 
@@ -89,9 +90,9 @@ fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
 
 #[test]
 fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
-    for older in (1..environment::FORMAT).map(environment::encode_format) {
+    for older in (1..FormatVersion::FIRST.0).map(FormatVersion).map(environment::encode_format) {
         let error = reopen_with(environment::FORMAT_KEY, &older).unwrap_err();
-        assert!(matches!(error, OpenError::OlderFormat { .. }), "{error}");
+        assert!(matches!(error, OpenError::UnreleasedFormat { .. }), "{error}");
         let message = error.to_string();
         assert!(message.contains("`k2v-cli export`") && message.contains("`k2v-cli import`"), "{message}");
     }
@@ -99,10 +100,30 @@ fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
 
 #[test]
 fn a_newer_format_is_refused_and_left_alone() {
-    let newer = environment::encode_format(environment::FORMAT + 1);
+    let newer = environment::encode_format(SUPPORTED.next().newest);
     let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
-    assert!(matches!(error, OpenError::NewerFormat { supported: environment::FORMAT, .. }), "{error}");
-    assert!(error.to_string().contains(&format!("has format {}", environment::FORMAT + 1)), "{error}");
+    assert!(matches!(error, OpenError::NewerFormat { .. }), "{error}");
+    assert!(
+        error.to_string().contains(&format!("has format version {}", SUPPORTED.next().newest)),
+        "{error}"
+    );
+}
+
+/// The older program must refuse the store before it reads the journal, whose records it may take for a torn end.
+#[test]
+fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
+    let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (store, next) = (open(dir.path(), 1), SUPPORTED.next().newest);
+    for version in [next, SUPPORTED.oldest] {
+        store.commit(&mut [Write::RaiseFormat(version)].iter()).unwrap();
+    }
+    crate::lmdb::copy_rows(&store.snapshot().unwrap(), copy.path(), &mut |_| ControlFlow::Continue(()))
+        .unwrap();
+    drop(store);
+    for dir in [dir, copy] {
+        let error = LmdbTree::open(dir.path(), &options()).unwrap_err();
+        assert!(matches!(error, OpenError::NewerFormat { found, .. } if found == next), "{error}");
+    }
 }
 
 #[test]

@@ -84,6 +84,7 @@ impl Replica {
                     | Write::PutRegister { .. }
                     | Write::Outcomes { .. }
                     | Write::PutControl { .. }
+                    | Write::RaiseFormat(_)
                     | Write::Recount { .. }
                     | Write::Rebuild { .. } => {
                         0.hash(&mut hasher);

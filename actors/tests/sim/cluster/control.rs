@@ -128,7 +128,7 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return Ok(()) };
         for effect in process.control.core.step(now, event) {
             match effect {
-                Effect::Persist { rows, grows } => self.persist_control(node, rows, grows),
+                Effect::Persist { rows, grows, .. } => self.persist_control(node, rows, grows),
                 Effect::Publish(snapshot) => self.control_publishes(node, snapshot)?,
                 Effect::Answer { request: RequestId(request), result } => {
                     self.operator_receives(node, request, &result)?;

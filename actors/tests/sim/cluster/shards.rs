@@ -377,6 +377,7 @@ fn removed(writes: &[Write]) -> Vec<ItemKey> {
         | Write::PutRegister { .. }
         | Write::Outcomes { .. }
         | Write::PutControl { .. }
+        | Write::RaiseFormat(_)
         | Write::Recount { .. }
         | Write::Rebuild { .. } => None,
     };

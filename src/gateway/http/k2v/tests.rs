@@ -138,7 +138,7 @@ async fn provisioned_control(lane: LaneHandle) -> Control {
         has_peers: false,
         node_key: [1; 32],
     };
-    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(drop), options).await.unwrap();
+    let control = Control::start(&[], lane, NoPeers::peers(), Box::new(|_, _| ()), options).await.unwrap();
     let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
     let provision = |id| Command::Provision {
         bucket: Some(("app".parse().unwrap(), BucketId([1; 32]))),

@@ -1,0 +1,164 @@
+//! Upgrades a cluster under load, goes back, upgrades again and finalises. No write may have an unknown outcome.
+//!
+//! `TROUPE_TEST_PROGRAM` names the old program, and `TROUPE_TORTURE_NEW_PROGRAM` the new one.
+
+use crate::arena::{Arena, Plan};
+use crate::caller::Findings;
+use crate::clients::{Books, Clients};
+use crate::driver::{self, Options, Pace};
+use crate::holdings::Holdings;
+use crate::service::Service;
+use crate::{checker, set};
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use troupe_harness::program;
+
+/// The node without a role.
+const SPARE: usize = 3;
+
+const FINALIZE: &[&str] = &["upgrade", "finalize", "--yes"];
+
+/// How long the clients work with each mix of programs.
+const WORK: Duration = Duration::from_secs(1);
+
+struct Upgrade {
+    arena: Arena,
+    old: PathBuf,
+    new: PathBuf,
+}
+
+pub(crate) fn run() {
+    let new = set("NEW_PROGRAM").expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to").into();
+    let Options { seed, extra, pace, .. } = Options::given(0, Pace::fast());
+    let (service, findings) = (Arc::new(Service::new()), Findings::default());
+    let plan = Plan { nodes: SPARE, seed, has_small_disks: false, fakes_clocks: false, extra };
+    let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
+    arena.allows_unknown = false;
+    let at_rest = Holdings::of(&arena);
+    let clients = Clients::start(&arena, &service, &findings, seed, pace.client_rest);
+    let mut upgrade = Upgrade { arena, old: program(), new };
+    let played = upgrade.under_load();
+    let books = clients.finish();
+    service.expect(false, Instant::now());
+    println!("{:?}, longest time without service {:?}", books.count, service.longest());
+    findings.check("the upgrade", played.and_then(|is_raised| upgrade.check(is_raised, books, &at_rest)));
+    if !findings.all().is_empty() {
+        driver::keep_logs(&upgrade.arena);
+    }
+    assert_eq!(findings.all(), Vec::<String>::new());
+}
+
+impl Upgrade {
+    /// Returns whether the new program has a newer format version.
+    fn under_load(&mut self) -> Result<bool, String> {
+        let (old, new) = (self.old.clone(), self.new.clone());
+        (0..SPARE).try_for_each(|at| self.install(at, &new))?;
+        // The new program makes this store, and the old one must be able to take it over.
+        self.arena.stop(&[SPARE]);
+        fs::remove_dir_all(self.arena.meta(SPARE).join("store")).expect("it has a store");
+        fs::remove_file(self.arena.meta(SPARE).join("has-store")).expect("it has a store");
+        self.install(SPARE, &new)?;
+        (0..=SPARE).try_for_each(|at| self.install(at, &old))?;
+        (0..2).try_for_each(|at| self.install(at, &new))?;
+        if self.status(0)?["state"] == "finalized" {
+            self.arena.say("both programs have the same format version");
+            return (2..=SPARE).try_for_each(|at| self.install(at, &new)).map(|()| false);
+        }
+        let last = self.arena.members[2].id.clone();
+        refused(self.arena.command(0, FINALIZE), &format!("{last} is too old"))?;
+        self.arena.stop(&[2]);
+        self.wait_for_finding(0, &format!("layout replace {last}"))?;
+        refused(self.arena.command(0, FINALIZE), &format!("{last} is down"))?;
+        self.install(2, &new)?;
+        self.finalize().map(|()| true)
+    }
+
+    /// Finalises while the node without a role still runs the old program.
+    fn finalize(&mut self) -> Result<(), String> {
+        let new = self.new.clone();
+        self.wait_for_finding(0, "is not finalised")?;
+        self.arena.command(1, &["meta", "snapshot"])?;
+        refused(self.arena.command(0, &FINALIZE[..2]), "has no role and is too old")?;
+        let target = self.status(0)?["targetFormatVersion"].clone();
+        self.arena.say(&self.arena.command(0, FINALIZE)?);
+        self.wait_for_finding(SPARE, &format!("the cluster uses {target}, so this node is too old"))?;
+        self.wait_for_finding(0, &format!("the cluster uses {target}, so the peer is too old"))?;
+        self.install(SPARE, &new)?;
+
+        // A snapshot from before takes the cluster's version.
+        self.arena.stop(&[1]);
+        let meta = self.arena.meta(1);
+        let snapshot =
+            fs::read_dir(meta.join("snapshots")).expect("a folder").flatten().next().expect("a snapshot");
+        fs::remove_dir_all(meta.join("store")).expect("it has a store");
+        fs::rename(snapshot.path().join("store"), meta.join("store")).expect("the same file system");
+        self.install(1, &new)?;
+        self.arena.wait_until("all nodes use the new version", |arena| {
+            (0..=SPARE).try_for_each(|at| {
+                says(&arena.command(at, &["upgrade", "status"])?, &format!("uses format version {target}."))
+            })
+        })
+    }
+
+    /// Kills all nodes, so that the checker reads what their journals held.
+    fn check(&mut self, is_raised: bool, books: Books, at_rest: &Holdings) -> Result<(), String> {
+        (0..=SPARE).for_each(|at| self.arena.kill(at));
+        for at in (0..=SPARE).filter(|_| is_raised) {
+            self.check_no_way_back(at)?;
+        }
+        (0..=SPARE).try_for_each(|at| self.arena.start_node(at))?;
+        checker::check(&mut self.arena, books, at_rest);
+        Ok(())
+    }
+
+    fn check_no_way_back(&mut self, at: usize) -> Result<(), String> {
+        let store = self.arena.meta(at).join("store/lane-0-of-1");
+        let files =
+            || ["data.mdb", "journal"].map(|name| fs::read(store.join(name)).expect("a file of the store"));
+        let before = files();
+        self.arena.members[at].program.clone_from(&self.old);
+        refused(self.arena.start_node(at), "cannot go back")?;
+        self.arena.members[at].program.clone_from(&self.new);
+        if files() == before {
+            Ok(())
+        } else {
+            Err(format!("the old program changed the store of node {at}"))
+        }
+    }
+
+    /// The steps of the guide on one machine.
+    fn install(&mut self, at: usize, program: &Path) -> Result<(), String> {
+        self.arena.say(&format!("node {at} gets {}", program.display()));
+        self.arena.stop(&[at]);
+        self.arena.members[at].program = program.to_owned();
+        self.arena.start_node(at)?;
+        match at {
+            SPARE => self.wait_for_finding(at, "this node has no role")?,
+            _ => _ = self.arena.command(at, &["healthcheck", "--wait", "2m"])?,
+        }
+        std::thread::sleep(WORK);
+        Ok(())
+    }
+
+    fn status(&self, at: usize) -> Result<Value, String> {
+        Ok(serde_json::from_str(&self.arena.command(at, &["-o", "json", "upgrade", "status"])?)
+            .expect("JSON"))
+    }
+
+    fn wait_for_finding(&mut self, at: usize, text: &str) -> Result<(), String> {
+        self.arena.wait_until("a finding appears", |arena| {
+            says(&arena.command(at, &["-o", "json", "status"])?, text)
+        })
+    }
+}
+
+fn says(output: &str, text: &str) -> Result<(), String> {
+    if output.contains(text) { Ok(()) } else { Err(format!("`{text}` is not in: {output}")) }
+}
+
+fn refused<T>(outcome: Result<T, String>, reason: &str) -> Result<(), String> {
+    says(&outcome.err().ok_or_else(|| format!("it succeeded instead of saying `{reason}`"))?, reason)
+}
