@@ -37,7 +37,7 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut changes = admin.control.changes();
     call.change(admin, Command::FinalizeUpgrade { version }).await?;
     let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
-    // If a node holds the upgrade up, the state in the answer says so.
+    // If a node holds the upgrade up, the answer has the state `finalizing`.
     let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;
     json(&upgrade::status(admin))
 }
