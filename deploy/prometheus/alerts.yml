@@ -109,7 +109,7 @@ groups:
         annotations:
           summary: The journal of {{ $labels.instance }} stays more than half full, so writes are slowed down
       - alert: TroupeRepairsFail
-        expr: increase(troupe_anti_entropy_failures[15m]) > 10
+        expr: increase(troupe_anti_entropy_failures_total[15m]) > 10
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -149,7 +149,7 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
-/// The counts of reads from the disk that are known. Unlike other gauges, they only grow.
+/// The counts of reads from the disk that are known.
 pub(super) fn disk_counters(view: &dyn NodeView) -> impl Iterator<Item = Gauge> {
     let DiskReadsResp { waits, major_faults, bytes } = view.disk_reads();
     let counters = [
@@ -190,7 +190,7 @@ mod tests {
         let check =
             |name, value, expected: &str| assert_eq!(in_units(&Gauge { name, help: "", value }), expected);
         check("journal_max_bytes", 67_108_864.0, "67.1 MB");
-        check("rpc_bytes_sent", 12.0, "12 B");
+        check("rpc_sent_bytes_total", 12.0, "12 B");
         check("checkpoint_seconds", 0.108_918_753, "108ms");
         check("anti_entropy_oldest_seconds", 3_723.0, "1h 2m 3s");
         check("items", 12_345.0, "12345");

@@ -285,7 +285,7 @@ pub struct PeerInfo {
     pub disk: DiskState,
 }
 
-/// A named metric that can go up and down.
+/// A metric without labels. If its name ends with `_total`, it only grows, and Prometheus gets it as a counter.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Gauge {
     /// The Prometheus name without the leading `troupe_`: lower case with underscores, the unit last.

@@ -11,7 +11,7 @@ use troupe_base::clock::wall_now;
 pub(super) struct Expiration {
     /// The date at which it expires, in RFC 3339
     #[arg(long, value_name = "DATE")]
-    expires: Option<String>,
+    expires_at: Option<String>,
     /// The time until it expires, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
@@ -20,7 +20,7 @@ pub(super) struct Expiration {
 impl Expiration {
     /// The date in RFC 3339; `None` for never.
     pub(super) fn date(self) -> Option<String> {
-        self.expires.or(self.expires_in)
+        self.expires_at.or(self.expires_in)
     }
 }
 
@@ -30,7 +30,7 @@ impl Expiration {
 pub(super) struct NewExpiration {
     /// The date at which it expires, in RFC 3339
     #[arg(long, value_name = "DATE")]
-    expires: Option<String>,
+    expires_at: Option<String>,
     /// The time until it expires, such as 30d or 12h
     #[arg(long, value_name = "TIME", value_parser = from_now)]
     expires_in: Option<String>,
@@ -42,7 +42,7 @@ pub(super) struct NewExpiration {
 impl NewExpiration {
     /// The new date, and whether the expiration is removed.
     pub(super) fn change(self) -> (Option<String>, bool) {
-        (self.expires.or(self.expires_in), self.never_expires)
+        (self.expires_at.or(self.expires_in), self.never_expires)
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) struct CreateKeyArgs {
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").required(true).multiple(true).args([
-    "expires", "expires_in", "never_expires", "requests_per_second", "bytes_per_second", "stored_bytes",
+    "expires_at", "expires_in", "never_expires", "requests_per_second", "bytes_per_second", "stored_bytes",
 ])))]
 pub(super) struct SetKeyArgs {
     /// An id, a name, or the beginning of an id

@@ -2,9 +2,9 @@ use super::client::Client;
 use super::confirm::confirm;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::{Format, Report};
+use super::report::Report;
 use super::table::table;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::json;
@@ -45,17 +45,13 @@ pub(super) struct SnapshotArgs {
     #[arg(short, long)]
     all: bool,
     /// Download the folder into this new tar file, and keep nothing on the node. It holds all secret keys
-    #[arg(long = "output", value_name = "FILE", conflicts_with = "all", value_parser = file_name)]
+    #[arg(long, value_name = "FILE", conflicts_with = "all", value_parser = file_name)]
     file: Option<PathBuf>,
-    // Stands in for the global option, whose long name is taken here.
-    /// The output format
-    #[arg(id = "output", short = 'o', value_name = "FORMAT")]
-    _format: Option<Format>,
 }
 
 fn file_name(text: &str) -> Result<PathBuf, &'static str> {
-    if text == "-" || Format::from_str(text, false).is_ok() {
-        return Err("here --output names a file, such as backup.tar; -o chooses how the answer is printed");
+    if text == "-" {
+        return Err("a snapshot is not written to standard output: name a file, such as backup.tar");
     }
     Ok(text.into())
 }

@@ -269,14 +269,6 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_has_both_an_output_file_and_an_output_format() {
-        for line in ["meta snapshot --output f -o json", "--output json meta snapshot --output f"] {
-            assert_eq!(parse(line).unwrap().output, Format::Json, "{line}");
-        }
-        assert_eq!(parse("meta snapshot --output f").unwrap().output, Format::Table);
-    }
-
-    #[test]
     fn scripts_for_garage_parse() {
         for line in [
             "server --single-node --default-bucket photos --default-key GK0:0",
@@ -331,7 +323,7 @@ mod tests {
             "key import -n NAME --yes GK0 0",
             "key rename app new",
             "key delete --yes app",
-            "key set app --expires 2030-01-01T00:00:00Z",
+            "key set app --expires-at 2030-01-01T00:00:00Z",
             "key set app --never-expires",
             "key delete-expired --yes",
             "admin-token delete-expired",
@@ -357,8 +349,8 @@ mod tests {
             "bucket allow photos --read",
             "bucket cors photos",
             "repair scrub hard",
-            "meta snapshot --all --output copy.tar",
-            "meta snapshot --output json",
+            "meta snapshot --all --file copy.tar",
+            "meta snapshot --file -",
             "top --seconds 0",
             "bucket cors photos --get --clear",
             "bucket set-quotas photos",

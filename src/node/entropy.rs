@@ -16,11 +16,15 @@ pub(super) fn add_gauges(
 ) {
     let progress = entropy.progress();
     let mut add = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
-    add("anti_entropy_comparisons", "Comparisons that ended with equal replicas.", progress.comparisons);
-    add("anti_entropy_rounds", "Rounds that repaired a shard.", progress.rounds);
-    add("anti_entropy_failures", "Rounds that were aborted.", progress.failures);
-    add("anti_entropy_items", "Items that rounds of this node repaired.", progress.items);
-    add("anti_entropy_bytes", "Bytes of anti-entropy's requests and responses.", progress.bytes);
+    add(
+        "anti_entropy_comparisons_total",
+        "Comparisons that ended with equal replicas.",
+        progress.comparisons,
+    );
+    add("anti_entropy_rounds_total", "Rounds that repaired a shard.", progress.rounds);
+    add("anti_entropy_failures_total", "Rounds that were aborted.", progress.failures);
+    add("anti_entropy_items_total", "Items that rounds of this node repaired.", progress.items);
+    add("anti_entropy_bytes_total", "Bytes of anti-entropy's requests and responses.", progress.bytes);
     add("anti_entropy_waiting", "Shards that differ and wait for their round.", progress.waiting as u64);
     add("anti_entropy_running", "Rounds that are running.", progress.running as u64);
     add(
@@ -32,7 +36,7 @@ pub(super) fn add_gauges(
     add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
     let collection = tombstone_collector.get();
     add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
-    add("tombstones_collected", "Tombstones collected since the start.", collection.forgotten);
+    add("tombstones_collected_total", "Tombstones collected since the start.", collection.forgotten);
     add(
         "anti_entropy_never_compared",
         "Shards and peers not compared since the start.",
@@ -50,9 +54,13 @@ pub(super) fn add_expiry_gauges(
 ) {
     let (progress, time) = (expirer.get(), clock.read());
     let mut add = |name, help, value| gauges.push(Gauge { name, help, value });
-    add("expiry_items", "Items whose expired values were deleted since the start.", progress.expired as f64);
     add(
-        "expiry_failures",
+        "expiry_items_total",
+        "Items whose expired values were deleted since the start.",
+        progress.expired as f64,
+    );
+    add(
+        "expiry_failures_total",
         "Deletions of expired values that failed and are repeated.",
         progress.failures as f64,
     );

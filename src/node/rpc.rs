@@ -168,18 +168,18 @@ impl Peering {
         gauge("peers_known", "Other nodes known to this one.", links.len() as u64);
         gauge("peers_connected", "Other nodes that it is connected to.", up as u64);
         gauge(
-            "rpc_frames_sent",
+            "rpc_sent_frames_total",
             "Frames sent to other nodes. A long message takes several.",
             traffic.frames_sent,
         );
-        gauge("rpc_bytes_sent", "Bytes of messages to other nodes.", traffic.bytes_sent);
-        gauge("rpc_writes", "Socket writes that carried messages to other nodes.", traffic.writes);
+        gauge("rpc_sent_bytes_total", "Bytes of messages to other nodes.", traffic.bytes_sent);
+        gauge("rpc_writes_total", "Socket writes that carried messages to other nodes.", traffic.writes);
         gauge(
-            "rpc_frames_received",
+            "rpc_received_frames_total",
             "Frames received from other nodes. A long message takes several.",
             traffic.frames_received,
         );
-        gauge("rpc_bytes_received", "Bytes of messages of other nodes.", traffic.bytes_received);
+        gauge("rpc_received_bytes_total", "Bytes of messages of other nodes.", traffic.bytes_received);
     }
 
     /// Nodes that were seen running twice in the last minutes, here or at a peer.

@@ -64,7 +64,7 @@ fn a_bucket_and_a_key_are_made_allowed_and_taken_back() {
 #[test]
 fn what_has_expired_is_deleted_at_once() {
     let node = start(Home::new(), &["--single-node"]);
-    let past = ["--expires", "2020-01-01T00:00:00Z"];
+    let past = ["--expires-at", "2020-01-01T00:00:00Z"];
     for kind in ["key", "admin-token"] {
         assert!(node.cli.run(&[kind, "delete-expired"]).contains("has expired"), "nothing is asked");
         node.cli.run(&[kind, "create", "lasting"]);
@@ -187,7 +187,7 @@ fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
         "bucket allow $UNSET --write --key app",
         "bucket delete --yes $UNSET",
         "key delete --yes $UNSET",
-        "key create other --expires $UNSET",
+        "key create other --expires-at $UNSET",
         "key delegate app --expires-in 1h",
         "key delegate app --expires-in 1h --prefix $UNSET",
         "key delegate app --expires-in 1h --prefix u/ --all-partitions",

@@ -83,6 +83,7 @@ fn requests_are_counted_under_their_calls_and_errors_under_their_status() {
         "cluster_available 1",
         "cluster_partitions_quorum 1024",
         "troupe_tombstones 0",
+        "# TYPE troupe_tombstones_collected_total counter",
         "troupe_values 3",
         "troupe_conflicts 0",
     ] {

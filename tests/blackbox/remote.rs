@@ -95,13 +95,13 @@ fn a_node_starts_from_a_downloaded_snapshot() {
     let node = Node::dev();
     node.client().put("pk", "sk", None, "value").expect(204);
     let weak = Workstation::with_scope(&node, "CreateMetadataSnapshot");
-    weak.check("meta snapshot --output copy.tar", 1, "scope");
+    weak.check("meta snapshot --file copy.tar", 1, "scope");
     assert_eq!(fs::read_dir(weak.home.path()).unwrap().count(), 0);
 
     let remote = Workstation::with_scope(&node, "DownloadSnapshot");
-    remote.run("meta snapshot --output copy.tar", 0);
-    remote.check("meta snapshot --output copy.tar", 2, "exists");
-    bystander::during("a download", &node.client(), || remote.run("meta snapshot --output next.tar", 0));
+    remote.run("meta snapshot --file copy.tar", 0);
+    remote.check("meta snapshot --file copy.tar", 2, "exists");
+    bystander::during("a download", &node.client(), || remote.run("meta snapshot --file next.tar", 0));
     assert_eq!(fs::read_dir(node.home.path().join("node/snapshots")).unwrap().count(), 0);
     drop(node);
 
@@ -129,11 +129,11 @@ fn a_download_excludes_others_and_ends_when_its_token_is_deleted() {
     download.read_exact(&mut received).unwrap();
     assert_eq!(received, b"HTTP/1.1 200");
 
-    operator.check("meta snapshot --output copy.tar", 1, "one snapshot at a time");
+    operator.check("meta snapshot --file copy.tar", 1, "one snapshot at a time");
     operator.run("admin-token delete --yes DownloadSnapshot", 0);
     // A reset is an end, too.
     let _ = download.read_to_end(&mut received);
     assert!(received.len() < STORED_MIB << 20, "all of it was sent");
     wait_for_text("download of a snapshot failed", || node.log());
-    operator.run("meta snapshot --output copy.tar", 0);
+    operator.run("meta snapshot --file copy.tar", 0);
 }

@@ -54,7 +54,7 @@ fn a_second_dev_in_a_folder_in_use_changes_nothing_there() {
 fn a_default_key_that_was_deleted_or_has_expired_stops_no_start() {
     let node = Node::server(Home::new(), &Config::new(1), PROVISIONED);
     node.client().put("pk", "sk", None, "x").expect(204);
-    let expired = node.cli.try_run(&["key", "set", KEY_ID, "--expires", "2020-01-01T00:00:00Z"]);
+    let expired = node.cli.try_run(&["key", "set", KEY_ID, "--expires-at", "2020-01-01T00:00:00Z"]);
     assert!(expired.is_success(), "{expired:?}");
     let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
     assert!(node.cli.try_run(&["status"]).is_success());

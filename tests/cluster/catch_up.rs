@@ -34,7 +34,7 @@ fn a_node_that_was_down_catches_up_and_then_serves_alone_what_it_missed() {
     cluster.start_node(2);
     cluster.wait_until_served(2);
     cluster.wait_until_compared(2);
-    let bytes = cluster.gauge(2, "anti_entropy_bytes");
+    let bytes = cluster.gauge(2, "anti_entropy_bytes_total");
     println!("{bytes} bytes to compare them again");
     assert!(bytes < 1_000_000, "{bytes} bytes for {items} items");
     cluster.kill(0);

@@ -68,7 +68,7 @@ impl Clocked {
     }
 
     fn wait_until_deleted(&self, at: usize, items: u64) {
-        wait_until("expired values are deleted", || match self.cluster.gauge(at, "expiry_items") {
+        wait_until("expired values are deleted", || match self.cluster.gauge(at, "expiry_items_total") {
             deleted if deleted == items => Ok(()),
             deleted => Err(format!("{deleted} items")),
         });
@@ -225,7 +225,9 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
             // A peer may delete a value first, and pass the deletion on.
             wait_until("the node with the wrong clock has run a pass", || {
                 put(&client, &troupe_harness::unique("short"), "expires", now_s() - 60);
-                (clocked.cluster.gauge(1, "expiry_items") > 0).then_some(()).ok_or("no deletion".to_owned())
+                (clocked.cluster.gauge(1, "expiry_items_total") > 0)
+                    .then_some(())
+                    .ok_or("no deletion".to_owned())
             });
         }
         (0..3).for_each(|at| wait_until_shown(&clocked.cluster.client(at), true));

@@ -46,7 +46,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
     cluster.command(0, &["healthcheck"]);
 
     // The node fetches single pages at intervals, not everything that is missing.
-    let moved = || (0..3).map(|at| cluster.gauge(at, "anti_entropy_bytes")).sum::<u64>();
+    let moved = || (0..3).map(|at| cluster.gauge(at, "anti_entropy_bytes_total")).sum::<u64>();
     let (before, began) = (moved(), Instant::now());
     std::thread::sleep(std::time::Duration::from_secs(20));
     let (bytes, missing) = (moved() - before, 600 * VALUE_BYTES as u64 / 2);

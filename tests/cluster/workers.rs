@@ -51,7 +51,7 @@ fn a_repair_is_seen_at_every_node_and_goes_as_fast_as_the_operator_says() {
 fn an_operator_has_every_shard_compared_at_once() {
     let cluster = Cluster::start(3);
     (0..3).for_each(|at| cluster.wait_until_compared(at));
-    let compared = || cluster.gauge(0, "anti_entropy_comparisons");
+    let compared = || cluster.gauge(0, "anti_entropy_comparisons_total");
     let before = compared();
     cluster.command(1, &["repair", "--all-nodes", "tables"]);
     cluster.command(1, &["repair", "--all-nodes", "rebalance"]);

@@ -241,7 +241,7 @@ impl Cluster {
             let gauge = |name| self.gauge(at, &format!("anti_entropy_{name}"));
             // The other gauges are 0 before the first comparison too. Read this one first: each is read at another
             // moment.
-            let has_begun = gauge("comparisons") > 0;
+            let has_begun = gauge("comparisons_total") > 0;
             let left = gauge("never_compared") + gauge("waiting") + gauge("running");
             if has_begun && left == 0 { Ok(()) } else { Err(format!("{left} are left")) }
         });

@@ -105,11 +105,13 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         "The largest distance to the clock of another node.",
         skew_ms as f64 / 1000.0,
     );
-    for g in admin.view.gauges() {
-        gauge(g.name, g.help, g.value);
-    }
-    for counter in local::disk_counters(&*admin.view) {
-        out.counter(&format!("troupe_{}", counter.name), counter.help, counter.value as u64);
+    for metric in admin.view.gauges().into_iter().chain(local::disk_counters(&*admin.view)) {
+        let name = format!("troupe_{}", metric.name);
+        if name.ends_with("_total") {
+            out.counter(&name, metric.help, metric.value as u64);
+        } else {
+            out.gauge(&name, metric.help, metric.value);
+        }
     }
     expiry::write(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);
