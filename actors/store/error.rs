@@ -6,6 +6,10 @@ use std::io;
 use std::sync::Arc;
 use troupe_base::limits::DISK_READ_TIMEOUT_S;
 
+/// What an operator does about a store that is too damaged to open.
+pub(crate) const DAMAGE_ADVICE: &str = "restore a snapshot of `metadata_dir`; in a cluster, empty it but for `node_key`, \
+     and the node gets everything from the others";
+
 /// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -125,6 +129,12 @@ pub enum FailureCause {
         /// The row's key in hex, with a sort key as text.
         key: String,
     },
+    /// A row of the control plane has changed or is missing.
+    #[error("the rows of buckets, keys and the layout in `data.mdb` are damaged: {DAMAGE_ADVICE}")]
+    ControlDamaged,
+    /// A row in which the tree records its journal has changed or is missing.
+    #[error("the record of the journal in `data.mdb` is damaged: {DAMAGE_ADVICE}")]
+    MarkDamaged,
     /// A partition's counters do not match its items.
     #[error("a counter of a partition would fall below zero")]
     Miscounted,

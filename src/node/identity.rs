@@ -1,9 +1,11 @@
 //! The node's identity: an Ed25519 key in its directory, created at the first start or earlier by `troupe node id`.
 //!
 //! ```text
-//! node_key    secret[32]                created by Troupe
-//!             secret[32] ‖ public[32]   left by Garage: a migrated node keeps its id
+//! node_key    secret[32] ‖ public[32]
 //! ```
+//!
+//! The halves must match, so a damaged file never names another node. Garage has the same format, so a migrated node
+//! keeps its id.
 
 use ed25519_dalek::{KEYPAIR_LENGTH, SECRET_KEY_LENGTH, SigningKey};
 use rand::Rng;
@@ -29,7 +31,8 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file does not contain a key.
-    #[error("{} does not hold a node's key: restore it, or remove it to give the node a new identity", path.display())]
+    #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. In a cluster you can instead empty \
+         its folder, start the node, and give it its old role with `troupe layout replace`", path.display())]
     Malformed {
         /// The key's file.
         path: PathBuf,
@@ -80,9 +83,6 @@ fn read_as(metadata_dir: &Path, file: &str) -> Result<Option<Identity>, Identity
 }
 
 fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
-    if let Ok(secret) = bytes.try_into() {
-        return Some(SigningKey::from_bytes(secret));
-    }
     SigningKey::from_keypair_bytes(bytes.try_into().ok()?).ok()
 }
 
@@ -102,7 +102,7 @@ pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Ident
     let mut secret = [0; SECRET_KEY_LENGTH];
     rand::rng().fill_bytes(&mut secret);
     let path = metadata_dir.join(file);
-    create(metadata_dir, &path, &secret)
+    create(metadata_dir, &path, &SigningKey::from_bytes(&secret).to_keypair_bytes())
         .map_err(|source| IdentityError::Io { path: path.clone(), source })?;
     // Read the file back, because another process may have created it first.
     read_as(metadata_dir, file)?.ok_or(IdentityError::Malformed { path })
@@ -110,11 +110,11 @@ pub(super) fn read_or_create_as(metadata_dir: &Path, file: &str) -> Result<Ident
 
 /// Writes a temporary file and links it into place. A crash leaves a complete key or none, and if two processes race,
 /// the first wins.
-fn create(metadata_dir: &Path, path: &Path, secret: &[u8]) -> io::Result<()> {
+fn create(metadata_dir: &Path, path: &Path, pair: &[u8]) -> io::Result<()> {
     fs::create_dir_all(metadata_dir)?;
     let temporary = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(secret)?;
+    file.write_all(pair)?;
     file.sync_all()?;
     let linked = fs::hard_link(&temporary, path);
     fs::remove_file(&temporary)?;
@@ -158,17 +158,23 @@ mod tests {
     }
 
     #[test]
-    fn a_key_pair_that_garage_left_names_the_same_node_as_its_secret() {
+    fn a_key_with_a_flipped_bit_names_no_node() {
+        let dir = tempfile::tempdir().unwrap();
+        read_or_create(dir.path()).unwrap();
+        let key = fs::read(dir.path().join(KEY_FILE)).unwrap();
+        for bit in 0..key.len() * 8 {
+            let mut damaged = key.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(signing_key(&damaged).is_none(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_key_pair_that_garage_left_keeps_its_id() {
         let dir = tempfile::tempdir().unwrap();
         let pair = SigningKey::from_bytes(&[7; 32]).to_keypair_bytes();
         write_key(dir.path(), &pair, 0o600);
-        let node = node_in(dir.path());
-        write_key(dir.path(), &pair[..32], 0o600);
-        assert_eq!(node_in(dir.path()), node);
-        let mut torn = pair;
-        torn[63] ^= 1;
-        write_key(dir.path(), &torn, 0o600);
-        assert!(matches!(read(dir.path()), Err(IdentityError::Malformed { .. })));
+        assert_eq!(node_in(dir.path()).0, pair[32..]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Checksums over each shard's rows in `shards`: its metadata and its register.
+//! Checksums over each shard's rows in `shards`: its metadata and its register. One more covers all rows of the control
+//! plane.
 //!
 //! A hidden row leaves no trace. The tree therefore keeps the XOR of the rows' checksums for each shard, and updates it
 //! in the transaction that changes them. Opening the store reads these rows anyway, and verifies them. The sums are
@@ -8,28 +9,34 @@
 //! ```text
 //! "sums"             →  the row "applied" as it was then
 //! "sums" ‖ group u8  →  sum u64 BE [64] of the group's shards ‖ CRC32C of them, u32 BE
+//! "sums" ‖ ff        →  sum u64 BE of the control plane ‖ CRC32C of it, u32 BE
 //! ```
 //!
 //! The rows are short enough to fit into a tree that has only single free pages left.
 
-use crate::StoreError;
-use crate::keys::environment::SUMS_KEY;
+use crate::keys::environment::{SUMS_KEY, decode_u64s, encode_u64s};
 use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
+use crate::{FailureCause, StoreError};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use troupe_base::ids::ShardIndex;
 use troupe_base::limits::SHARD_COUNT;
 
 const GROUP_SHARDS: usize = 64;
+const CONTROL_GROUP: u8 = 0xff;
 
-/// One sum for each shard.
+/// One sum for each shard, and one for the control plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ShardSums(Vec<u64>);
+pub(crate) struct ShardSums {
+    shards: Vec<u64>,
+    control: u64,
+}
 
 impl Default for ShardSums {
     fn default() -> ShardSums {
-        ShardSums(vec![0; SHARD_COUNT])
+        ShardSums { shards: vec![0; SHARD_COUNT], control: 0 }
     }
 }
 
@@ -44,14 +51,40 @@ impl ShardSums {
             let (key, row) = row?;
             sums.toggle(key, row);
         }
+        for row in view.range(Keyspace::Control, (Bound::Unbounded, Bound::Unbounded), false)? {
+            let (key, row) = row?;
+            sums.toggle_control(key, row);
+        }
         Ok(sums)
+    }
+
+    /// A CRC would not do: it is linear, so the same flip in two rows would cancel out.
+    fn toggle_control(&mut self, key: &[u8], row: &[u8]) {
+        let hash = Sha256::new()
+            .chain_update((key.len() as u64).to_be_bytes())
+            .chain_update(key)
+            .chain_update(row)
+            .finalize();
+        self.control ^= u64::from_be_bytes(std::array::from_fn(|at| hash[at]));
+    }
+
+    /// Verifies the rows of the control plane, whose sums are `found`.
+    ///
+    /// # Errors
+    /// [`FailureCause::ControlDamaged`].
+    pub(crate) fn verify_control(&self, found: &ShardSums) -> Result<(), StoreError> {
+        if self.control != found.control {
+            return Err(StoreError::Unreadable(FailureCause::ControlDamaged.into()));
+        }
+        Ok(())
     }
 
     /// Adds a row to its shard's sum, or removes it again.
     fn toggle(&mut self, key: &[u8], row: &[u8]) {
         if let Some(shard) = shards::shard_of(key) {
             let of_key = crc32c::crc32c_append(Keyspace::Shards as u32, key);
-            self.0[shard.index()] ^= u64::from(of_key) << 32 | u64::from(crc32c::crc32c_append(of_key, row));
+            self.shards[shard.index()] ^=
+                u64::from(of_key) << 32 | u64::from(crc32c::crc32c_append(of_key, row));
         }
     }
 
@@ -65,25 +98,33 @@ impl ShardSums {
         changes: impl Iterator<Item = RowChange<'r>>,
     ) -> Result<(), StoreError> {
         for RowChange { keyspace, key, value } in changes {
-            if keyspace == Keyspace::Shards {
-                let old = view.row(keyspace, key)?;
-                old.into_iter().chain(value).for_each(|row| self.toggle(key, row));
-            }
+            let toggle = match keyspace {
+                Keyspace::Shards => ShardSums::toggle,
+                Keyspace::Control => ShardSums::toggle_control,
+                _ => continue,
+            };
+            view.row(keyspace, key)?.into_iter().chain(value).for_each(|row| toggle(self, key, row));
         }
         Ok(())
     }
 
     /// The shards whose sums differ.
     pub(crate) fn differing(&self, other: &ShardSums) -> BTreeSet<ShardIndex> {
-        ShardIndex::all().filter(|shard| self.0[shard.index()] != other.0[shard.index()]).collect()
+        ShardIndex::all().filter(|shard| self.shards[shard.index()] != other.shards[shard.index()]).collect()
     }
 
     /// Encodes the rows that differ from `before`, or all rows without it.
     pub(crate) fn rows_since(&self, before: Option<&ShardSums>) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let before = |first: usize| before.map(|before| &before.0[first..first + GROUP_SHARDS]);
-        let groups = self.0.chunks_exact(GROUP_SHARDS).zip((0..).step_by(GROUP_SHARDS));
+        let control = before
+            .is_none_or(|before| before.control != self.control)
+            .then(|| (key(CONTROL_GROUP), encode_u64s([self.control])));
+        let groups = self.shards.as_chunks::<GROUP_SHARDS>().0.iter().zip((0..).step_by(GROUP_SHARDS));
+        let before = |first: usize| before.and_then(|before| before.shards[first..].first_chunk());
         let changed = groups.filter(|(sums, first)| before(*first) != Some(*sums));
-        changed.map(|(sums, first)| (key((first / GROUP_SHARDS) as u8), encode(sums))).collect()
+        changed
+            .map(|(sums, first)| (key((first / GROUP_SHARDS) as u8), encode_u64s(*sums)))
+            .chain(control)
+            .collect()
     }
 
     /// Reads the stored sums. A missing or damaged row yields sums that almost certainly mismatch.
@@ -94,27 +135,16 @@ impl ShardSums {
         let mut sums = Vec::with_capacity(SHARD_COUNT);
         for group in 0..(SHARD_COUNT / GROUP_SHARDS) as u8 {
             let row = view.row(Keyspace::Environment, &key(group))?;
-            sums.extend(row.and_then(decode).unwrap_or([u64::MAX; GROUP_SHARDS]));
+            sums.extend(row.and_then(decode_u64s).unwrap_or([u64::MAX; GROUP_SHARDS]));
         }
-        Ok(ShardSums(sums))
+        let [control] =
+            view.row(Keyspace::Environment, &key(CONTROL_GROUP))?.and_then(decode_u64s).unwrap_or([u64::MAX]);
+        Ok(ShardSums { shards: sums, control })
     }
 }
 
 fn key(group: u8) -> Vec<u8> {
     [SUMS_KEY, &[group]].concat()
-}
-
-fn encode(sums: &[u64]) -> Vec<u8> {
-    let mut row: Vec<u8> = sums.iter().flat_map(|sum| sum.to_be_bytes()).collect();
-    row.extend(crc32c::crc32c(&row).to_be_bytes());
-    row
-}
-
-fn decode(row: &[u8]) -> Option<[u64; GROUP_SHARDS]> {
-    let (body, sum) = row.split_last_chunk()?;
-    let (sums, _) = body.as_chunks::<8>();
-    let sums: Vec<u64> = sums.iter().map(|sum| u64::from_be_bytes(*sum)).collect();
-    sums.try_into().ok().filter(|_| u32::from_be_bytes(*sum) == crc32c::crc32c(body))
 }
 
 #[cfg(test)]
@@ -145,12 +175,12 @@ mod tests {
         let first = format!(".37ed5c484d229f95{}8afdfcae", ".".repeat(62));
         let second = format!("..105a0725cdf8cb5b{}fa1d5061", ".".repeat(61));
         assert_eq!(rows, [("73756d7300".to_owned(), first), ("73756d730c".to_owned(), second)]);
-        let row = encode(&[7; GROUP_SHARDS]);
-        assert_eq!(decode(&row), Some([7; GROUP_SHARDS]));
+        let row = encode_u64s([7; GROUP_SHARDS]);
+        assert_eq!(decode_u64s(&row), Some([7; GROUP_SHARDS]));
         for at in 0..row.len() {
             let mut damaged = row.clone();
             damaged[at] ^= 1;
-            assert_eq!(decode(&damaged), None, "byte {at}");
+            assert_eq!(decode_u64s::<GROUP_SHARDS>(&damaged), None, "byte {at}");
         }
     }
 
@@ -179,7 +209,7 @@ mod tests {
 
         #[test]
         fn any_row_is_read_without_panic(row: Vec<u8>) {
-            let _ = decode(&row);
+            let _ = decode_u64s::<GROUP_SHARDS>(&row);
         }
     }
 }

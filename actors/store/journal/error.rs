@@ -2,6 +2,7 @@
 
 use super::log::ReplayError;
 use super::recovery::JournalGap;
+use crate::error::DAMAGE_ADVICE;
 use crate::{CommitError, StoreError};
 use std::io;
 
@@ -12,10 +13,13 @@ pub enum JournalError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// Durable records are missing.
-    #[error("{0}: restore it and `data.mdb` together, from one copy")]
+    #[error("{0}: restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
     Gap(#[from] JournalGap),
     /// The tree belongs to another journal.
-    #[error("it is not the journal that belongs to `data.mdb`: restore both together, from one copy")]
+    #[error(
+        "it is damaged, or not the journal that belongs to `data.mdb`: restore both together, from one copy. Or \
+         {DAMAGE_ADVICE}"
+    )]
     Foreign,
     /// The tree cannot be read.
     #[error(transparent)]

@@ -1,7 +1,8 @@
 //! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
+use super::flipped_bit;
 use super::header::{HEADER_BYTES, JournalHeader};
-use super::record::{self, RecordBuilder, RecordHead, padded_bytes};
+use super::record::{RecordBuilder, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
 use super::ring::Ring;
 use super::{JournalFile, RecordStamp};
@@ -45,7 +46,7 @@ impl<F: JournalFile> Journal<F> {
     /// Passes each record that the tree lacks to `apply`, in order and without padding. All of them are durable when
     /// this returns.
     ///
-    /// Changes no byte of the file. The next record starts a new opening, whose number [`Journal::last`] returns. The
+    /// Changes only flipped bits. The next record starts a new opening, whose number [`Journal::last`] returns. The
     /// tree must store that number before a record is appended.
     pub(crate) fn replay(
         file: F,
@@ -165,10 +166,16 @@ impl<F: JournalFile> Journal<F> {
 
 /// Reads a record that the scan has found. The kernel may since have evicted a page that never reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
-    let mut record = vec![0; found.head.bytes()];
-    file.read_at(&mut record, found.offset)?;
-    if RecordHead::decode(&record) == Some(found.head) && record::is_intact(&record) {
-        return Ok(record);
+    if let Some(record) = flipped_bit::read(file, found.offset, found.end())?
+        && record.head == found.head
+    {
+        if record.is_corrected {
+            log::warn!(
+                "corrected a flipped bit in the journal's record at byte {}: check the disk",
+                found.offset
+            );
+        }
+        return Ok(record.bytes);
     }
     Err(io::Error::other(format!(
         "the record at byte {} changed between two reads: check the disk, and start the node again",

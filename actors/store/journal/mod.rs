@@ -25,6 +25,7 @@
 
 pub mod disk;
 mod error;
+mod flipped_bit;
 mod header;
 pub(crate) mod log;
 pub(crate) mod record;

@@ -4,7 +4,7 @@
 //!  0  "TRPR"
 //!  4  CRC32C      u32   of everything after it, up to the end of the rows
 //!  8  length      u32   of the rows, in bytes
-//! 12  0           u32
+//! 12  CRC-32      u32   (IEEE) of everything after it: confirms the correction of a flipped bit
 //! 16  environment u64
 //! 24  opening     u64
 //! 32  sequence    u64
@@ -17,9 +17,13 @@
 
 use super::{RecordStamp, SECTOR_BYTES};
 use crate::rows::{Keyspace, RowChange};
+use std::ops::Range;
 use troupe_base::format::FormatVersion;
 
 const MAGIC: &[u8; 4] = b"TRPR";
+pub(super) const CHECKSUM: Range<usize> = 4..8;
+pub(super) const LENGTH: Range<usize> = 8..12;
+const SECOND_CHECKSUM: Range<usize> = 12..16;
 
 /// Bytes of a record before its rows.
 pub(crate) const HEAD_BYTES: usize = 48;
@@ -44,15 +48,15 @@ impl RecordHead {
     /// Reads the head of what may be a record. Only [`is_intact`] proves it to be one.
     pub(crate) fn decode(bytes: &[u8]) -> Option<RecordHead> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        let is_known = matches!(head[12..16], [0, 0, 0, version] if version == 0 || FormatVersion(version).has_test_changes());
-        if head[..4] != *MAGIC || !is_known {
+        let is_known = head[3] == MAGIC[3] || FormatVersion(head[3]).has_test_changes();
+        if head[..3] != MAGIC[..3] || !is_known {
             return None;
         }
         Some(RecordHead {
             environment: u64_at(head, 16),
             stamp: RecordStamp { opening: u64_at(head, 24), sequence: u64_at(head, 32) },
             durable: u64_at(head, 40),
-            rows_bytes: u32_at(head, 8),
+            rows_bytes: u32_at(head, LENGTH.start),
         })
     }
 
@@ -62,9 +66,18 @@ impl RecordHead {
     }
 }
 
-/// Verifies the checksum of an unpadded record.
+/// Whether a sector may begin a record of this environment, if one bit is wrong at most.
+pub(super) fn may_begin(sector: &[u8], environment: u64) -> bool {
+    // Three letters of the magic rule out zeros. `RecordHead::decode` checks all of it.
+    let magic = (u32_at(sector, 0) ^ u32::from_be_bytes(*MAGIC)) >> 8;
+    magic.count_ones() + (u64_at(sector, 16) ^ environment).count_ones() <= 1
+}
+
+/// Verifies the length and the checksums of an unpadded record.
 pub(crate) fn is_intact(record: &[u8]) -> bool {
-    record.get(4..8).zip(record.get(8..)).is_some_and(|(sum, rest)| sum == crc32c::crc32c(rest).to_be_bytes())
+    RecordHead::decode(record).is_some_and(|head| head.bytes() == record.len())
+        && record[CHECKSUM] == crc32c::crc32c(&record[CHECKSUM.end..]).to_be_bytes()
+        && record[SECOND_CHECKSUM] == crc32fast::hash(&record[SECOND_CHECKSUM.end..]).to_be_bytes()
 }
 
 /// The space that a record with this many bytes of rows takes in the journal.
@@ -85,6 +98,7 @@ impl RecordBuilder {
     /// An empty record with capacity for this many bytes of rows.
     pub(crate) fn with_capacity(rows_bytes: usize) -> RecordBuilder {
         let mut bytes = Vec::with_capacity(padded_bytes(rows_bytes));
+        bytes.extend_from_slice(MAGIC);
         bytes.resize(HEAD_BYTES, 0);
         RecordBuilder(bytes)
     }
@@ -92,7 +106,7 @@ impl RecordBuilder {
     /// Gives the record the form that it has in a store of this format version.
     pub(crate) fn in_format(mut self, version: FormatVersion) -> RecordBuilder {
         if version.has_test_changes() {
-            self.0[15] = version.0;
+            self.0[3] = version.0;
         }
         self
     }
@@ -115,14 +129,15 @@ impl RecordBuilder {
     /// The whole record, padding included.
     pub(crate) fn finish(mut self, environment: u64, stamp: RecordStamp, durable: u64) -> Vec<u8> {
         let rows_bytes = (self.0.len() - HEAD_BYTES) as u32;
-        self.0[..4].copy_from_slice(MAGIC);
-        self.0[8..12].copy_from_slice(&rows_bytes.to_be_bytes());
+        self.0[LENGTH].copy_from_slice(&rows_bytes.to_be_bytes());
         let fields = [environment, stamp.opening, stamp.sequence, durable];
         for (place, field) in self.0[16..HEAD_BYTES].chunks_exact_mut(8).zip(fields) {
             place.copy_from_slice(&field.to_be_bytes());
         }
-        let sum = crc32c::crc32c(&self.0[8..]);
-        self.0[4..8].copy_from_slice(&sum.to_be_bytes());
+        let sum = crc32fast::hash(&self.0[SECOND_CHECKSUM.end..]);
+        self.0[SECOND_CHECKSUM].copy_from_slice(&sum.to_be_bytes());
+        let sum = crc32c::crc32c(&self.0[CHECKSUM.end..]);
+        self.0[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
         let padded = self.padded_bytes();
         self.0.resize(padded, 0);
         self.0
@@ -186,7 +201,7 @@ mod tests {
         let (head, rest) = record.split_at(HEAD_BYTES);
         assert_eq!(
             hex::encode(head),
-            "545250524836371b0000001800000000\
+            "54525052c194133800000018c71b9820\
              00000000000001020000000000000003000000000000012c000000000000012b"
         );
         assert_eq!(hex::encode(&rest[..24]), "000100000005016b76616c75650004ffffffff02676f6e65");

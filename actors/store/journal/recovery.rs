@@ -4,6 +4,7 @@
 //! record. Intact records after it are either old ones or were written before any later sync. But if such a record
 //! names the missing one as *durable*, the disk lost synced data. The journal is then corrupt and is refused.
 
+use super::flipped_bit;
 use super::header::HEADER_BYTES;
 use super::record::{self, RecordHead};
 use super::{JournalFile, RecordStamp, SECTOR_BYTES};
@@ -13,7 +14,7 @@ use troupe_base::coverage::{self, Situation};
 /// The size of each read during the scan.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// An intact record.
+/// A record that is intact, or is once a flipped bit is corrected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct IntactRecord {
     pub(crate) head: RecordHead,
@@ -67,7 +68,7 @@ pub(crate) fn scan<F: JournalFile>(
     capacity: u64,
 ) -> io::Result<Vec<IntactRecord>> {
     let mut found = Vec::new();
-    let (mut window, mut record) = (Vec::new(), Vec::new());
+    let mut window = Vec::new();
     let mut window_at = 0;
     let end = HEADER_BYTES + capacity;
     let mut offset = HEADER_BYTES;
@@ -77,19 +78,16 @@ pub(crate) fn scan<F: JournalFile>(
             file.read_at(&mut window, offset)?;
             window_at = offset;
         }
-        let plausible = RecordHead::decode(&window[(offset - window_at) as usize..])
-            .filter(|head| head.environment == environment && head.bytes() as u64 <= end - offset);
-        if let Some(head) = plausible {
-            record.resize(head.bytes(), 0);
-            file.read_at(&mut record, offset)?;
-            if record::is_intact(&record) {
-                let intact = IntactRecord { head, offset };
-                found.push(intact);
-                offset = intact.end();
-                continue;
-            }
+        if record::may_begin(&window[(offset - window_at) as usize..], environment)
+            && let Some(record) = flipped_bit::read(file, offset, end)?
+            && record.head.environment == environment
+        {
+            let intact = IntactRecord { head: record.head, offset };
+            found.push(intact);
+            offset = intact.end();
+        } else {
+            offset += SECTOR_BYTES as u64;
         }
-        offset += SECTOR_BYTES as u64;
     }
     Ok(found)
 }

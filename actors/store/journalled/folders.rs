@@ -1,5 +1,6 @@
 //! The place of the store in a node's folder.
 
+use super::marks;
 use super::{Durability, JournalOptions, NodeStore};
 use crate::Epoch;
 use crate::integrity::lost_files;
@@ -81,6 +82,8 @@ impl NodeStore {
         fs::create_dir_all(&dir).map_err(failed)?;
         // Written first, so that a missing store counts as lost and is not created empty.
         write_durably(&home.join(MADE), MADE_TEXT).map_err(failed)?;
+        // The copy computes its own sums, which would certify a damaged row.
+        marks::verify_control(self.tree())?;
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
         sync_dir(&dir).map_err(failed)
     }

@@ -7,14 +7,19 @@ use crate::keys::environment::{self, APPLIED_KEY, FORMAT_KEY, JOURNAL_KEY, OPENI
 use crate::keys::shards;
 use crate::rows::{Keyspace, RowChange, RowView};
 use crate::tree::Tree;
-use crate::{CommitError, StoreError};
+use crate::{CommitError, FailureCause, StoreError};
 use std::collections::BTreeSet;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::ShardIndex;
 
 /// The header of the tree's journal; `None` if it never had one.
 pub(super) fn journal_of<T: Tree>(tree: &T) -> Result<Option<JournalHeader>, StoreError> {
-    let numbers = numbers(&tree.view()?, JOURNAL_KEY)?;
+    let view = tree.view()?;
+    let numbers = numbers(&view, JOURNAL_KEY)?;
+    // The two rows are written together. A tree that has lost one must not get a new, empty journal.
+    if numbers.is_some() != view.row(Keyspace::Environment, OPENING_KEY)?.is_some() {
+        return Err(damaged());
+    }
     Ok(numbers.map(|[environment, capacity]| JournalHeader { environment, capacity }))
 }
 
@@ -76,6 +81,12 @@ pub(super) fn sums(view: &impl RowView) -> Result<Option<ShardSums>, StoreError>
     is_current.then(|| ShardSums::read(view)).transpose()
 }
 
+/// Verifies the tree's rows of the control plane against their sum.
+pub(super) fn verify_control(tree: &impl Tree) -> Result<(), StoreError> {
+    let view = tree.view()?;
+    sums(&view)?.map_or(Ok(()), |known| known.verify_control(&ShardSums::of(&view)?))
+}
+
 /// Writes all checksums of the shards' rows.
 pub(super) fn write_sums<T: Tree>(tree: &T, sums: &ShardSums) -> Result<(), CommitError> {
     let view = tree.view()?;
@@ -101,5 +112,9 @@ fn mark<'r>(key: &'r [u8], value: &'r [u8]) -> RowChange<'r> {
 
 fn numbers<const N: usize>(view: &impl RowView, key: &[u8]) -> Result<Option<[u64; N]>, StoreError> {
     let Some(row) = view.row(Keyspace::Environment, key)? else { return Ok(None) };
-    environment::decode_u64s(row).map(Some).ok_or_else(|| StoreError::corrupt(environment::NAME, key))
+    environment::decode_u64s(row).map(Some).ok_or_else(damaged)
+}
+
+fn damaged() -> StoreError {
+    StoreError::Unreadable(FailureCause::MarkDamaged.into())
 }

@@ -45,3 +45,6 @@ pub use node_store::{JournalOptions, NodeStore};
 pub use snapshot::JournalledSnapshot;
 pub use stats::{Commits, JournalStats, NodeStats};
 pub use store::{CheckpointStep, JournalledStore};
+
+#[cfg(test)]
+mod tests;

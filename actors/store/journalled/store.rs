@@ -778,7 +778,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     }
 
     /// Verifies the shards' rows against their checksums, and marks the shards that lost one. Afterwards each
-    /// transaction maintains the checksums.
+    /// transaction maintains the checksums. Damaged rows of the control plane are an error.
     fn load_shard_sums(&self) -> Result<(), JournalError> {
         let view = self.tree.view()?;
         let (found, known) = (ShardSums::of(&view)?, marks::sums(&view)?);
@@ -792,6 +792,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             }
             return Ok(());
         };
+        known.verify_control(&found)?;
         let lost = known.differing(&found);
         *self.sums() = Some(known);
         if lost.is_empty() {

@@ -12,6 +12,8 @@
 //! "sums"                                     see [`shard_sums`](crate::integrity::shard_sums)
 //! "segments", "totals"                       see [`summary`](super::summary)
 //! ```
+//!
+//! "journal", "opening" and "applied" end with the CRC32C of their numbers, u32 BE.
 
 use crate::StoreError;
 use crate::rows::{Keyspace, RowView};
@@ -57,14 +59,16 @@ pub(crate) fn decode_u64(row: &[u8]) -> Option<u64> {
     row.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Several numbers in a row.
+/// Several numbers in a row, with their checksum.
 pub(crate) fn encode_u64s<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
-    numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
+    let mut row: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
+    row.extend(crc32c::crc32c(&row).to_be_bytes());
+    row
 }
 
 pub(crate) fn decode_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
-    let (numbers, rest) = row.as_chunks::<8>();
-    if !rest.is_empty() {
+    let (numbers, checksum) = row.as_chunks::<8>();
+    if checksum != crc32c::crc32c(numbers.as_flattened()).to_be_bytes() {
         return None;
     }
     let numbers: Vec<u64> = numbers.iter().map(|bytes| u64::from_be_bytes(*bytes)).collect();
@@ -80,7 +84,7 @@ mod tests {
     fn the_bytes_of_a_row_never_change() {
         assert_eq!(encode_format(FormatVersion::FIRST), [0, 0, 0, 11]);
         assert_eq!(encode_u64(0x0102), [0, 0, 0, 0, 0, 0, 1, 2]);
-        assert_eq!(encode_u64s([1, 0x0203]), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 2, 3]);
+        assert_eq!(hex::encode(encode_u64s([1, 0x0203])), "00000000000000010000000000000203825b8fb8");
     }
 
     proptest! {
@@ -96,7 +100,7 @@ mod tests {
         fn a_row_of_another_length_is_not_read(row in prop::collection::vec(any::<u8>(), 0..12)) {
             prop_assert_eq!(decode_format(&row).is_some(), row.len() == 4 && row[..3] == [0; 3]);
             prop_assert_eq!(decode_u64(&row).is_some(), row.len() == 8);
-            prop_assert_eq!(decode_u64s::<1>(&row).is_some(), row.len() == 8);
+            prop_assert_eq!(decode_u64s::<1>(&row), None);
         }
     }
 }

@@ -17,18 +17,28 @@ pub(super) type RowTable<'e> = Database<'e, Bytes, Bytes>;
 pub(super) struct Databases([RowTable<'static>; Keyspace::ALL.len()]);
 
 impl Databases {
-    /// Opens or creates the databases. `prepare` gets the keyspace `environment` within the same transaction.
+    /// Opens all databases, or creates all. `prepare` gets the keyspace `environment` within the same transaction.
     pub(super) fn open(
         env: &Env<WithoutTls>,
         prepare: impl FnOnce(&mut RwTxn<'_>, RowTable<'_>) -> Result<(), OpenAbort>,
     ) -> Result<Databases, OpenAbort> {
         let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+            let mut missing = Vec::new();
+            for name in Keyspace::ALL.map(name_of) {
+                if opener.open_database::<Bytes, Bytes>(txn, Some(name))?.is_none() {
+                    missing.push(name);
+                }
+            }
             let mut tables = [opener.create_database(txn, Some(environment::NAME))?; Keyspace::ALL.len()];
             for keyspace in Keyspace::ALL {
                 tables[keyspace.index()] =
                     opener.create_database::<Bytes, Bytes>(txn, Some(name_of(keyspace)))?;
             }
             prepare(txn, tables[Keyspace::Environment.index()])?;
+            // After `prepare`, which refuses other formats: they may have other keyspaces.
+            if (1..tables.len()).contains(&missing.len()) {
+                return Err(OpenAbort::KeyspaceLost(missing[0]));
+            }
             Ok::<_, OpenAbort>(CommitOrAbort::<_, ()>::Commit(tables))
         })?;
         Ok(Databases(created.unwrap_commit()))

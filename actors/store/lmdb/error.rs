@@ -1,5 +1,6 @@
 //! Errors of opening a store.
 
+use crate::error::DAMAGE_ADVICE;
 use crate::integrity::lost_files::FileLoss;
 use crate::journal::JournalError;
 use crate::{CommitError, FailureCause, StoreError};
@@ -82,6 +83,14 @@ pub enum OpenError {
         /// The row's key.
         row: &'static str,
     },
+    /// The tree has lost a whole keyspace.
+    #[error("{}: `data.mdb` has lost its keyspace `{name}`: {DAMAGE_ADVICE}", dir.display())]
+    KeyspaceLost {
+        /// The environment's folder.
+        dir: PathBuf,
+        /// The keyspace's name.
+        name: &'static str,
+    },
     /// An operation on a file in the folder failed.
     #[error("{}: {source}", dir.display())]
     Io {
@@ -123,6 +132,7 @@ pub enum OpenError {
 /// Why the opening transaction was aborted.
 pub(super) enum OpenAbort {
     Known(OpenError),
+    KeyspaceLost(&'static str),
     Lmdb(heed::Error),
 }
 
@@ -130,6 +140,7 @@ impl OpenAbort {
     pub(super) fn at(self, dir: &Path) -> OpenError {
         match self {
             OpenAbort::Known(error) => error,
+            OpenAbort::KeyspaceLost(name) => OpenError::KeyspaceLost { dir: dir.to_path_buf(), name },
             OpenAbort::Lmdb(error) => OpenError::lmdb(dir, error),
         }
     }

@@ -229,7 +229,7 @@ fn a_damaged_record_before_intact_ones_is_refused_with_its_offset() {
     let at = 4096 + 1024 + 100;
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], at).unwrap();
+    file.write_all_at(&[!byte[0]], at).unwrap();
     let error = refusal(dir.path());
     let text = error.to_string();
     assert!(matches!(error, JournalError::Gap(_)), "{error}");

@@ -35,8 +35,13 @@ impl Disk {
         Disk(Arc::new(Mutex::new(state)))
     }
 
+    /// Damages a byte beyond correction.
     fn damage(&self, offset: u64) {
-        self.0.lock().unwrap().0[offset as usize] ^= 1;
+        self.flip(offset, 0b11);
+    }
+
+    fn flip(&self, offset: u64, bits: u8) {
+        self.0.lock().unwrap().0[offset as usize] ^= bits;
     }
 }
 
@@ -120,6 +125,34 @@ fn applied_records_are_not_replayed() {
     let disk = filled(5);
     assert_eq!(replay(&disk, known(stamp(1, 2), 1)).unwrap().1, [3, 4, 5]);
     assert_eq!(replay(&disk, known(stamp(1, 5), 1)).unwrap().1, []);
+}
+
+#[test]
+fn any_one_flipped_bit_of_a_record_is_corrected() {
+    let records = |disk: Disk| {
+        let mut records = Vec::new();
+        Journal::replay(disk, HEADER, known(RecordStamp::default(), 1), |bytes, _| records.push(bytes))
+            .unwrap();
+        records
+    };
+    let written = records(filled(2));
+    assert_eq!(written.len(), 2);
+    for bit in offset_of(1) * 8..offset_of(3) * 8 {
+        let disk = filled(2);
+        disk.flip(bit / 8, 1 << (bit % 8));
+        assert_eq!(records(disk), written, "bit {bit}");
+    }
+}
+
+#[test]
+fn damage_that_the_first_checksum_takes_for_one_bit_is_not_corrected() {
+    let disk = filled(2);
+    // The polynomial of CRC32C leaves that checksum as it is.
+    for (at, bits) in (100..).zip([0xf1, 0x76, 0xec, 0x05, 0x01]) {
+        disk.flip(offset_of(2) + at, bits);
+    }
+    disk.flip(offset_of(2) + 200, 1);
+    assert_eq!(replay(&disk, known(RecordStamp::default(), 1)).unwrap().1, [1]);
 }
 
 #[test]

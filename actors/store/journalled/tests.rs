@@ -1,0 +1,87 @@
+//! Flipped bits in the rows on which the opening of a store relies.
+
+use super::{Durability, NodeStore, StoreOptions};
+use crate::error::DAMAGE_ADVICE;
+use crate::lmdb::OpenError;
+use crate::rows::{Keyspace, RowChange, RowView};
+use crate::tree::Tree;
+use crate::{Epoch, Store, Write};
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+fn open(home: &Path) -> Result<NodeStore, OpenError> {
+    let options = StoreOptions {
+        map_size: 64 << 20,
+        durability: Durability::Relaxed,
+        journal_bytes_max: 1 << 16,
+        fresh_epoch: Epoch(1),
+    };
+    NodeStore::open_in(home, &options)
+}
+
+/// A store that has opened again after a row of the control plane was written and replaced.
+fn written(home: &Path) -> NodeStore {
+    let store = open(home).unwrap();
+    for value in ["allow", "deny"] {
+        let write = Write::PutControl { key: "key".into(), value: value.into(), grows: false };
+        store.commit(&mut [write].iter()).unwrap();
+        store.checkpoint().unwrap();
+    }
+    drop(store);
+    open(home).unwrap()
+}
+
+/// Hides a row, or flips its first bit.
+fn damage(store: &NodeStore, keyspace: Keyspace, key: &str, hides: bool) {
+    let mut row = store.tree().view().unwrap().row(keyspace, key.as_bytes()).unwrap().unwrap().to_vec();
+    row[0] ^= 1;
+    let change = RowChange { keyspace, key: key.as_bytes(), value: (!hides).then_some(&row[..]) };
+    store.tree().apply(&mut std::iter::once(change)).unwrap();
+}
+
+/// A service manager starts a node again, so the first refusal must not hide the damage.
+fn check_refused(home: &Path, what: &str) {
+    for _ in 0..2 {
+        let error = open(home).map(drop).expect_err(what).to_string();
+        assert!(error.ends_with(DAMAGE_ADVICE), "{what}: {error}");
+    }
+}
+
+#[test]
+fn a_changed_or_missing_row_of_the_control_plane_or_about_the_journal_is_refused() {
+    for (keyspace, key, hides) in [
+        (Keyspace::Control, "key", false),
+        (Keyspace::Control, "key", true),
+        (Keyspace::Environment, "applied", false),
+        (Keyspace::Environment, "journal", true),
+    ] {
+        let home = tempfile::tempdir().unwrap();
+        damage(&written(home.path()), keyspace, key, hides);
+        check_refused(home.path(), key);
+    }
+}
+
+#[test]
+fn a_damaged_row_of_the_control_plane_is_not_copied() {
+    let (home, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let store = written(home.path());
+    damage(&store, Keyspace::Control, "key", false);
+    let error = store.copy_to(copy.path(), &mut |_| ControlFlow::Continue(())).unwrap_err();
+    assert!(error.to_string().ends_with(DAMAGE_ADVICE), "{error}");
+}
+
+#[test]
+fn a_keyspace_whose_name_is_damaged_is_not_replaced_by_an_empty_one() {
+    let home = tempfile::tempdir().unwrap();
+    drop(written(home.path()));
+    let path = home.path().join("store/lane-0-of-1/data.mdb");
+    let mut data = fs::read(&path).unwrap();
+    for at in 0..data.len() {
+        if data[at..].starts_with(b"items") {
+            data[at + 4] ^= 1;
+        }
+    }
+    fs::write(path, data).unwrap();
+    check_refused(home.path(), "items");
+}
