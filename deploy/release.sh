@@ -6,7 +6,7 @@
 #   deploy/release.sh packages    makes all files from the staged programs, and compiles nothing
 #   deploy/release.sh STEP...     repeats steps of `packages`, such as `debs checksums`
 #
-# It runs on Debian or Ubuntu, and needs cargo, make, micromamba, docker and mmdebstrap. It installs its other tools into
+# It runs on Debian or Ubuntu, and needs cargo, make, micromamba, buildah and mmdebstrap. It installs its other tools into
 # target/staging/tools. After `rustup target add aarch64-unknown-linux-gnu` it also builds for arm64.
 #
 # DEBFULLNAME and DEBEMAIL name the maintainer of the package. TROUPE_SOURCE_URL is the address of the repository's files,
@@ -29,7 +29,7 @@ PATH=$staging/tools/bin:$PATH
 
 main() {
     local step
-    [ $# -gt 0 ] || { require docker mmdebstrap && set -- programs packages; }
+    [ $# -gt 0 ] || { require buildah mmdebstrap && set -- programs packages; }
     for step; do
         [[ " programs packages ${package_steps[*]} " == *" $step "* ]] \
             || fail "there is no step \`$step\`. The steps are: programs packages ${package_steps[*]}"
@@ -106,10 +106,10 @@ debs() {
 }
 
 # The last stage of deploy/Dockerfile, on a base of a few Debian packages. No program runs in it, so any machine builds it for
-# any architecture. The engine keeps this machine's as troupe:VERSION.
+# any architecture.
 images() {
-    local arch context image=troupe:$version
-    require docker mmdebstrap
+    local arch context buildah=(buildah --root "$scratch/storage" --runroot "$scratch/run" --storage-driver vfs)
+    require buildah mmdebstrap
     for arch in "${architectures[@]}"; do
         context=$scratch/image-$arch
         install -D -t "$context/out/bin" "$staging/$arch"/*
@@ -118,15 +118,16 @@ images() {
         # Mozilla's authorities. The builder's own file may hold private ones.
         install -D -m 644 "$staging/tools/ssl/cacert.pem" "$context/etc/ssl/certs/ca-certificates.crt"
         mkdir "$context/out/empty"
-        deploy/release/image-base.sh "$arch" | docker import --platform "linux/$arch" - "troupe-base:$arch"
+        deploy/release/image-base.sh "$arch" >"$context/base.tar"
         {
-            echo "FROM troupe-base:$arch"
+            printf 'FROM scratch\nADD base.tar /\n'
             sed -e '1,/^FROM .*RUNTIME_IMAGE/d' -e 's/^COPY --from=build /COPY /' deploy/Dockerfile
             echo "COPY doc /usr/share/doc/troupe"
             echo "LABEL org.opencontainers.image.version=$version org.opencontainers.image.revision=$(staged_commit)"
         } >"$context/Dockerfile"
-        docker build --quiet --platform "linux/$arch" --tag "$image" "$context"
-        docker save "$image" | gzip -n >"$out/troupe-$version-image-$arch.tar.gz"
+        "${buildah[@]}" build --quiet --format docker --isolation chroot --platform "linux/$arch" \
+            --tag "docker-archive:$context.tar:troupe:$version" "$context"
+        gzip -n <"$context.tar" >"$out/troupe-$version-image-$arch.tar.gz"
     done
 }
 
@@ -162,7 +163,7 @@ run() { # STEP...
     done
 }
 
-# Those that Rust has a standard library for, with this machine's last.
+# Those that Rust has a standard library for.
 installed_architectures() {
     local arch
     for arch in "${!cpu[@]}"; do

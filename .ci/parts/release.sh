@@ -78,8 +78,8 @@ provide_programs() {
 
 # Sets $artefacts to the folder of the release's files. Returns 1 if this machine cannot make them.
 provide_release() { # WHAT-IS-SKIPPED
-    if ! docker info >/dev/null 2>&1 || ! command -v micromamba >/dev/null || ! provide mmdebstrap; then
-        skip "$1" "this needs a container engine, micromamba and mmdebstrap"
+    if ! docker info >/dev/null 2>&1 || ! command -v micromamba >/dev/null || ! provide buildah mmdebstrap; then
+        skip "$1" "this needs a container engine, micromamba, buildah and mmdebstrap"
         return 1
     fi
     artefacts=$built/artefacts
