@@ -23,8 +23,10 @@ use troupe_base::limits::{CLOCK_WRITERS_MAX, MERGES_PER_MESSAGE_MAX, SHARD_COUNT
 use troupe_causality::Context;
 use troupe_store::outcomes::Outcomes;
 
+/// A [`MergeRequest`] as it is sent.
 #[derive(Serialize, Deserialize)]
-enum Message<'a> {
+#[expect(missing_docs, reason = "the layout above describes the variants")]
+pub enum Message<'a> {
     Merge {
         shard: ShardIndex,
         clock: Context,
@@ -42,8 +44,9 @@ enum Message<'a> {
     },
 }
 
+/// An [`ItemState`] that borrows from a message.
 #[derive(Serialize, Deserialize)]
-struct WireItemState<'a> {
+pub struct WireItemState<'a> {
     bucket: BucketId,
     partition_key: &'a str,
     sort_key: &'a str,

@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// Connecting is not enough: a bound socket accepts connections before the server reads.
-    pub(crate) fn wait_until_it_responds(&mut self) {
+    pub fn wait_until_it_responds(&mut self) {
         let question = Request::new("GET", "/", "").with("host", &self.addr.to_string());
         let call = || Connection::open(self.addr)?.call(&question);
         self.process.wait_for(|| call().is_ok());

@@ -24,7 +24,7 @@ fn check(message: &Message<'_>, hex_bytes: &str) {
 }
 
 #[test]
-fn the_bytes_of_entropy_requests_never_change() {
+fn the_bytes_of_requests_never_change() {
     let partition = [1; 16];
     let place = "01".repeat(16);
     let one = write(vec![(WriterId(300), 5)], Value::Bytes(b"v"[..].into()));
