@@ -104,7 +104,8 @@ impl Caller {
 
     /// One attempt. `None` if there was no response.
     pub(crate) fn call(&mut self, node: IpAddr, request: Request) -> Option<Response> {
-        self.call_within(node, request, TIMEOUT)
+        // A client that gives up on a slow machine would cause an unknown outcome itself.
+        self.call_within(node, request, if self.allows_unknown { TIMEOUT } else { crate::arena::TIMEOUT })
     }
 
     /// One attempt with its own timeout.

@@ -57,6 +57,11 @@ impl Capacity {
         self.open.load(Ordering::Relaxed) > 0 || self.requests.taken() > 0
     }
 
+    /// The number of connections that are open.
+    pub(crate) fn open_connections(&self) -> usize {
+        self.open.load(Ordering::Relaxed)
+    }
+
     /// Takes a slot; `None` if all are in use.
     pub(super) fn slot(self: &Arc<Capacity>) -> Option<Slot> {
         let slot = Slot(Arc::clone(self));

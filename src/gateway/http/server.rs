@@ -2,7 +2,7 @@
 
 use super::gateway::Gateway;
 use super::k2v::Service;
-use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE};
+use super::limits::{ACCEPT_PAUSED, DRAIN_S, HANDSHAKE, LEAVE, LEAVE_ROUNDS_MAX};
 use super::request_log::RequestLog;
 use super::sigv4::VerifierConfig;
 use crate::budget::Budgets;
@@ -78,8 +78,12 @@ impl K2vStop {
         tokio::time::sleep(ACCEPT_PAUSED).await;
         self.gate.close();
         self.leaving.begin();
-        if self.capacity.is_in_use() {
+        for _ in (0..LEAVE_ROUNDS_MAX).take_while(|_| self.capacity.is_in_use()) {
+            let before = self.capacity.open_connections();
             tokio::time::sleep(LEAVE).await;
+            if self.capacity.open_connections() >= before {
+                break;
+            }
         }
     }
 
