@@ -394,6 +394,7 @@ impl Finding {
             Finding::BackupLate(_) => Finding::BackupLate(0),
             Finding::GarageFailed(_) => Finding::GarageFailed(String::new()),
             Finding::GarageLate(_) => Finding::GarageLate(0),
+            Finding::UpgradeFinalizing(version) => Finding::UpgradeUnfinalized(version),
             other => other,
         }
     }

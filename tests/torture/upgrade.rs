@@ -37,13 +37,16 @@ pub(crate) fn run() {
     let plan = Plan { nodes: SPARE, seed, has_small_disks: false, fakes_clocks: false, extra };
     let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
     arena.allows_unknown = false;
+    service.expect(false, Instant::now());
+    arena.look();
     let at_rest = Holdings::of(&arena);
     let clients = Clients::start(&arena, &service, &findings, seed, pace.client_rest);
+    service.take_lately(Instant::now());
     let mut upgrade = Upgrade { arena, old: program(), new };
     let played = upgrade.under_load();
     let books = clients.finish();
     service.expect(false, Instant::now());
-    println!("{:?}, longest time without service {:?}", books.count, service.longest());
+    println!("{:?}, longest time without service {:?}", books.count, service.take_lately(Instant::now()));
     findings.check("the upgrade", played.and_then(|is_raised| upgrade.check(is_raised, books, &at_rest)));
     if !findings.all().is_empty() {
         driver::keep_logs(&upgrade.arena);
@@ -83,7 +86,10 @@ impl Upgrade {
         self.arena.command(1, &["meta", "snapshot"])?;
         refused(self.arena.command(0, &FINALIZE[..2]), "has no role and is too old")?;
         let target = self.status(0)?["targetFormatVersion"].clone();
-        self.arena.say(&self.arena.command(0, FINALIZE)?);
+        // The clients' own decrees compete with these, so a slow machine may need another attempt.
+        self.arena.wait_until("the upgrade ends", |arena| {
+            arena.command(0, FINALIZE).map(|shown| arena.say(&shown))
+        })?;
         self.wait_for_finding(SPARE, &format!("the cluster uses {target}, so this node is too old"))?;
         self.wait_for_finding(0, &format!("the cluster uses {target}, so the peer is too old"))?;
         self.install(SPARE, &new)?;

@@ -70,6 +70,8 @@ pub(super) struct Cluster {
     node_keys: BTreeMap<NodeId, [u8; 32]>,
     /// The decrees that nodes announced as chosen, by number.
     chosen: BTreeMap<u64, Decree>,
+    /// Its disk completes no write.
+    pub(super) stalled: Option<NodeId>,
     /// The installed programs other than [`OLD`].
     pub(super) programs: BTreeMap<NodeId, FormatRange>,
     /// The format versions of the stores that were raised.
@@ -102,6 +104,7 @@ impl Cluster {
             strangers: BTreeSet::new(),
             node_keys: BTreeMap::new(),
             chosen: BTreeMap::new(),
+            stalled: None,
             programs: BTreeMap::new(),
             raised: BTreeMap::new(),
             broken: None,
@@ -408,7 +411,7 @@ impl Cluster {
     fn disk(&mut self, node: NodeId, may_fail: bool) {
         let fails = may_fail && self.random.random_bool(0.1);
         let member = self.members.get_mut(&node).unwrap();
-        let Some(rows) = member.writing.take() else { return };
+        let Some(rows) = member.writing.take_if(|_| self.stalled != Some(node)) else { return };
         // The raise is a transaction of its own, and stays if the rows are refused.
         self.raised.extend(member.raising.take().map(|version| (node, version)));
         if fails {

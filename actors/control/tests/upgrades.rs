@@ -68,16 +68,11 @@ fn a_node_can_go_back_until_the_upgrade_is_finalised_and_never_meets_a_newer_for
 }
 
 #[test]
-fn every_mutation_of_upgrades_is_detected() {
-    for mutation in [
-        Mutation::StoreRaisedByTheProgram,
-        Mutation::FormatActivatedWithoutAllNodes,
-        Mutation::RaiseReportedBeforePersist,
-    ] {
+fn a_version_that_rises_too_early_is_detected() {
+    for mutation in [Mutation::StoreRaisedByTheProgram, Mutation::FormatActivatedWithoutAllNodes] {
         turn_on(Some(mutation));
         let found = (0..200).find(|seed| run(*seed).is_err());
         turn_on(None);
-        println!("{mutation:?}: seed {found:?}");
         assert!(found.is_some(), "{mutation:?}");
     }
 }
@@ -92,6 +87,21 @@ fn a_node_that_goes_back_just_before_the_decree_keeps_serving_and_is_waited_for(
     cluster.install(NODES[2], NEW);
     cluster.rest(3);
     assert_eq!(active(&cluster), [NEW.newest; 3]);
+}
+
+#[test]
+fn a_node_whose_disk_hangs_before_its_store_is_raised_is_waited_for() {
+    for mutation in [None, Some(Mutation::RaiseReportedBeforePersist)] {
+        let mut cluster = upgraded(0);
+        cluster.install(NODES[2], OLD);
+        cluster.command(NODES[1], FINALIZE);
+        turn_on(mutation);
+        cluster.stalled = Some(NODES[2]);
+        cluster.install(NODES[2], NEW);
+        cluster.rest(3);
+        turn_on(None);
+        assert_eq!(check(&cluster).is_ok(), mutation.is_none(), "{mutation:?}");
+    }
 }
 
 #[test]
