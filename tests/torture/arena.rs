@@ -3,6 +3,7 @@
 use crate::caller::Findings;
 use crate::network::{self, Network, PREFIX};
 use crate::service::Service;
+use crate::volatile::VolatileDisks;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, TcpStream};
@@ -52,6 +53,7 @@ pub(crate) struct Member {
 pub(crate) struct Arena {
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
+    pub(crate) volatile_disks: Option<VolatileDisks>,
     pub(crate) credentials: Credentials,
     pub(crate) certificate: Signed,
     pub(crate) service: Arc<Service>,
@@ -73,6 +75,8 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     /// Nodes whose folder is a small file system of its own.
     pub(crate) has_small_disks: bool,
+    /// Nodes whose folder is on a disk that can lose power.
+    pub(crate) has_volatile_disks: bool,
     pub(crate) fakes_clocks: bool,
     pub(crate) extra: String,
 }
@@ -97,6 +101,7 @@ impl Arena {
         let mut arena = Arena {
             members: (0..=plan.nodes).map(member).collect(),
             network,
+            volatile_disks: None,
             credentials: Credentials::new("", ""),
             certificate: Signed::new(),
             service,
@@ -110,6 +115,9 @@ impl Arena {
             root,
         };
         arena.members.iter().for_each(|member| make_folder(&member.dir, plan.has_small_disks));
+        let folders = (0..=plan.nodes).map(|at| arena.meta(at)).collect();
+        arena.volatile_disks =
+            plan.has_volatile_disks.then(|| VolatileDisks::new(&arena.root, folders, 1 << 30));
         (0..=plan.nodes).for_each(|at| arena.learn_id(at));
         (0..=plan.nodes).for_each(|at| arena.start_node(at).unwrap_or_else(|error| panic!("{error}")));
         arena.wait_until_linked().unwrap_or_else(|error| panic!("{error}"));
@@ -376,6 +384,7 @@ impl Arena {
 impl Drop for Arena {
     fn drop(&mut self) {
         self.members.iter_mut().for_each(|member| drop(member.process.take()));
+        self.volatile_disks = None;
         network::remove_folder(&self.root);
     }
 }

@@ -5,7 +5,7 @@ use crate::caller::Findings;
 use crate::checker;
 use crate::clients::Clients;
 use crate::course::Course;
-use crate::faults::{ALL, Fault, Kind, named};
+use crate::faults::{ALL, Fault, Kind, named, needs_block_device, needs_volatile_disks};
 use crate::holdings::Holdings;
 use crate::hostile_user::HostileUser;
 use crate::report::Report;
@@ -177,10 +177,16 @@ fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> 
         not_done.push("clock: libfaketime is not installed (Debian's package libfaketime)".to_owned());
         chosen.retain(|fault| fault.name != "clock");
     }
-    // A small file system in memory cannot be slowed down: a run has one or the other.
-    if is_chosen(&chosen, "full-disk") && is_chosen(&chosen, "slow-disk") {
-        let left_out = if options.seed.is_multiple_of(2) { "full-disk" } else { "slow-disk" };
-        chosen.retain(|fault| fault.name != left_out);
+    if let Some(why) = crate::volatile::obstacle() {
+        let impossible = chosen.extract_if(.., |fault| needs_volatile_disks(fault.name));
+        not_done.extend(impossible.map(|fault| format!("{}: {why}", fault.name)));
+    }
+    // A run has one kind of disk.
+    if is_chosen(&chosen, "full-disk") && chosen.iter().any(|fault| needs_block_device(fault.name)) {
+        match options.seed.is_multiple_of(2) {
+            true => chosen.retain(|fault| fault.name != "full-disk"),
+            false => chosen.retain(|fault| !needs_block_device(fault.name)),
+        }
     }
     chosen
 }
@@ -193,6 +199,7 @@ impl Run {
             nodes: options.nodes,
             seed: options.seed,
             has_small_disks: is_chosen("full-disk"),
+            has_volatile_disks: chosen.iter().any(|fault| needs_volatile_disks(fault.name)),
             fakes_clocks: is_chosen("clock"),
             extra: options.extra.clone(),
         };
@@ -298,7 +305,8 @@ impl Run {
 
 /// Whether the cluster must still keep its promises under both faults at once, and both faults can end.
 fn may_go_together(one: &Fault, other: &Fault) -> bool {
-    let is_alone = |fault: &Fault| matches!(fault.name, "restart" | "restart-all" | "revoke");
+    let is_alone =
+        |fault: &Fault| matches!(fault.name, "restart" | "restart-all" | "power-cut-all" | "revoke");
     one.kind != other.kind && !is_alone(one) && !is_alone(other)
 }
 

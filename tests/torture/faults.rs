@@ -5,6 +5,7 @@ mod hostile;
 mod links;
 mod machines;
 mod operators;
+mod power;
 mod processes;
 
 use crate::arena::Arena;
@@ -57,6 +58,10 @@ pub(crate) const ALL: &[Fault] = &[
     fault("clock", Kind::Operator, machines::jump, machines::jump_back),
     fault("full-disk", Kind::Node, disks::fill, disks::empty),
     fault("slow-disk", Kind::Operator, disks::slow_down, disks::speed_up),
+    fault("power-cut", Kind::Node, power::cut, processes::start),
+    fault("power-cut-all", Kind::Node, power::cut_all, nothing),
+    fault("stalled-disk", Kind::Node, power::stall, power::resume),
+    fault("failed-write", Kind::Node, power::fail, power::cut_after_failure),
     fault("limits", Kind::Node, machines::limit, machines::unlimit),
     fault("wipe", Kind::Data, disks::wipe, processes::start_recovering),
     fault("rollback-killed", Kind::Data, disks::keep_image_of_killed, disks::put_back_killed),
@@ -71,6 +76,15 @@ pub(crate) const ALL: &[Fault] = &[
     fault("intruder", Kind::Operator, hostile::intrude, nothing),
     fault("http2-flood", Kind::Operator, hostile::flood, nothing),
 ];
+
+pub(crate) fn needs_volatile_disks(name: &str) -> bool {
+    matches!(name, "power-cut" | "power-cut-all" | "stalled-disk" | "failed-write")
+}
+
+/// Whether the fault cannot share a run with `full-disk`, whose file systems are in memory.
+pub(crate) fn needs_block_device(name: &str) -> bool {
+    name == "slow-disk" || needs_volatile_disks(name)
+}
 
 pub(crate) fn named(name: &str) -> Option<&'static Fault> {
     ALL.iter().find(|fault| fault.name == name)

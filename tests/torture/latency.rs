@@ -29,8 +29,14 @@ struct Took {
 /// Prints what calls take near and apart. The machine should do nothing else.
 pub(crate) fn run() {
     let one_way = Duration::from_millis(number("DELAY_MS", 5));
-    let plan =
-        Plan { nodes: NODES, seed: 0, has_small_disks: false, fakes_clocks: false, extra: String::new() };
+    let plan = Plan {
+        nodes: NODES,
+        seed: 0,
+        has_small_disks: false,
+        has_volatile_disks: false,
+        fakes_clocks: false,
+        extra: String::new(),
+    };
     let findings = Findings::default();
     let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);
     arena.cli(0).run(&["layout", "assign", "-z", "edge", "-g", &arena.members[NODES].id]);

@@ -5,7 +5,8 @@
 //! `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
 //! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
-//! `table` of a report, an `upgrade`, or a `race` of conditional writes, transactions and takes. See `docs/design/reliability.md`.
+//! `table` of a report, `power` cuts at each flush, an `upgrade`, or a `race` of conditional writes, transactions and takes.
+//! See `docs/design/reliability.md`.
 
 #![cfg(target_os = "linux")]
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
@@ -28,12 +29,14 @@ mod hostile_user;
 mod latency;
 mod many;
 mod network;
+mod power;
 mod race;
 mod report;
 mod service;
 mod soak;
 mod table;
 mod upgrade;
+mod volatile;
 
 use driver::{Options, Pace};
 
@@ -58,6 +61,9 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
     if mode == "racer" {
         return race::racer::run();
     }
+    if mode == "disks" {
+        return volatile::server::run();
+    }
     if let Some(why) = network::obstacle() {
         println!("skipped: torture: {why}");
         return;
@@ -67,10 +73,13 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         "" => driver::run_and_judge(&Options::given(60, Pace::fast())),
         "backups" => backups::run(),
         "many" => many::run(),
+        "power" => power::run(),
         "race" => race::run(),
         "soak" => soak::run(),
         "upgrade" => upgrade::run(),
         "latency" => latency::run(),
-        other => panic!("there is no mode `{other}`: backups, many, race, soak, latency, table, upgrade"),
+        other => {
+            panic!("there is no mode `{other}`: backups, many, power, race, soak, latency, table, upgrade")
+        }
     }
 }

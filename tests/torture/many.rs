@@ -62,10 +62,10 @@ fn deal(given: &Options, runs: u64, together: usize) -> Vec<(String, u64)> {
         let is_meant = |name: &str| given.faults.is_empty() || given.faults.iter().any(|fault| fault == name);
         let mut names: Vec<&str> = ALL.iter().map(|fault| fault.name).filter(|name| is_meant(name)).collect();
         names.shuffle(&mut rng);
-        // A small file system in memory cannot be slowed down: these two are never in one run.
+        // A run has one kind of disk.
         names.sort_by_key(|name| match *name {
             "full-disk" => 0,
-            "slow-disk" => 2,
+            name if crate::faults::needs_block_device(name) => 2,
             _ => 1,
         });
         for faults in names.chunks(together) {

@@ -107,13 +107,17 @@ pub(crate) fn sweep() {
 
 /// Removes a folder and the file systems that are mounted below it.
 pub(crate) fn remove_folder(folder: &Path) {
-    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
-    for place in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
-        if Path::new(place).starts_with(folder) {
-            let _ = Command::new("umount").args(["--lazy", place]).status();
-        }
+    for place in mounts_below(folder) {
+        let _ = Command::new("umount").args(["--lazy", &place]).status();
     }
     let _ = std::fs::remove_dir_all(folder);
+}
+
+/// The mount points below a folder, the newest first.
+pub(crate) fn mounts_below(folder: &Path) -> Vec<String> {
+    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
+    let places = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1));
+    places.filter(|place| Path::new(place).starts_with(folder)).map(str::to_owned).collect()
 }
 
 /// Runs `ip` and returns its output.

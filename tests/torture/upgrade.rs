@@ -34,7 +34,14 @@ pub(crate) fn run() {
     let new = set("NEW_PROGRAM").expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to").into();
     let Options { seed, extra, pace, .. } = Options::given(0, Pace::fast());
     let (service, findings) = (Arc::new(Service::new()), Findings::default());
-    let plan = Plan { nodes: SPARE, seed, has_small_disks: false, fakes_clocks: false, extra };
+    let plan = Plan {
+        nodes: SPARE,
+        seed,
+        has_small_disks: false,
+        has_volatile_disks: false,
+        fakes_clocks: false,
+        extra,
+    };
     let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
     arena.allows_unknown = false;
     service.expect(false, Instant::now());

@@ -95,7 +95,7 @@ fn remove_contents(folder: &Path, kept: &[&str]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What a power cut would leave now, to be put back later.
+/// What a kill leaves now, to be put back later.
 pub(super) fn keep_image_of_killed(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.kill(at);
     let copied = copy(&arena.meta(at), &image(arena, at));

@@ -60,7 +60,7 @@ pub(super) fn restart_one_after_the_other(arena: &mut Arena, _: usize, _: &mut S
     Ok(())
 }
 
-/// All at once: killed as by a power cut, or stopped as by an operator.
+/// All at once: killed, or stopped as by an operator.
 pub(super) fn restart_all(arena: &mut Arena, _: usize, rng: &mut StdRng) -> Result<(), String> {
     let all: Vec<usize> = (0..arena.members.len()).filter(|&at| arena.is_running(at)).collect();
     if rng.random() {
