@@ -14,6 +14,7 @@ mod databases;
 mod destination;
 mod env;
 mod error;
+pub(crate) mod free_pages;
 mod open;
 mod packing;
 mod page;

@@ -6,11 +6,12 @@
 //! ```text
 //! data.mdb:    meta page 0 ‖ meta page 1 ‖ pages …           integers as the machine has them
 //! meta page:   header[16] ‖ magic u32 ‖ version u32 ‖ address u64 ‖ map size u64
-//!              ‖ page size u32 ‖ …[92] ‖ last page u64 ‖ transaction u64
+//!              ‖ tree of free pages[48], which begins with the page size u32 ‖ main tree[48]
+//!              ‖ last page u64 ‖ transaction u64
 //! ```
 
 use super::witness;
-use crate::lmdb::{OpenError, reserve};
+use crate::lmdb::{OpenError, free_pages, reserve};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -55,6 +56,20 @@ pub(crate) fn check(home: &Path, dir: &Path, was_made: bool) -> Result<(), OpenE
     }
 }
 
+/// Removes a data file whose creation a crash interrupted. The caller must hold the folder's lock, and have passed [`check`].
+pub(crate) fn remove_unfinished(dir: &Path) -> io::Result<()> {
+    let path = dir.join("data.mdb");
+    if fs::exists(&path)? && is_unfinished(dir, fs::metadata(&path)?.len())? {
+        fs::remove_file(path)?;
+    }
+    Ok(())
+}
+
+/// Whether a data file of this length never had a commit. LMDB begins it with two root pages, which a power cut can tear.
+fn is_unfinished(dir: &Path, bytes: u64) -> io::Result<bool> {
+    Ok(bytes <= 2 * PAGE_BYTES_DEFAULT && !has_traces(dir)?)
+}
+
 fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
     if !dir.is_dir() {
         return Ok(was_made.then_some(FileLoss::Folder));
@@ -67,8 +82,11 @@ fn find(dir: &Path, was_made: bool) -> io::Result<Option<FileLoss>> {
         Err(error) => return Err(error),
     };
     let bytes = file.metadata()?.len();
+    if !was_made && is_unfinished(dir, bytes)? {
+        return Ok(None);
+    }
     if bytes == 0 {
-        return Ok((was_made || has_traces(dir)?).then_some(FileLoss::Empty));
+        return Ok(Some(FileLoss::Empty));
     }
     Ok(match needed_bytes(&file, bytes)? {
         Some(needed_bytes) => (bytes < needed_bytes).then_some(FileLoss::Short { bytes, needed_bytes }),
@@ -94,13 +112,19 @@ fn needed_bytes(file: &File, bytes: u64) -> io::Result<Option<u64>> {
     }
     let Some(second) = MetaPage::read(file, u64::from(first.page_bytes))? else { return Ok(None) };
     let newest = if second.transaction > first.transaction { second } else { first };
-    Ok(Some(newest.last_page.saturating_add(1).saturating_mul(u64::from(first.page_bytes))))
+    let page_bytes = u64::from(first.page_bytes);
+    let missing = bytes / page_bytes..newest.last_page.saturating_add(1);
+    // A commit does not write pages that it allocated and freed again, and a crash may come before the file is extended.
+    let are_unused =
+        !missing.is_empty() && free_pages::are_free(file, page_bytes, &newest.free_pages, &missing);
+    Ok(Some(if are_unused { bytes } else { missing.end.saturating_mul(page_bytes) }))
 }
 
 /// One of the two root pages. The one with the larger transaction number is current.
 #[derive(Clone, Copy)]
 struct MetaPage {
     page_bytes: u32,
+    free_pages: [u8; 48],
     last_page: u64,
     transaction: u64,
 }
@@ -111,7 +135,12 @@ impl MetaPage {
         file.read_exact_at(&mut page, at)?;
         let u32_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u32::from_ne_bytes(*bytes));
         let u64_at = |at: usize| page[at..].first_chunk().map_or(0, |bytes| u64::from_ne_bytes(*bytes));
-        let meta = MetaPage { page_bytes: u32_at(40), last_page: u64_at(136), transaction: u64_at(144) };
+        let meta = MetaPage {
+            page_bytes: u32_at(40),
+            free_pages: std::array::from_fn(|at| page[40 + at]),
+            last_page: u64_at(136),
+            transaction: u64_at(144),
+        };
         let is_meta = u32_at(16) == MAGIC && PAGE_BYTES.contains(&meta.page_bytes);
         Ok(is_meta.then_some(meta))
     }

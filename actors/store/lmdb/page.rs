@@ -8,8 +8,8 @@
 //! meta:   …[88] ‖ the main tree ‖ …[8] ‖ transaction u64         pages 0 and 1
 //! ```
 //!
-//! Integers are little-endian. A page is read without a transaction, so it may hold anything. No result of this module
-//! is more than a hint, for the page cache or for the placement of rows.
+//! Integers are little-endian. A page is read without a transaction, so it may hold anything. While the store is open,
+//! no result of this module is more than a hint, for the page cache or for the placement of rows.
 
 use std::ops::Range;
 

@@ -57,6 +57,7 @@ impl LmdbTree {
         fs::create_dir_all(dir).map_err(io)?;
         let in_use = lock(dir)?;
         lost_files::check(dir, dir, false)?;
+        lost_files::remove_unfinished(dir).map_err(io)?;
         let compactor = Compactor::new(dir).map_err(io)?;
         let data_file = witness::file_identity(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(io)?;
@@ -195,7 +196,7 @@ impl LmdbTree {
         }
     }
 
-    /// Keeps the file as long as its root page states, which [`loss`] checks at the next opening.
+    /// Keeps the file as long as its root page states, so that its free pages have blocks on the disk.
     fn extend_to_root(&self) {
         if let Err(error) = self.file.extend_to(PageUse::of(&self.env).file_bytes) {
             log::warn!("{}: the file cannot be made longer: {error}", self.dir.display());

@@ -75,6 +75,62 @@ fn options() -> LmdbOptions {
     LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1) }
 }
 
+/// LMDB does not write the pages that a transaction allocates and frees again. After a crash between such a commit and
+/// the extension of the file, the store was refused as cut short.
+#[test]
+fn a_file_that_lacks_only_free_pages_opens() {
+    // The longer list of free pages has pages of its own.
+    for rows in [200_u32, 3000] {
+        let dir = tempfile::tempdir().unwrap();
+        let tree = LmdbTree::open(dir.path(), &options()).unwrap();
+        let write = |added: u32, removed: u32| {
+            let (table, mut txn) = (tree.tables.of(Keyspace::Items), tree.env.write_txn().unwrap());
+            (0..added).for_each(|key| table.put(&mut txn, &key.to_be_bytes(), &[7; 900]).unwrap());
+            (0..removed).rev().for_each(|key| assert!(table.delete(&mut txn, &key.to_be_bytes()).unwrap()));
+            txn.commit().unwrap();
+        };
+        // LMDB takes the pages for its list from those that earlier transactions freed.
+        (0..3).for_each(|_| write(1, 0));
+        write(rows, rows);
+        let (stated, length) =
+            (PageUse::of(&tree.env).file_bytes, || fs::metadata(dir.path().join("data.mdb")).unwrap().len());
+        drop(tree);
+        assert!(length() < stated, "{rows}: LMDB wrote its last page");
+        LmdbTree::open(dir.path(), &options()).unwrap();
+        assert!(length() >= stated);
+    }
+}
+
+#[test]
+fn a_new_file_whose_root_pages_are_torn_is_created_again() {
+    for bytes in [512, 4096, 8192] {
+        let dir = tempfile::tempdir().unwrap();
+        let tear = || fs::write(dir.path().join("data.mdb"), vec![0; bytes]).unwrap();
+        tear();
+        LmdbTree::open(dir.path(), &options()).unwrap();
+        tear();
+        let used = LmdbTree::open(dir.path(), &options());
+        assert!(matches!(used, Err(OpenError::Lost { .. })), "{used:?}");
+    }
+}
+
+#[test]
+fn a_file_that_lacks_a_used_page_is_refused_although_its_free_pages_can_be_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let tree = LmdbTree::open(dir.path(), &options()).unwrap();
+    for bytes in [1, 1, 1, 1, 1, 1, 1 << 20] {
+        let row = RowChange { keyspace: Keyspace::Items, key: b"key", value: Some(&vec![7; bytes]) };
+        let mut txn = tree.env.write_txn().unwrap();
+        tree.tables.apply(&mut txn, &row).unwrap();
+        txn.commit().unwrap();
+    }
+    let stated = PageUse::of(&tree.env).file_bytes;
+    drop(tree);
+    fs::File::options().write(true).open(dir.path().join("data.mdb")).unwrap().set_len(stated - 1).unwrap();
+    let short = LmdbTree::open(dir.path(), &options());
+    assert!(matches!(short, Err(OpenError::Lost { .. })), "{short:?}");
+}
+
 /// Creates a store, overwrites one of its own metadata rows, and opens it again. A refusal must not change the file.
 fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
     let dir = tempfile::tempdir().unwrap();
