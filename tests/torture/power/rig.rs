@@ -27,6 +27,8 @@ pub(super) type Step = fn(&mut Rig) -> Result<(), String>;
 pub(super) struct Rig {
     pub(super) nodes: Vec<RigNode>,
     pub(super) ledger: Ledger,
+    /// Whether `troupe upgrade finalize` has succeeded.
+    pub(super) is_finalized: bool,
     machines: Arc<Machines>,
     /// Declared last, so that it is removed after the disks are unmounted.
     _root: Folder,
@@ -76,7 +78,13 @@ impl Rig {
         };
         let processes = Mutex::new(Processes { of_node: (0..nodes).map(|_| None).collect(), is_cut: false });
         let machines = Arc::new(Machines { processes, disks });
-        Rig { nodes: (0..nodes).map(node).collect(), ledger: Ledger::default(), machines, _root: root }
+        Rig {
+            nodes: (0..nodes).map(node).collect(),
+            ledger: Ledger::default(),
+            is_finalized: false,
+            machines,
+            _root: root,
+        }
     }
 
     /// Runs `act`, and cuts the power of the victims in the flush after `completed` ones, or else at the end. Returns how

@@ -3,8 +3,10 @@
 use super::ledger::{delete, send};
 use super::rig::{Rig, Step};
 use crate::caller::{bucket, call, entry};
+use crate::set;
 use serde_json::Value;
-use troupe_harness::unique;
+use std::path::PathBuf;
+use troupe_harness::{program, unique};
 
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
@@ -21,7 +23,7 @@ pub(super) struct Scenario {
     pub(super) finish: Step,
 }
 
-/// All scenarios, the quickest first.
+/// All scenarios, the quickest first. Those of an upgrade need `TROUPE_TORTURE_NEW_PROGRAM`.
 pub(super) fn all() -> Vec<Scenario> {
     let first_start = Scenario::new("first-start", Rig::erase, start_and_write);
     let checkpoint = Scenario::new("checkpoint", delete_ballast, fill_journal);
@@ -41,6 +43,16 @@ pub(super) fn all() -> Vec<Scenario> {
     }
     // With one replica, no other copy hides what a hand-over loses.
     all.extend([&[0][..], &[0, 1]].map(|victims| Scenario { nodes: 2, victims, ..rebalance }));
+    if set("NEW_PROGRAM").is_some() {
+        let upgrade = Scenario { finish: finish_upgrade, ..Scenario::new("upgrade", install_old, upgrade) };
+        all.push(upgrade);
+        all.extend([&[0][..], &[0, 1, 2]].map(|victims| Scenario {
+            nodes: 3,
+            replicas: 3,
+            victims,
+            ..upgrade
+        }));
+    }
     all
 }
 
@@ -185,6 +197,58 @@ fn settle(rig: &mut Rig) -> Result<(), String> {
         }
     })?;
     rig.check()
+}
+
+fn install_old(rig: &mut Rig) -> Result<(), String> {
+    rig.nodes.iter_mut().for_each(|node| node.program = program());
+    rig.is_finalized = false;
+    rig.erase()?;
+    start_and_write(rig)
+}
+
+/// Node by node. After a cut before the finalisation, the victims go back to the old program.
+fn upgrade(rig: &mut Rig) -> Result<(), String> {
+    for at in 0..rig.nodes.len() {
+        rig.stop(at)?;
+        rig.nodes[at].program = new_program();
+        let started = start_and_write(rig);
+        rig.nodes[at].program = program();
+        started?;
+    }
+    if upgrade_state(rig)? != "unfinalized" {
+        return Err("the new program has no newer format version".to_owned());
+    }
+    rig.nodes.iter_mut().for_each(|node| node.program = new_program());
+    finalize(rig)
+}
+
+/// An acknowledged finalisation holds, and an interrupted upgrade can be completed.
+fn finish_upgrade(rig: &mut Rig) -> Result<(), String> {
+    if rig.is_finalized && upgrade_state(rig)? == "unfinalized" {
+        return Err("an acknowledged finalisation is lost".to_owned());
+    }
+    for at in 0..rig.nodes.len() {
+        if std::mem::replace(&mut rig.nodes[at].program, new_program()) != new_program() {
+            rig.stop(at)?;
+        }
+    }
+    rig.start()?;
+    finalize(rig)?;
+    rig.check()
+}
+
+fn finalize(rig: &mut Rig) -> Result<(), String> {
+    rig.wait("the upgrade is finalised", |rig| rig.command(0, &["upgrade", "finalize", "--yes"]))?;
+    rig.is_finalized = true;
+    rig.write()
+}
+
+fn upgrade_state(rig: &Rig) -> Result<Value, String> {
+    Ok(rig.ask(0, "/v2/GetUpgradeStatus")?.json()["state"].take())
+}
+
+fn new_program() -> PathBuf {
+    set("NEW_PROGRAM").expect("the scenario was chosen").into()
 }
 
 fn gauge(rig: &Rig, at: usize, name: &str) -> Result<u64, String> {
