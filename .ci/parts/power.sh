@@ -1,0 +1,18 @@
+# Power cuts: see docs/design/power-cuts.md.
+
+# Random cuts under load, and a sample of the flushes of each scenario.
+power_cuts() {
+    provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
+    draw_seed TROUPE_TORTURE_SEED
+    TROUPE_TORTURE_SECONDS=15 TROUPE_TORTURE_FAULTS=power-cut,power-cut-all,stalled-disk,failed-write \
+        cargo test --workspace --test torture keeps_its_promises -- --nocapture
+    cut_at_flushes "power cuts"
+}
+
+cut_at_flushes() { # WHAT
+    local why
+    TROUPE_TORTURE_MODE=power TROUPE_TORTURE_CUTS=3 TROUPE_TORTURE_BESIDE=8 \
+        cargo test --workspace --test torture keeps_its_promises -- --nocapture 2>&1 | tee "$scratch/power"
+    why=$(sed -n 's/^skipped: torture: //p' "$scratch/power")
+    [ -z "$why" ] || skip "$1" "$why"
+}
