@@ -37,7 +37,7 @@ fresh_seeds() {
 
 # A cluster in network namespaces, under faults from a new seed.
 torture() {
-    provide iproute2 libfaketime || skip "clock jumps" "apt cannot install libfaketime"
+    provide iproute2 e2fsprogs libfaketime || skip "clock jumps" "apt cannot install libfaketime"
     draw_seed TROUPE_TORTURE_SEED
     TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture -- --nocapture 2>&1 | tee "$scratch/torture"
     TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 cargo test --workspace --test torture keeps_its_promises -- --nocapture

@@ -2,7 +2,7 @@
 
 upgrades() {
     local release
-    provide iproute2 || true # The torture suite names what it lacks.
+    provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
     draw_seed TROUPE_TORTURE_SEED
     build_unoptimised "$scratch/next" 2 --features next-version
     release=$(sed '/^#/d' .ci/last-release)
@@ -16,6 +16,7 @@ upgrades() {
 
     upgrade_under_load "$built/debug/troupe" "$scratch/next"
     ! grep 'the same format version' "$scratch/torture" || fail "the feature \`next-version\` added no format version"
+    TROUPE_TORTURE_SCENARIOS=upgrade TROUPE_TORTURE_NEW_PROGRAM=$scratch/next cut_at_flushes "power cuts during an upgrade"
     if [ -n "$release" ]; then
         upgrade_under_load "$scratch/release" "$built/debug/troupe"
     else

@@ -54,15 +54,17 @@ fn sweep(scenario: &Scenario, seed: u64) -> Result<(), String> {
         (scenario.prepare)(&mut rig)
             .and_then(|()| rig.cut_during(scenario.act, scenario.victims, completed, seed))
             .and_then(|flushes| rig.recover().and_then(|()| (scenario.finish)(&mut rig)).map(|()| flushes))
-            .map_err(|error| format!("a cut after {completed} flushes: {error}\n{}", rig.log_tails()))
+            .map_err(|error| format!("{error}\n{}", rig.log_tails()))
     };
     let flushes = round(u64::MAX, rng.random())?;
     let mut aims: Vec<u64> = (0..flushes).collect();
     aims.shuffle(&mut rng);
     let (mut cuts, mut hits) = (1, 0);
     for &completed in aims.iter().cycle().take(number("CUTS", flushes) as usize) {
+        let begun =
+            round(completed, rng.random()).map_err(|error| format!("flush {}: {error}", completed + 1))?;
         // The number of flushes varies a little. If a round has too few, the cut comes at its end.
-        hits += u64::from(round(completed, rng.random())? > completed);
+        hits += u64::from(begun > completed);
         cuts += 1;
     }
     println!("| `{}` | {flushes} | {cuts} | {hits} | {} |", scenario.name(), rig.ledger.acknowledged);

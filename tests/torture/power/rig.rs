@@ -1,6 +1,7 @@
 //! Nodes on volatile disks, and the steps of a scenario. A cut may come in any step, which then returns an error.
 
 use super::ledger::Ledger;
+use crate::arena::TIMEOUT;
 use crate::network::{self, PREFIX};
 use crate::volatile::VolatileDisks;
 use std::fs;
@@ -10,7 +11,6 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{
     Admin, BUCKET, Cli, Config, KEY, Process, RPC_SECRET, Request, Response, free_address, program,
     unconfigured, unique, wait_until,
@@ -20,7 +20,7 @@ use troupe_harness::{
 const DISK_BYTES: u64 = 160 << 20;
 
 /// In the log of a node whose peers know of a commit or a start that its disk lacks.
-const DATA_LOSS: &str = "until then it votes in no read";
+const DATA_LOSS: &str = "lost data and merges it from its peers";
 
 pub(super) type Step = fn(&mut Rig) -> Result<(), String>;
 
