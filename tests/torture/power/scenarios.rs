@@ -244,7 +244,7 @@ fn finalize(rig: &mut Rig) -> Result<(), String> {
 }
 
 fn upgrade_state(rig: &Rig) -> Result<Value, String> {
-    Ok(rig.ask(0, "/v2/GetUpgradeStatus")?.json()["state"].take())
+    Ok(rig.ask(0, "/troupe/v1/GetUpgradeStatus")?.json()["state"].take())
 }
 
 fn new_program() -> PathBuf {
