@@ -1,7 +1,7 @@
 //! Partition audit: recounts a partition's rows and compares the result with its stored state.
 
 use std::ops::ControlFlow;
-use troupe_base::ids::{PartitionHash, SortKey};
+use troupe_base::ids::{ItemKey, PartitionHash, SortKey};
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::{Snapshot, StoreError, Write};
@@ -108,9 +108,21 @@ impl PartitionAudit {
 }
 
 impl AuditReport {
-    /// Whether the disk silently lost rows of the partition.
-    pub fn lacks_rows(&self) -> bool {
-        self.counted.rows < self.stored.state.rows
+    /// Whether the disk silently lost rows of the partition. The stored state counts each item in `replaced` twice: with
+    /// its damaged row, and with the new one. If the digest proves that this is the whole difference, nothing is lost.
+    ///
+    /// # Errors
+    /// [`StoreError`] if one of these items cannot be read.
+    pub fn lacks_rows(&self, snapshot: &impl Snapshot, replaced: &[SortKey]) -> Result<bool, StoreError> {
+        let (partition, mut explained) = (self.stored.partition.hash, self.counted);
+        for sort_key in replaced {
+            if let Some(stored) = snapshot.stored_item(&ItemKey { partition, sort_key: sort_key.clone() })? {
+                explained = explained.and(PartitionState::of(partition, sort_key.as_str(), &stored.item));
+            }
+        }
+        let stored = self.stored.state;
+        Ok(self.counted.rows < stored.rows
+            && (explained.rows, explained.digest) != (stored.rows, stored.digest))
     }
 
     /// The write that sets the stored state to the counted one.

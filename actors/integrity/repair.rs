@@ -316,28 +316,25 @@ impl RepairRun<'_> {
         let RepairsInner { partition_lock, parts: RepairParts { runtime, shards, .. }, .. } = self.shared;
         let _guard = partition_lock.lock().unwrap_or_else(PoisonError::into_inner);
         runtime.block_on(shards.verify_rows(partition.shard(), SegmentSet::of([partition])));
-        let mut is_replaced = false;
+        let mut replaced: Vec<SortKey> = Vec::new();
         loop {
             let audit = match self.audit(store, partition)? {
                 ControlFlow::Continue(Some(audit)) => audit,
                 ControlFlow::Continue(None) => return Ok(ControlFlow::Continue(())),
                 ControlFlow::Break(()) => return Ok(ControlFlow::Break(())),
             };
-            if !audit.damaged.is_empty() && !is_replaced {
-                is_replaced = true;
+            if replaced.is_empty() {
                 let names = &audit.stored.partition;
-                let replaced = audit
-                    .damaged
-                    .iter()
-                    .filter(|sort_key| self.replace_damaged_item(kind, names, sort_key))
-                    .count();
-                if replaced > 0 {
+                replaced.clone_from(&audit.damaged);
+                replaced.retain(|sort_key| self.replace_damaged_item(kind, names, sort_key));
+                if !replaced.is_empty() {
                     // The partition's counters still include the damaged rows.
                     continue;
                 }
             }
             if let Some(write) = audit.correction() {
-                if audit.lacks_rows() {
+                let lacks_rows = store.snapshot().and_then(|snapshot| audit.lacks_rows(&snapshot, &replaced));
+                if lacks_rows.map_err(|error| error.to_string())? {
                     self.mark_incomplete(partition.shard())?;
                 }
                 self.correct(write).map_err(|error| error.to_string())?;
