@@ -1,5 +1,6 @@
 //! The laws of causality, checked against an explicit model of what each write knew.
 
+mod contracts;
 mod forgery;
 mod golden;
 mod history;
