@@ -50,6 +50,12 @@ torture() {
     done < <(sed -n 's/^not done: //p' "$scratch/torture")
 }
 
+# Rare faults, and faults that last for minutes. The surge takes all processors, so it runs alone.
+long_tail() {
+    cargo test --workspace --test long_tail -- --nocapture --skip surge::
+    cargo test --workspace --test long_tail -- --nocapture surge::
+}
+
 fuzzing() {
     local file target
     reuse_allocator

@@ -56,6 +56,17 @@ pub(crate) struct Load {
 impl Load {
     /// Starts writers that know all of these addresses.
     pub(crate) fn start(writers: usize, addrs: &[SocketAddr], credentials: &Credentials, seed: u64) -> Load {
+        Load::paced(writers, addrs, credentials, seed, Duration::ZERO)
+    }
+
+    /// Like [`Load::start`], with a pause after each request.
+    pub(crate) fn paced(
+        writers: usize,
+        addrs: &[SocketAddr],
+        credentials: &Credentials,
+        seed: u64,
+        pause: Duration,
+    ) -> Load {
         let is_over = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let start = |writer: usize| {
@@ -71,6 +82,7 @@ impl Load {
             std::thread::spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
                     worker.turn();
+                    std::thread::sleep(pause);
                 }
                 worker.promises
             })

@@ -111,6 +111,11 @@ impl Cluster {
     /// Starts or restarts a node on its folder.
     pub fn start_node(&mut self, at: usize) {
         self.start_node_unawaited(at);
+        self.wait_until_it_responds(at);
+    }
+
+    /// Waits until a node that was started answers, if only with an error.
+    pub fn wait_until_it_responds(&mut self, at: usize) {
         self.members[at].node.as_mut().expect("it was started").wait_until_it_responds();
     }
 

@@ -1,0 +1,18 @@
+//! Rare faults, and faults that last for minutes, against real processes. The tests mostly wait.
+//!
+//! ```text
+//! cargo test --workspace --test long_tail -- --nocapture
+//! ```
+
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "a test that cannot go on has failed")]
+
+#[expect(dead_code, reason = "the cluster tests use the rest of it")]
+#[path = "../cluster/load.rs"]
+mod load;
+mod writers;
+
+mod absences;
+mod clones;
+mod damaged_replicas;
+mod flipped_bits;
+mod surge;
