@@ -150,7 +150,9 @@ impl Upgrade {
         self.arena.start_node(at)?;
         match at {
             SPARE => self.wait_for_finding(at, "this node has no role")?,
-            _ => _ = self.arena.command(at, &["healthcheck", "--wait", "2m"])?,
+            _ => self.arena.wait_until("all replicas are up", |arena| {
+                arena.command(at, &["healthcheck", "--wait", "10s"]).map(drop)
+            })?,
         }
         std::thread::sleep(WORK);
         Ok(())
