@@ -101,13 +101,14 @@ fn unverified_bodies_leave_capacity_for_verified_ones() {
     let request =
         client.request("POST", None, &[("search", "")]).with("content-length", &BODY_BYTES.to_string());
     let head = guessed.sign_as(request, &unstated()).head();
-    let mut connections: Vec<_> = (0..3).map(|_| Connection::open(client.addr).unwrap()).collect();
     let body = vec![b' '; BODY_BYTES - 1];
-    for connection in &mut connections {
+    let mut connections = [(); 3].map(|()| {
+        let mut connection = Connection::open(client.addr).unwrap();
         connection.send(&head).unwrap();
         // The last one is refused while it is still sending.
         let _ = connection.send(&body);
-    }
+        connection
+    });
     let message = check_error(&connections[2].receive().unwrap(), 503, "ServiceUnavailable");
     assert!(message.contains("x-amz-content-sha256"), "it says how to be let in: {message}");
     let value = vec![b'v'; 1 << 20];

@@ -47,7 +47,8 @@ fn an_import_plans_first_and_brings_all_settings_but_quotas() {
     let flags = format!("--yes --garage-s3 http://{}", garage.s3_addr);
     let done = import(&garage, &cluster, &flags);
     assert!(done.is_success(), "{done:?}");
-    assert!(import(&garage, &cluster, &flags).printed().contains("keys and buckets: 0"));
+    let again = import(&garage, &cluster, &flags);
+    assert!(again.printed().contains("keys and buckets: 0"), "{again:?}");
     let client = cluster.client(0).with_key(&key);
     client.in_bucket("mine").put("p", "s", None, "v").expect(204);
     client.in_bucket("mail").get("p", "s").expect(200);
