@@ -1002,8 +1002,14 @@ pub const EXPIRY_PASS_INTERVAL_MS: u64 = 100;
 /// Time after a pass that failed. The next one counts all due values again.
 pub const EXPIRY_RETRY_MS: u64 = 1000;
 
-/// Items whose expired values one step deletes. Clients' writes wait behind at most one step.
+/// Items whose expired values one step deletes.
 pub const EXPIRY_STEP_ROWS: usize = 512;
+
+/// Items of a step that are deleted in one commit. Clients' writes wait behind at most one.
+pub const EXPIRY_COMMIT_ROWS: usize = 96;
+
+/// A step whose values have been due for this long is a single commit. So the deletion catches up on a disk with slow syncs.
+pub const EXPIRY_LATE_MS: u64 = 30_000;
 
 /// Bytes of expired values after which a step takes no more items. The shards read a value to delete it.
 pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
@@ -1023,7 +1029,10 @@ pub const EXPIRY_INDEX_LOOKUPS_MAX: usize = 64;
 /// with more waits for a thread of its own.
 pub const EXPIRY_INDEX_ROWS_MAX: usize = 1024;
 
-/// After each step, the deletion of expired values pauses this many times as long as the step took. So it takes at most
+/// After such a page, that thread pauses this many times as long as the page took. So it takes a quarter of a processor at most.
+pub const LONG_READ_PAUSE_FACTOR: u32 = 3;
+
+/// After each commit, the deletion of expired values pauses this many times as long as that took. So it takes at most
 /// half of a lane's time.
 pub const EXPIRY_PAUSE_FACTOR: u32 = 1;
 

@@ -12,12 +12,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use troupe_base::account::{Account, FairQueue, FairSemaphore};
 use troupe_base::clock::monotonic_now;
+use troupe_base::job::pause_for_share;
 use troupe_base::limits::{
-    DISK_READ_TIMEOUT_S, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX, RESUMED_READS_MAX,
+    DISK_READ_TIMEOUT_S, LONG_READ_PAUSE_FACTOR, READER_IDLE_S, READER_STACK_BYTES, READER_THREADS_MAX,
+    RESUMED_READS_MAX,
 };
 use troupe_base::request_context::{RequestContext, current_account};
 
@@ -124,7 +127,8 @@ impl Readers {
         queued.result().await.map_err(|_| StoreError::Unreadable(FailureCause::ReaderPanicked.into()))
     }
 
-    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, and accounts take turns.
+    /// Like [`Readers::run`], for work that keeps a processor busy. One runs at a time, a pause follows it, and accounts
+    /// take turns.
     ///
     /// # Errors
     /// [`StoreError::Unreadable`] if it panics, or after [`DISK_READ_TIMEOUT_S`].
@@ -135,9 +139,15 @@ impl Readers {
         let run = async {
             let turn = self.0.long_work.acquire(current_account(), 1, 1).await;
             // The job keeps the turn, because it goes on when its caller gives up.
+            let runtime = Handle::current();
             let job = move || {
-                let _turn = turn;
-                work()
+                let (began, result) = (monotonic_now(), work());
+                let pause = pause_for_share(began, LONG_READ_PAUSE_FACTOR);
+                runtime.spawn(async move {
+                    sleep(pause).await;
+                    drop(turn);
+                });
+                result
             };
             self.run(job).await
         };

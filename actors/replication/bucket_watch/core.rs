@@ -39,6 +39,7 @@ pub(crate) struct WatchTable {
     sets: Vec<(Vec<NodeId>, usize)>,
     sources: BTreeMap<NodeId, Source>,
     watchers: BTreeMap<WatcherId, Watcher>,
+    /// The watchers that a change can affect: those with a cursor that is not behind. The others read on anyway.
     by_prefix: BTreeMap<String, BTreeSet<WatcherId>>,
     next_watcher: u64,
 }
@@ -88,7 +89,6 @@ impl WatchTable {
     pub(crate) fn add(&mut self, prefix: String, positions: &[LogPosition]) -> WatcherId {
         let id = WatcherId(self.next_watcher);
         self.next_watcher += 1;
-        self.by_prefix.entry(prefix.clone()).or_default().insert(id);
         let cursors = positions.iter().map(|position| (position.log, Cursor::at(position.offset))).collect();
         self.watchers.insert(id, Watcher { prefix, cursors, joining: BTreeMap::new(), is_caught_up: false });
         id
@@ -96,10 +96,8 @@ impl WatchTable {
 
     /// Removes a watcher.
     pub(crate) fn remove(&mut self, id: WatcherId) {
-        let Some(Watcher { prefix, .. }) = self.watchers.remove(&id) else { return };
-        if self.by_prefix.get_mut(&prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-            self.by_prefix.remove(&prefix);
-        }
+        self.unlist(id);
+        self.watchers.remove(&id);
     }
 
     /// How far this node has read the log of `node`.
@@ -128,6 +126,9 @@ impl WatchTable {
             }
             if let Some(cursor) = watcher.cursors.get_mut(&page.reached.log) {
                 cursor.is_behind |= cursor.offset < page.reached.offset;
+            }
+            if watcher.cursors.values().all(|cursor| cursor.is_behind) {
+                self.unlist(*id);
             }
         }
         if was_reachable {
@@ -194,6 +195,9 @@ impl WatchTable {
             cursor.is_behind = !page.is_end || head.is_none_or(|head| cursor.offset < head.offset);
             cursor.must_drain &= !page.is_end;
             cursor.has_failed = false;
+            if !cursor.is_behind {
+                self.by_prefix.entry(watcher.prefix.clone()).or_default().insert(id);
+            }
         }
     }
 
@@ -221,6 +225,14 @@ impl WatchTable {
     /// reset.
     pub(crate) fn is_caught_up(&self, id: WatcherId) -> bool {
         self.watchers.get(&id).is_some_and(|watcher| watcher.is_caught_up)
+    }
+
+    /// Takes a watcher out of `by_prefix`.
+    fn unlist(&mut self, id: WatcherId) {
+        let Some(Watcher { prefix, .. }) = self.watchers.get(&id) else { return };
+        if self.by_prefix.get_mut(prefix).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.by_prefix.remove(prefix);
+        }
     }
 
     /// The last known heads of all nodes.

@@ -60,6 +60,20 @@ fn a_change_wakes_only_the_watchers_of_its_prefixes_and_the_others_move_along() 
 }
 
 #[test]
+fn a_watcher_that_is_behind_in_every_log_is_not_woken_until_it_has_caught_up() {
+    let mut table = table();
+    let id = idle_watcher(&mut table, "");
+    for number in 1..=3 {
+        assert_eq!(table.advance_head(node(number), &page(at(number.into(), 11), &["a"])), [id]);
+    }
+    assert_eq!(table.advance_head(node(1), &page(at(1, 12), &["a"])), []);
+    assert_eq!(table.positions(id), [at(1, 10), at(2, 10), at(3, 10)]);
+    read(&mut table, id);
+    assert_eq!(table.advance_head(node(1), &page(at(1, 13), &["a"])), [id]);
+    assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(1), at(1, 12))]));
+}
+
+#[test]
 fn a_change_that_arrives_during_a_delivery_is_read_next() {
     let mut table = table();
     let id = idle_watcher(&mut table, "");

@@ -106,6 +106,15 @@ pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
 /// The pause before each of these retries.
 pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+/// Polls and watches of one user at a node, above which its watches are paced.
+pub(crate) const UNPACED_WATCHES_MAX: u64 = 32;
+
+/// Pages that the paced watches of a worker read together in each [`FAN_OUT_INTERVAL`]. The others wait for their turns.
+pub(crate) const FAN_OUT_PAGES: usize = 2;
+
+/// The resolution of the timer. It rounds up, so an interval lasts up to twice as long.
+pub(crate) const FAN_OUT_INTERVAL: Duration = Duration::from_millis(1);
+
 /// How long a stopping node still accepts connections that were being established.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
 

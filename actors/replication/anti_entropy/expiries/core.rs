@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
-use troupe_base::limits::{EXPIRY_OVERTAKING_DIVISOR, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS};
+use troupe_base::limits::{
+    EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_DIVISOR, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
+};
 use troupe_causality::Expiry;
 use troupe_store::counters::CountersDelta;
 use troupe_store::schedule::ScheduleKey;
@@ -22,6 +24,21 @@ pub struct DuePage {
     pub totals: ExpiredTotals,
     /// Whether the step reached its limit, so that more rows may be due.
     pub is_full: bool,
+}
+
+impl DuePage {
+    /// Splits the rows into commits of [`EXPIRY_COMMIT_ROWS`], unless they have been due for [`EXPIRY_LATE_MS`].
+    pub(super) fn into_commits(self, now: WallMs) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
+        if now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
+            return vec![self.rows];
+        }
+        let mut commits: Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> = Vec::new();
+        for (at, row) in self.rows.into_values().flatten().enumerate() {
+            commits.resize_with(at / EXPIRY_COMMIT_ROWS + 1, BTreeMap::new);
+            commits[at / EXPIRY_COMMIT_ROWS].entry(row.item.partition.shard()).or_default().push(row);
+        }
+        commits
+    }
 }
 
 struct DueRow {
@@ -120,6 +137,19 @@ fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_step_is_split_into_short_commits_until_it_is_late() {
+        let (at, partition) = (Expiry::at_ms(0).unwrap(), troupe_base::ids::PartitionHash::of_bytes(b"p"));
+        let row = ScheduleKey { at, item: ItemKey { partition, sort_key: SortKey::new("s").unwrap() } };
+        let rows = BTreeMap::from([(partition.shard(), vec![row; EXPIRY_COMMIT_ROWS + 1])]);
+        let page = DuePage { oldest: at, rows, totals: ExpiredTotals::new(), is_full: false };
+        let sizes = |now| -> Vec<usize> {
+            page.clone().into_commits(WallMs(now)).iter().map(|rows| rows[&partition.shard()].len()).collect()
+        };
+        assert_eq!(sizes(EXPIRY_LATE_MS - 1), [EXPIRY_COMMIT_ROWS, 1]);
+        assert_eq!(sizes(EXPIRY_LATE_MS), [EXPIRY_COMMIT_ROWS + 1]);
+    }
 
     #[test]
     fn other_users_overtake_one_that_fills_a_page_with_any_number_of_partitions() {

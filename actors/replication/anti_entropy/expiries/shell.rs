@@ -108,7 +108,7 @@ async fn pass(
     }
 }
 
-/// Deletes the values of one step, and pauses.
+/// Deletes the values of one step, and pauses after each commit.
 async fn delete(
     shards: &Shards,
     upto: WallMs,
@@ -120,21 +120,23 @@ async fn delete(
         return Ok(());
     }
     shards.store().digests().buckets().unhide(&page.totals);
-    let (began, mut outcome) = (monotonic_now(), Ok(()));
-    let steps = page
-        .rows
-        .into_iter()
-        .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
-    for (rows, stored) in join_all(steps).await {
-        match stored {
-            Ok(()) => progress.lock().expired += rows,
-            Err(error) => {
-                progress.lock().failures += rows;
-                outcome = Err(error.with_source());
+    let mut outcome = Ok(());
+    for commit in page.into_commits(shards.time().read().deletes_upto) {
+        let began = monotonic_now();
+        let batches = commit
+            .into_iter()
+            .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
+        for (rows, stored) in join_all(batches).await {
+            match stored {
+                Ok(()) => progress.lock().expired += rows,
+                Err(error) => {
+                    progress.lock().failures += rows;
+                    outcome = Err(error.with_source());
+                }
             }
         }
+        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
     }
-    job::rest(began, EXPIRY_PAUSE_FACTOR).await;
     outcome
 }
 

@@ -5,6 +5,7 @@
 
 mod bucket;
 mod events;
+mod fan_out;
 mod partitions;
 mod stream;
 

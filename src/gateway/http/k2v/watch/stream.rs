@@ -4,7 +4,8 @@
 //! then shows the items as they are by that time.
 
 use super::events::{push_comment, push_error};
-use crate::budget::Share;
+use super::fan_out;
+use crate::budget::{Payer, Share};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
@@ -144,6 +145,8 @@ impl<R: Render> EventStream<R> {
                 tokio::task::yield_now().await;
             }
             self.state = State::Reading;
+            let Payer { account, request } = self.grant.payer();
+            fan_out::pace(account, || request.map_or(0, |request| request.polls_of(account))).await;
             // Boxed, so that an idle stream does not carry the memory for it.
             let page = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
             match page.await {
