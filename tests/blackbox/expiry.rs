@@ -198,7 +198,10 @@ fn a_write_without_a_token_supersedes_what_has_expired() {
     assert_eq!(counters(&client, &pk), json!([5, 0, 5, 5 * "new".len()]));
 
     let beat = |at: usize| json!({ "pk": pk, "sk": "heartbeat", "v": base64(at.to_string()), "expires": 1 });
-    client.insert_batch(&(0..600).map(beat).collect()).expect(204);
+    // A node that has just started discards nothing, until gossip brings it the clocks of a majority.
+    wait_for_status("each beat discards the last", 204, || {
+        client.insert_batch(&(0..600).map(beat).collect())
+    });
 }
 
 #[test]

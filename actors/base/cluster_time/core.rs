@@ -11,7 +11,7 @@ use crate::limits::{
     PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
 use crate::mutation::{Mutation, is_on};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Both clocks of this node at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,8 +110,10 @@ pub struct ClockCore {
     jump: Option<(i64, u64)>,
     /// `None` unless the node doubts how long it was stopped.
     resumed: Option<ResumedTime>,
-    /// The other nodes whose clocks count; `None` until one has reported its clock.
-    peers: BTreeMap<NodeId, Option<PeerClock>>,
+    /// The other nodes whose clocks count.
+    peers: BTreeSet<NodeId>,
+    /// The reported clocks, also of members that do not count yet. So a majority is still known when they get a role.
+    clocks: BTreeMap<NodeId, PeerClock>,
 }
 
 /// The time of the previous run, continued as if the node had never stopped.
@@ -150,7 +152,13 @@ pub struct ClockEstimate {
 impl ClockCore {
     /// A node by itself. It has nothing to compare its wall clock with, and so trusts it.
     pub fn new(now: ClockReading) -> ClockCore {
-        ClockCore { trusted: offset(now.wall, now), jump: None, resumed: None, peers: BTreeMap::new() }
+        ClockCore {
+            trusted: offset(now.wall, now),
+            jump: None,
+            resumed: None,
+            peers: BTreeSet::new(),
+            clocks: BTreeMap::new(),
+        }
     }
 
     /// The node has just started, and has read what [`ClockCore::to_save`] returned in its previous run.
@@ -190,7 +198,7 @@ impl ClockCore {
 
     /// Names the other nodes whose clocks count.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>) {
-        self.peers = peers.into_iter().map(|peer| (peer, self.peers.get(&peer).copied().flatten())).collect();
+        self.peers = peers.into_iter().collect();
     }
 
     /// Follows this node's wall clock, unless it has jumped. A jump is trusted once it has lasted for
@@ -204,18 +212,25 @@ impl ClockCore {
         } else {
             (self.trusted, self.jump) = (own, None);
         }
-        for peer in self.peers.values_mut().flatten() {
-            if now.monotonic_ms.saturating_sub(peer.reported_ms) >= CLOCK_DISTRUST_MS {
-                peer.distrusted_ms = 0;
+        self.clocks.retain(|node, clock| {
+            let is_silent = now.monotonic_ms.saturating_sub(clock.reported_ms) >= CLOCK_DISTRUST_MS;
+            if is_silent {
+                clock.distrusted_ms = 0;
             }
-        }
+            !is_silent || self.peers.contains(node)
+        });
         let is_confirmed = self.is_confirmed(own.min(self.trusted));
         self.resumed.take_if(|resumed| is_confirmed || resumed.until_ms <= now.monotonic_ms);
     }
 
+    /// The known clocks that count.
+    fn peer_clocks(&self) -> impl Iterator<Item = &PeerClock> {
+        self.peers.iter().filter_map(|peer| self.clocks.get(peer))
+    }
+
     /// Whether the trusted clocks of a majority have reached `own` without this node's, or that of its only peer.
     fn is_confirmed(&self, own: i64) -> bool {
-        let confirming = self.peers.values().flatten().filter(|peer| !is_ahead(own, peer.trusted()));
+        let confirming = self.peer_clocks().filter(|peer| !is_ahead(own, peer.trusted()));
         confirming.count() >= majority_of(self.peers.len() + 1).min(self.peers.len()).max(1)
     }
 
@@ -230,9 +245,8 @@ impl ClockCore {
     /// counts only if the following ones are too.
     pub fn report(&mut self, now: ClockReading, peer: NodeId, report: ClockReport) {
         let ClockReport { wall, distrusted_ms } = report;
-        let Some(known) = self.peers.get_mut(&peer) else { return };
         let reported = offset(wall, now);
-        if let Some(known) = known
+        if let Some(known) = self.clocks.get_mut(&peer)
             && reported.saturating_add_unsigned(PEER_CLOCK_DELAY_MS_MAX) < known.offset
         {
             let since_ms = *known.behind_since_ms.get_or_insert(now.monotonic_ms);
@@ -241,13 +255,14 @@ impl ClockCore {
             }
         }
         let reported_ms = now.monotonic_ms;
-        *known = Some(PeerClock { offset: reported, distrusted_ms, reported_ms, behind_since_ms: None });
+        self.clocks
+            .insert(peer, PeerClock { offset: reported, distrusted_ms, reported_ms, behind_since_ms: None });
     }
 
     /// The estimate that holds until the next change.
     pub fn estimate(&self) -> ClockEstimate {
         let (mut peers, mut peers_trusted): (Vec<_>, Vec<_>) =
-            self.peers.values().flatten().map(|peer| (peer.offset, peer.trusted())).unzip();
+            self.peer_clocks().map(|peer| (peer.offset, peer.trusted())).unzip();
         peers.sort_unstable();
         peers_trusted.sort_unstable();
         let resumed = self.resumed.map(|resumed| resumed.offset);

@@ -103,6 +103,15 @@ fn a_restart_keeps_a_jump_distrusted_for_the_rest_of_its_hour() {
 }
 
 #[test]
+fn the_clock_of_a_member_counts_from_the_moment_in_which_it_gets_a_role() {
+    let mut core = node(DAY, &[]);
+    core.report(reading(0, DAY), peer(0), trusted(0, 0));
+    assert_eq!(errors(&core, reading(0, DAY)), [DAY; 3]);
+    core.set_peers([peer(0), peer(1)]);
+    assert_eq!(errors(&core, reading(0, DAY)), [0, DAY, 0]);
+}
+
+#[test]
 fn a_node_that_was_off_for_long_trusts_its_clock_once_its_peers_confirm_it() {
     let later = DAY.cast_unsigned();
     let mut core = restarted(node(0, &[]).to_save(reading(0, 0)), later, 0);
