@@ -247,7 +247,7 @@ impl Cluster {
         for effect in member.core.step(WallMs(now_ms.unsigned_abs()), event) {
             match effect {
                 Effect::Persist { rows, raise_to, .. } => {
-                    (member.writing, member.raising) = (Some(rows), raise_to)
+                    (member.writing, member.raising) = (Some(rows), raise_to);
                 }
                 Effect::Publish(snapshot) => {
                     let durable =

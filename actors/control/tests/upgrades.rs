@@ -44,7 +44,7 @@ fn run(seed: u64) -> Result<bool, String> {
             0..2 => cluster.install(node, OLD),
             2..5 => cluster.install(node, NEW),
             5..15 => {
-                cluster.step(node, Event::Command { request: RequestId(u64::MAX - step), command: FINALIZE })
+                cluster.step(node, Event::Command { request: RequestId(u64::MAX - step), command: FINALIZE });
             }
             _ => cluster.disturb_keeping_disks(node),
         }
