@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::CONTROL_CONFIRM_S;
-use troupe_control::Command;
+use troupe_control::{Command, ControlError};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -33,6 +33,11 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
 
 async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     let version = FormatVersion(call.body::<FinalizeUpgradeRequest>()?.format_version);
+    let active = admin.control.snapshot().format.active;
+    // Otherwise a mistyped version would be blamed on the nodes.
+    if version.0.saturating_sub(active.0) > 1 {
+        return Err(ControlError::WrongFormatVersion { given: version, active }.into());
+    }
     check_nodes(admin, version)?;
     let mut changes = admin.control.changes();
     call.change(admin, Command::FinalizeUpgrade { version }).await?;

@@ -219,3 +219,11 @@ async fn a_node_reports_its_version_and_statistics() {
     assert!(metrics.contains("cluster_available 0\n"), "{metrics}");
     assert!(metrics.contains("cluster_partitions 1024\n"), "{metrics}");
 }
+
+#[actix_web::test]
+async fn a_format_version_that_skips_one_is_refused_without_blaming_the_nodes() {
+    let api = Api::on_socket().await;
+    let (status, _, message) =
+        api.refused("POST", "/v2/FinalizeUpgrade", json!({ "formatVersion": 255 })).await;
+    assert!(status == 400 && message.contains("one at a time"), "{status} {message}");
+}
