@@ -58,6 +58,7 @@ is_installed() { # PACKAGE
         build-essential) command -v cc && command -v c++ && command -v make ;;
         python3-venv) python3 -c 'import ensurepip' ;;
         iproute2) command -v ip ;;
+        e2fsprogs) command -v mkfs.ext4 ;;
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' ;;
         prometheus) command -v prometheus && command -v promtool ;;
         systemd) command -v systemd-analyze ;;
