@@ -224,6 +224,6 @@ async fn a_node_reports_its_version_and_statistics() {
 async fn a_format_version_that_skips_one_is_refused_without_blaming_the_nodes() {
     let api = Api::on_socket().await;
     let (status, _, message) =
-        api.refused("POST", "/v2/FinalizeUpgrade", json!({ "formatVersion": 255 })).await;
+        api.refused("POST", "/troupe/v1/FinalizeUpgrade", json!({ "formatVersion": 255 })).await;
     assert!(status == 400 && message.contains("one at a time"), "{status} {message}");
 }
