@@ -1,9 +1,8 @@
-use crate::now;
 use crate::world::node_id;
+use crate::{Figures, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_base::limits::SHARD_COUNT;
 use troupe_control::incarnation::{CommitReport, IncarnationId, Message};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use troupe_transport::Environment;
@@ -13,22 +12,12 @@ const REPLICATION_FACTOR: u8 = 3;
 /// With as many nodes in each.
 pub(crate) const ZONES: usize = 5;
 
-pub(crate) fn measure(counts: &[usize]) {
-    println!(
-        "| nodes | first assignment | five nodes more | replicas moved by them | shards on a node (least, most) | layout version | peers that share a shard | bytes/s of what stores have |"
-    );
-    println!("|---|---|---|---|---|---|---|---|");
-    for count in counts {
-        measure_one(*count);
-    }
-}
-
-fn measure_one(count: usize) {
+pub(crate) fn measure(count: usize) -> Figures {
     let (first, first_took) = next(&LayoutVersion::empty(), &roles(0..count));
     let (second, second_took) = next(&first, &roles(count..count + ZONES));
     let moved = second.assignment.moved_since(&first.assignment);
     let shards: Vec<_> = (0..count).map(|node| first.assignment.shards_on(node_id(node))).collect();
-    let least_and_most = (shards.iter().min().unwrap(), shards.iter().max().unwrap());
+    let (least, most) = (shards.iter().min().unwrap(), shards.iter().max().unwrap());
     let bytes = second.encode().len();
     let sharing = sharing(&first, count);
     let memory = CommitReport {
@@ -37,14 +26,15 @@ fn measure_one(count: usize) {
         stores: vec![Environment { id: u64::MAX, sequence: 1 << 40 }],
     };
     let pulse = troupe_control::membership::Message::Incarnation(Message::Heartbeat(memory)).encode().len();
-    println!(
-        "| {count} | {first_took:.2} s | {second_took:.2} s | {moved} of {} | {}, {} | {} KB | {sharing:.0} | {:.0} |",
-        SHARD_COUNT * usize::from(REPLICATION_FACTOR),
-        least_and_most.0,
-        least_and_most.1,
-        bytes / 1000,
-        sharing * pulse as f64,
-    );
+    vec![
+        ("computing the first layout", format!("{first_took:.2} s")),
+        ("computing one with five more nodes", format!("{second_took:.2} s")),
+        ("replicas that move to these", moved.to_string()),
+        ("shards on a node", format!("{least} to {most}")),
+        ("size of a layout version", format!("{} KB", bytes / 1000)),
+        ("peers that share a shard", format!("{sharing:.0}")),
+        ("reports of commits: bytes/s", format!("{:.0}", sharing * pulse as f64)),
+    ]
 }
 
 /// Zones of equal nodes.

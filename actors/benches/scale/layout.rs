@@ -3,12 +3,11 @@
 //! The cluster is founded with the commands that an operator uses, so the benchmark assumes nothing about the state
 //! that founding leaves behind.
 
+use crate::Figures;
 use crate::assignment::{ZONES, roles};
-use crate::now;
 use crate::world::node_id;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Instant;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::CONTROL_TICK_MS;
@@ -26,39 +25,23 @@ const SECOND_US: u64 = 1_000_000;
 /// The wall clock at the start.
 const BEGAN_MS: u64 = 1_700_000_000_000;
 
-pub(crate) fn measure(counts: &[usize]) {
-    println!(
-        "| nodes | every node goes by it | the older one has retired | bytes that a node sends | processor per node |"
-    );
-    println!("|---|---|---|---|---|");
-    for count in counts {
-        measure_one(*count);
-    }
-}
-
-fn measure_one(count: usize) {
+pub(crate) fn measure(count: usize) -> Figures {
     let mut planes = Planes::new(count);
     planes.run_until(SECOND_US, |_| false);
     planes.apply_layout(0..count, 1);
     planes.run_until(300 * SECOND_US, |layout| layout.version().number == 1).expect("the cluster is founded");
     planes.run_until(5 * SECOND_US, |_| false);
-    let (began_us, started, bytes) = (planes.now_us, now(), planes.bytes());
+    let (began_us, bytes) = (planes.now_us, planes.bytes());
     planes.apply_layout(count..count + ZONES, 2);
     let known = planes.run_until(300 * SECOND_US, |layout| layout.version().number == 2);
     let retired = planes.run_until(300 * SECOND_US, |layout| layout.oldest_live() == 2);
     let nodes = planes.nodes.len();
     let seconds = |us: Option<u64>| (us.expect("the change ends") - began_us) as f64 / SECOND_US as f64;
-    println!(
-        "| {count} | {:.2} s | {:.2} s | {} KB | {:.2} s |",
-        seconds(known),
-        seconds(retired),
-        (planes.bytes() - bytes) / nodes as u64 / 1000,
-        elapsed(started) / nodes as f64,
-    );
-}
-
-fn elapsed(started: Instant) -> f64 {
-    started.elapsed().as_secs_f64()
+    vec![
+        ("new layout: all nodes use it", format!("{:.2} s", seconds(known))),
+        ("new layout: the old one has retired", format!("{:.2} s", seconds(retired))),
+        ("new layout: bytes sent", format!("{} KB", (planes.bytes() - bytes) / nodes as u64 / 1000)),
+    ]
 }
 
 fn command(request: u64, command: Command) -> Event {

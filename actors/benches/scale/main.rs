@@ -2,11 +2,11 @@
 //! time.
 //!
 //! ```text
-//! cargo bench -p troupe-actors --bench scale [-- NODES,NODES,… [membership|assignment|layout|requests]]
+//! cargo bench -p troupe-actors --bench scale [-- NODES,NODES,…]
 //! ```
 //!
 //! Membership runs the code of a node, with a link between any two and 2 ms for each message. `docs/design/scale.md`
-//! has the tables and explains their columns. The smallest size is 3.
+//! has the table and explains its rows. The smallest size is 3.
 
 #![expect(clippy::unwrap_used, reason = "a measurement that cannot go on stops")]
 
@@ -28,40 +28,47 @@ use troupe_control::membership::{
     About, AdvertisedAddr, Effect, Event, MemberId, MemberState, MembershipCore, Message, Now,
 };
 
-const NODES: &[usize] = &[10, 100, 300, 1000];
+const NODES: [usize; 6] = [3, 10, 30, 100, 300, 1000];
+
+/// The names of some rows, and their cells for one size of the cluster.
+type Figures = Vec<(&'static str, String)>;
+
+/// Each measurement, and the largest cluster for which it fits into one process. Membership comes first: the measurement of its
+/// memory needs a heap that nothing else has used.
+const PARTS: [(fn(usize) -> Figures, usize); 4] = [
+    (membership::measure, usize::MAX),
+    (assignment::measure, usize::MAX),
+    (layout::measure, 100),
+    (requests::measure, 30),
+];
 
 #[expect(clippy::disallowed_methods, reason = "a measurement reads the clock")]
 fn now() -> Instant {
     Instant::now()
 }
 
-/// A table's name, and the function that prints it for the given cluster sizes.
-type Part = (&'static str, fn(&[usize]));
-
 fn number_of_nodes(text: &str) -> usize {
-    text.parse().unwrap_or_else(|_| {
-        panic!("{text:?} is no number of nodes: they come first, as in `-- 10,100 layout`")
-    })
+    let count = text.parse().ok().filter(|count| *count >= 3);
+    count.unwrap_or_else(|| panic!("{text:?} is no number of nodes: give 3 or more, as in `-- 10,100`"))
 }
 
-/// `NODES,NODES,…` and a part of the tables, in this order, both optional.
 fn main() {
-    let arguments: Vec<String> = std::env::args().skip(1).filter(|given| !given.starts_with("--")).collect();
-    let counts = arguments.first().map(|list| list.split(',').map(number_of_nodes).collect());
-    let counts: Vec<usize> = counts.unwrap_or_else(|| NODES.to_vec());
-    // Membership comes first: its memory measurement needs a heap that nothing has used yet.
-    let parts: [Part; 4] = [
-        ("membership", membership::measure),
-        ("assignment", assignment::measure),
-        ("layout", layout::measure),
-        ("requests", requests::measure),
-    ];
-    let asked = arguments.get(1);
-    let is_known = asked.is_none_or(|asked| parts.iter().any(|(name, _)| asked == name));
-    assert!(is_known, "known tables: membership, assignment, layout, requests");
-    for (name, measure) in parts.iter().filter(|(name, _)| asked.is_none_or(|asked| asked == name)) {
-        println!("{name}:\n");
-        measure(&counts);
-        println!();
+    let given: Vec<String> = std::env::args().skip(1).filter(|given| !given.starts_with("--")).collect();
+    let mut counts: Vec<usize> = given.iter().flat_map(|list| list.split(',')).map(number_of_nodes).collect();
+    if counts.is_empty() {
+        counts = NODES.to_vec();
+    }
+    counts.sort_unstable();
+    let print = |name: &str, cells: Vec<String>| println!("| {name} | {} |", cells.join(" | "));
+    print("nodes", counts.iter().map(usize::to_string).collect());
+    println!("|---|{}", "---|".repeat(counts.len()));
+    for (measure, count_max) in PARTS {
+        let columns: Vec<Figures> =
+            counts.iter().filter(|count| **count <= count_max).map(|count| measure(*count)).collect();
+        for (row, (name, _)) in columns.first().into_iter().flatten().enumerate() {
+            let cell =
+                |at| columns.get(at).map_or_else(String::new, |column: &Figures| column[row].1.clone());
+            print(name, (0..counts.len()).map(cell).collect());
+        }
     }
 }

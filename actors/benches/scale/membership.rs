@@ -1,5 +1,5 @@
 use crate::world::World;
-use crate::{Event, MemberState, now};
+use crate::{Event, Figures, MemberState, now};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -13,17 +13,7 @@ const IDLE: Duration = Duration::from_secs(60);
 /// How long traffic is counted from a failure on: about as long as it is gossiped.
 const DISSEMINATION: Duration = Duration::from_secs(10);
 
-pub(crate) fn measure(counts: &[usize]) {
-    println!(
-        "| nodes | all meet | a failure is seen by all (median, worst) | a leave is seen by all | bytes/s, idle | bytes/s, with news | memory per node | processor per node |"
-    );
-    println!("|---|---|---|---|---|---|---|---|");
-    for count in counts {
-        measure_one(*count);
-    }
-}
-
-fn measure_one(count: usize) {
+pub(crate) fn measure(count: usize) -> Figures {
     let memory = resident_bytes();
     let mut world = World::new(count, count as u64);
     let met = world.time_until(120 * SECOND, World::is_converged).expect("all nodes meet");
@@ -53,15 +43,17 @@ fn measure_one(count: usize) {
     world.step(leaver, Event::Leave);
     world.kill(leaver);
     let left = world.time_until(60 * SECOND, |world| world.all_see(leaver, MemberState::Down));
-    println!(
-        "| {count} | {:.1} s | {:.1} s, {:.1} s | {:.1} s | {idle} | {busiest} | {} KB | {:.3} % |",
-        met.as_secs_f64(),
-        seen[seen.len() / 2].as_secs_f64(),
-        seen[seen.len() - 1].as_secs_f64(),
-        left.expect("all nodes see it").as_secs_f64(),
-        per_node / 1000,
-        processor * 100.0,
-    );
+    let seconds = |time: Duration| format!("{:.1} s", time.as_secs_f64());
+    vec![
+        ("all nodes have met", seconds(met)),
+        ("all see a failure: median", seconds(seen[seen.len() / 2])),
+        ("all see a failure: worst", seconds(seen[seen.len() - 1])),
+        ("all see a node leave", seconds(left.expect("all nodes see it"))),
+        ("gossip: bytes/s when idle", idle.to_string()),
+        ("gossip: bytes/s after a failure", busiest.to_string()),
+        ("gossip: memory", format!("{} KB", per_node / 1000)),
+        ("gossip: processor", format!("{:.3} %", processor * 100.0)),
+    ]
 }
 
 fn bytes_sent(world: &World) -> u64 {

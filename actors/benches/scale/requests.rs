@@ -1,23 +1,20 @@
 //! What one insert and one read cost the cluster: messages between nodes, their bytes, and how many nodes sync the
 //! item.
 
+use crate::Figures;
 use crate::replicas::{Cluster, with_nodes};
 use troupe_causality::{Context, Value};
 
-const NODES: [u8; 5] = [1, 3, 5, 10, 30];
 const REQUESTS: usize = 600;
 const VALUE_BYTES: usize = 256;
 
-/// Measures the sizes in [`NODES`] up to the largest of `counts`.
-pub(crate) fn measure(counts: &[usize]) {
-    println!("| nodes | insert: messages | bytes | nodes that sync it | read: messages | bytes |");
-    println!("|---|---|---|---|---|---|");
-    for nodes in NODES.into_iter().filter(|nodes| counts.iter().any(|count| usize::from(*nodes) <= *count)) {
-        with_nodes(nodes, nodes, async |cluster| measure_one(&cluster).await);
-    }
+pub(crate) fn measure(count: usize) -> Figures {
+    let (nodes, mut figures) = (u8::try_from(count).unwrap(), Figures::new());
+    with_nodes(nodes, nodes, async |cluster| figures = measure_in(&cluster).await);
+    figures
 }
 
-async fn measure_one(cluster: &Cluster) {
+async fn measure_in(cluster: &Cluster) -> Figures {
     let count = cluster.nodes.len();
     // Each request uses another gateway and another partition.
     let place = |request: usize| (request % count, format!("partition {request}"));
@@ -36,10 +33,12 @@ async fn measure_one(cluster: &Cluster) {
         assert_eq!(item.sibling_count(), 1);
     });
     let reads = reads.await;
-    println!(
-        "| {count} | {:.1} | {:.0} | {synced:.1} | {:.1} | {:.0} |",
-        inserts.0, inserts.1, reads.0, reads.1
-    );
+    let traffic = |(messages, bytes): (f64, f64)| format!("{messages:.1} / {bytes:.0}");
+    vec![
+        ("insert: messages / bytes", traffic(inserts)),
+        ("insert: nodes that sync it", format!("{synced:.1}")),
+        ("read: messages / bytes", traffic(reads)),
+    ]
 }
 
 /// Messages and bytes per request, including the traffic that follows the answers.
