@@ -41,6 +41,8 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
     }
     late.send(b"56789").unwrap();
     late.receive().unwrap().expect(204);
+    // Its client could have sent a request in the moment of the close, and would take this for the answer.
+    assert_eq!(idle.receive().unwrap().expect(408).header("x-troupe-applied"), Some("no"));
     assert!(idle.is_closed_by_server());
     let status = node.process().wait();
     assert!(status.success(), "{status}: {}", node.log());
@@ -83,6 +85,23 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
     assert!(node.process().wait().success(), "{}", node.log());
 }
 
+#[test]
+fn a_write_that_crosses_the_close_of_its_connection_is_known_not_to_be_applied() {
+    let mut node = Node::dev();
+    let client = node.client();
+    let put = |sort_key| client.credentials.sign(client.put_request("pk", sort_key, None, "x"));
+    let [mut crossing, mut half_sent] = ["first", "second"].map(|sort_key| {
+        let mut connection = Connection::open(client.addr).unwrap();
+        connection.call(&put(sort_key)).unwrap().expect(204);
+        connection
+    });
+    half_sent.send(&put("half").head()[..20]).unwrap();
+    node.process().terminate();
+    assert!(node.process().wait().success(), "{}", node.log());
+    crossing.call(&put("crossing")).unwrap().expect(408);
+    half_sent.receive().unwrap().expect(408);
+}
+
 /// A connection that is cut off before its answer leaves a client with a write whose outcome it does not know.
 #[test]
 #[cfg(target_os = "linux")]
@@ -95,7 +114,8 @@ fn who_connects_while_a_node_stops_is_served_or_refused() {
                 Err(error) => return assert_eq!(error.kind(), ErrorKind::ConnectionRefused),
             };
             let request = client.put_request("pk", &format!("{number}-{round}"), None, "x");
-            connection.call(&client.credentials.sign(request)).unwrap().expect(204);
+            let answer = connection.call(&client.credentials.sign(request)).unwrap();
+            assert!(matches!(answer.status, 204 | 408), "{answer}");
         }
     }
 

@@ -176,7 +176,7 @@ impl Worker {
         let values = match answer.status {
             200 => values_of(&Item::of_answer(&answer)),
             404 => BTreeSet::new(),
-            503 => return,
+            408 | 503 => return,
             _ => panic!("{sk} at {addr}: {answer}"),
         };
         self.promises.reads += 1;
@@ -232,8 +232,8 @@ impl Worker {
                     key.fates.entry(old.clone()).or_default().superseded = true;
                 }
             }
-            // Too many concurrent values: nothing happened.
-            Some(409) => {
+            // A node that stops, or too many concurrent values: nothing happened.
+            Some(408 | 409) => {
                 value.map(|value| key.fates.remove(value));
             }
             None | Some(503) => {

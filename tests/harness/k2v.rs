@@ -110,7 +110,7 @@ impl Client {
     pub fn exchange(&self, request: &Request) -> Response {
         let addr = one_of(self.addr);
         let mut connections = self.connections.borrow_mut();
-        if let Some(mut connection) = connections.remove(&addr)
+        if let Some(mut connection) = connections.remove(&addr).filter(Connection::is_reusable)
             && let Ok(response) = connection.call(request)
         {
             if !response.is_closing() {

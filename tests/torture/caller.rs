@@ -149,8 +149,8 @@ impl Caller {
                 self.count.acknowledged += 1;
                 Outcome::Done
             }
-            // Too many values, no free space, a clock that is far off, or a revoked key.
-            Some(409 | 507 | 403) => Outcome::Refused,
+            // Too many values, no free space, a clock that is far off, a revoked key, or a node that stops.
+            Some(409 | 507 | 403 | 408) => Outcome::Refused,
             None | Some(503) if !self.allows_unknown => {
                 if !self.was_sent
                     || answer.is_some_and(|answer| answer.header("x-troupe-applied") == Some("no"))
@@ -218,7 +218,8 @@ impl Caller {
 
     /// Returns `None`, and records a finding if no read may get this response.
     pub(crate) fn excuse<T>(&self, place: &str, answer: &Response) -> Option<T> {
-        let is_allowed = matches!(answer.status, 503 | 403) || answer.status == 500 && self.allows_damage;
+        let is_allowed =
+            matches!(answer.status, 503 | 403 | 408) || answer.status == 500 && self.allows_damage;
         if !is_allowed {
             self.findings.add(format!("{place}: no answer that a read may get: {answer}"));
         }

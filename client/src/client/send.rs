@@ -331,7 +331,8 @@ struct WireError {
 fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
     let WireError { code, message, path, failed, server_time } =
         serde_json::from_slice(body).unwrap_or_default();
-    let is_unapplied = headers.get(APPLIED).is_some_and(|applied| applied == "no");
+    let is_unapplied =
+        status == StatusCode::REQUEST_TIMEOUT || headers.get(APPLIED).is_some_and(|applied| applied == "no");
     RemoteError {
         status,
         code,

@@ -28,7 +28,7 @@ pub struct RemoteError {
     pub etag: Option<ETag>,
     /// The items whose conditions or additions failed.
     pub failed: Vec<FailedCondition>,
-    /// Whether the server has stated that it stored nothing (`x-troupe-applied: no`).
+    /// Whether the server has stated that it stored nothing: by `x-troupe-applied: no`, or by a 408.
     pub is_unapplied: bool,
     /// The server's time in Unix seconds, if it refused the request because the clocks are too far apart.
     pub server_time: Option<u64>,
@@ -124,7 +124,7 @@ impl From<RemoteError> for Error {
             (409, "TooManyConcurrentValues") => Self::Conflict,
             (412, _) => Self::PreconditionFailed,
             (429, _) => Self::SlowDown,
-            (502..=504, _) => Self::Unavailable,
+            (408 | 502..=504, _) => Self::Unavailable,
             (507, _) => Self::InsufficientStorage,
             (400..=499, _) => Self::InvalidRequest,
             _ => Self::Server,
@@ -165,6 +165,7 @@ mod tests {
         check(400, "KeyTooLong", Error::TooLarge);
         check(400, "InvalidRequest", Error::InvalidRequest);
         check(406, "NotAcceptable", Error::InvalidRequest);
+        check(408, "", Error::Unavailable);
         check(409, "TooManyConcurrentValues", Error::Conflict);
         check(412, "PreconditionFailed", Error::PreconditionFailed);
         check(413, "EntityTooLarge", Error::TooLarge);

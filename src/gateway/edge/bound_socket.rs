@@ -1,5 +1,6 @@
 //! Listening sockets.
 
+use super::stream::NOT_READ_ANSWER;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
@@ -44,9 +45,15 @@ impl AcceptGate {
         }
     }
 
-    /// Refuses new connections, so that clients know that no request was sent.
+    /// Refuses new connections, so that clients know that no request was sent. Those that a busy server has left in the
+    /// backlog get a 408.
     pub(crate) fn close(&self) {
         for socket in &self.sockets {
+            let waiting = || socket.set_nonblocking(true).and_then(|()| socket.accept()).ok();
+            for (client, _) in std::iter::from_fn(waiting).take(BACKLOG as usize) {
+                // Best effort: the connection closes either way.
+                let _ = client.send(NOT_READ_ANSWER);
+            }
             // Systems that cannot do this close the socket when the server ends.
             if let Err(error) = socket.shutdown(Shutdown::Read) {
                 log::debug!("a listening socket stays open until the server ends: {error}");
@@ -162,6 +169,17 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
     use std::time::Duration;
+
+    #[test]
+    fn a_client_in_the_backlog_learns_that_its_request_was_not_read() {
+        let bound = BoundSocket::bind(&ListenAddr::Tcp("127.0.0.1:0".into())).unwrap();
+        let mut waiting = TcpStream::connect(bound.addrs()[0]).unwrap();
+        waiting.write_all(b"PUT / HTTP/1.1\r\n\r\n").unwrap();
+        bound.gate().unwrap().close();
+        let mut answer = [0; NOT_READ_ANSWER.len()];
+        waiting.read_exact(&mut answer).unwrap();
+        assert_eq!(answer, NOT_READ_ANSWER);
+    }
 
     #[test]
     fn closing_refuses_new_clients_and_keeps_existing_ones() {

@@ -49,6 +49,8 @@ pub(super) struct ConnectionCore {
     /// Accounts for the bytes of a head until its response is sent.
     head_share: Share,
     is_body_read: bool,
+    /// Whether the client may send a request after the current one.
+    keeps_alive: bool,
     /// From the first byte of a TLS handshake to the end of the phase.
     is_in_handshake: bool,
     cut: Option<CloseReason>,
@@ -65,6 +67,7 @@ impl ConnectionCore {
             streams: None,
             head_share,
             is_body_read: true,
+            keeps_alive: true,
             is_in_handshake: false,
             cut: None,
         }
@@ -178,6 +181,12 @@ impl ConnectionCore {
         if self.phase == ConnectionPhase::Body {
             self.enter(ConnectionPhase::Answer, now);
         }
+    }
+
+    /// Records that no further request will be served. Returns whether an HTTP/1.1 client is between requests and has not been told so.
+    pub(super) fn end_keep_alive(&mut self) -> bool {
+        let is_between = matches!(self.phase, ConnectionPhase::Idle | ConnectionPhase::Head);
+        std::mem::take(&mut self.keeps_alive) && is_between && !self.is_multiplexed()
     }
 
     /// Records that the response was sent. Returns whether bytes that were read ahead can be processed now.

@@ -132,14 +132,19 @@ impl ClientLink {
         })
     }
 
-    /// The response is ready, and waits for the client from `now` on. Returns whether the body was read to its end.
-    pub(super) fn answer(&self, number: RequestNumber, now: Instant) -> bool {
+    /// The response is ready, and waits for the client from `now` on. Returns whether it closes the connection: because
+    /// it `is_last`, or because the body was not read to its end.
+    pub(super) fn answer(&self, number: RequestNumber, is_last: bool, now: Instant) -> bool {
         let mut state = self.lock();
         if let Some(at) = state.position(number) {
             state.requests[at].is_answered = true;
             state.requests[at].progress.wait(now);
         }
-        state.connection.is_body_read()
+        let closes = is_last || !state.connection.is_body_read();
+        if closes {
+            state.connection.end_keep_alive();
+        }
+        closes
     }
 
     /// Counts bytes that the socket has taken since the last call. Returns `Some` if the connection is closed.

@@ -205,7 +205,7 @@ mod tests {
     async fn an_answer_that_is_not_taken_ends_and_a_request_that_waits_for_the_node_does_not() {
         let fixture = begin(2);
         let [unread, waiting] = [0, 0].map(|ms| fixture.admit(ms).unwrap());
-        unread.answer(unread.begin(false, fixture.now).unwrap(), fixture.now);
+        unread.answer(unread.begin(false, fixture.now).unwrap(), false, fixture.now);
         waiting.begin(false, fixture.now).unwrap();
         for _ in 0..=ANSWER_GRACE_S {
             assert!(!is_cut(&unread));

@@ -42,9 +42,9 @@ pub fn client_address(request: &HttpRequest) -> Option<IpAddr> {
 #[derive(Debug)]
 pub(super) struct InProgress {
     reporter: ProgressReporter,
-    /// Whether the client asked for a protocol upgrade. The response uses HTTP/1.1 and closes the connection, because
-    /// the bytes after such a request have no length.
-    asked_for_upgrade: bool,
+    /// Whether the response closes the connection. The client has asked for that, or for a protocol upgrade: the bytes
+    /// after such a request have no length.
+    is_last: bool,
 }
 
 /// Reports the progress of a request to its connection.
@@ -69,16 +69,17 @@ impl InProgress {
     /// thread.
     pub(super) fn begin(link: Arc<ClientLink>, request: &mut Request) -> Option<InProgress> {
         let number = link.begin(!matches!(request.payload(), Payload::None), Instant::now())?;
-        let asked_for_upgrade =
-            request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT;
-        let in_progress = InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade };
+        let is_last = request.head().connection_type() != ConnectionType::KeepAlive
+            || request.headers().contains_key(UPGRADE)
+            || request.method() == Method::CONNECT;
+        let in_progress = InProgress { reporter: ProgressReporter { link, number }, is_last };
         in_progress.watch_request(request);
         Some(in_progress)
     }
 
     /// Wraps an HTTP/2 request that `link` has begun.
     pub(super) fn of_stream(link: Arc<ClientLink>, number: RequestNumber) -> InProgress {
-        InProgress { reporter: ProgressReporter { link, number }, asked_for_upgrade: false }
+        InProgress { reporter: ProgressReporter { link, number }, is_last: false }
     }
 
     /// Measures the progress of the body, and lets the application [`claim`] the request.
@@ -111,8 +112,8 @@ impl InProgress {
     /// Sends the response in pieces, and ends the request with the last. With HTTP/1.1 the response closes the
     /// connection if the start of the next head cannot be found.
     pub(super) fn answer(self, mut response: Response<BoxBody>) -> Response<ResponseBody> {
-        let is_body_read = self.reporter.link.answer(self.reporter.number, Instant::now());
-        if self.asked_for_upgrade || !is_body_read {
+        let is_last = self.is_last || !response.keep_alive();
+        if self.reporter.link.answer(self.reporter.number, is_last, Instant::now()) {
             response.head_mut().set_connection_type(ConnectionType::Close);
         }
         response.map_body(|_, body| {

@@ -99,7 +99,7 @@ where
                 let admission = admission.clone();
                 server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
-                        admission.clone().service(prepare).map(plain).and_then(http(
+                        admission.clone().service(prepare).map(plain(stopping.clone())).and_then(http(
                             app(),
                             check_expect.clone(),
                             stopping.clone(),
@@ -118,7 +118,7 @@ where
         BoundSocket::Unix(listener) => {
             server = server.listen_uds(name, listener, move || {
                 let local = |_: &UnixStream| None;
-                admission.clone().service(local).map(plain).and_then(http(
+                admission.clone().service(local).map(plain(stopping.clone())).and_then(http(
                     app(),
                     check_expect.clone(),
                     stopping.clone(),
@@ -166,8 +166,10 @@ impl Admission {
 /// A watched socket with its protocol and peer address.
 type AdmittedStream<Io> = (Stream<Io>, Protocol, Option<SocketAddr>);
 
-fn plain<Io: AsyncRead + AsyncWrite + Unpin>((io, link): (Io, Arc<ClientLink>)) -> AdmittedStream<Io> {
-    (Stream::new(io, link), Protocol::Http1, None)
+fn plain<Io: AsyncRead + AsyncWrite + Unpin>(
+    stopping: GracefulShutdownSignal,
+) -> impl Fn((Io, Arc<ClientLink>)) -> AdmittedStream<Io> + Clone {
+    move |(io, link)| (Stream::new(io, link, stopping.clone()), Protocol::Http1, None)
 }
 
 /// Serves an admitted socket over TLS, with the HTTP version that the client chooses in the handshake.
@@ -206,7 +208,7 @@ where
                     // Boxed, or the connection's task would reserve memory for both for its whole lifetime.
                     let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
                     let is_http2 = tls.get_ref().1.alpn_protocol() == Some(HTTP2);
-                    let stream = Stream::new(tls, link);
+                    let stream = Stream::new(tls, link, services.stopping.clone());
                     if is_http2 {
                         Ok(http2::serve(stream, services).await?)
                     } else {

@@ -3,11 +3,16 @@
 //! Bytes that arrive while a response is in progress are buffered unparsed. Heads go to the parser a few at a time,
 //! because a parsed request is much larger than its bytes. Nothing is read from a client that does not read its
 //! responses, or the responses to its further requests would pile up.
+//!
+//! A stopping server closes idle connections, and a request may be on its way. Its client would never learn that it had no
+//! effect, so the last bytes of such a connection are a 408 (RFC 9110, section 15.5.9).
 
-use super::connection::CloseReason;
+use super::connection::{CloseReason, ConnectionCore};
 use super::limits::{AHEAD_BYTES_MAX, HEADS_AT_ONCE_MAX};
 use super::link::ClientLink;
+use actix_server::GracefulShutdownSignal;
 use bytes::BytesMut;
+use futures_util::FutureExt;
 use memchr::memchr_iter;
 use std::cell::Cell;
 use std::io;
@@ -24,6 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub struct Stream<Io> {
     io: Io,
     link: Arc<ClientLink>,
+    stopping: GracefulShutdownSignal,
     /// Whether the last write was partial.
     is_write_pending: Rc<Cell<bool>>,
     /// Whether a reader waits for the pending write to finish.
@@ -36,18 +42,18 @@ pub struct Stream<Io> {
     written: usize,
 }
 
-/// The response to a client whose head timed out.
-const SLOW_HEAD_ANSWER: &[u8] =
-    b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+/// The response to a request that the server no longer waits for.
+pub(super) const NOT_READ_ANSWER: &[u8] =
+    b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\nconnection: close\r\nx-troupe-applied: no\r\n\r\n";
 
 /// Bytes that are read ahead at a time.
 const AHEAD_STEP_BYTES: usize = 4 << 10;
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     /// Wraps a socket that the registry has admitted as `link`.
-    pub fn new(io: Io, link: Arc<ClientLink>) -> Stream<Io> {
+    pub fn new(io: Io, link: Arc<ClientLink>, stopping: GracefulShutdownSignal) -> Stream<Io> {
         let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
-        Stream { io, link, is_write_pending, is_read_paused: false, ahead, heads: 0, written: 0 }
+        Stream { io, link, stopping, is_write_pending, is_read_paused: false, ahead, heads: 0, written: 0 }
     }
 
     pub(super) fn link(&self) -> &Arc<ClientLink> {
@@ -64,7 +70,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
         let Some(reason) = cut else { return Ok(()) };
         if reason == CloseReason::SlowHead && !self.is_write_pending.get() {
             // Best effort: the connection closes either way.
-            let _ = Pin::new(&mut self.io).poll_write(context, SLOW_HEAD_ANSWER);
+            let _ = Pin::new(&mut self.io).poll_write(context, NOT_READ_ANSWER);
         }
         Err(io::ErrorKind::TimedOut.into())
     }
@@ -199,6 +205,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<Io> {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let stream = self.get_mut();
+        if stream.stopping.notified().now_or_never().is_some()
+            && stream.link.with(ConnectionCore::end_keep_alive)
+        {
+            // Best effort: the connection closes either way.
+            let _ = Pin::new(&mut stream.io).poll_write(context, NOT_READ_ANSWER);
+        }
         let done = Pin::new(&mut stream.io).poll_shutdown(context);
         if done.is_pending() { stream.wait(context) } else { done }
     }

@@ -126,7 +126,7 @@ pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
 pub(crate) const LEAVE: Duration = Duration::from_millis(500);
 
 /// [`LEAVE`] is repeated while connections keep closing, because busy or slow clients need longer. At the limit, the node
-/// closes the idle ones, which may cross a request.
+/// closes the idle ones. A request that crosses the close gets 408.
 pub(crate) const LEAVE_ROUNDS_MAX: usize = 6;
 
 /// Requests in progress have this long to finish after a stop was asked for, in seconds.

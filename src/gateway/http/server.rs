@@ -58,8 +58,8 @@ pub struct K2vServer {
 /// Stops the K2V server in two steps.
 ///
 /// First the node drains: each response carries `Connection: close`, so a client that sends one request after another
-/// disconnects by itself. Closing its connection instead could cross a request in flight, whose outcome the client
-/// would never learn. Then the node stops: polls are answered, and the remaining connections are closed.
+/// disconnects by itself. Then the node stops: polls are answered, and the remaining connections are closed. A request
+/// that crosses that close gets a 408, which its client must repeat.
 pub struct K2vStop {
     handle: ServerHandle,
     leaving: Stop,

@@ -147,7 +147,7 @@ impl Sender {
         match answer.status {
             200 | 204 | 412 => true,
             // A node without a role knows no keys.
-            403 | 503 | 507 => false,
+            403 | 408 | 503 | 507 => false,
             400 | 409 if !self.has_true_clocks && blames_time() => false,
             _ => panic!("no answer that a racer may get: {answer}"),
         }
