@@ -64,7 +64,7 @@ impl KeyId {
     }
 
     fn packed(&self) -> Option<[u8; 12]> {
-        self.as_str().strip_prefix("GK").and_then(lower_hex).filter(|bytes| *bytes != TEXT_FOLLOWS)
+        self.as_bytes().strip_prefix(b"GK").and_then(lower_hex).filter(|bytes| *bytes != TEXT_FOLLOWS)
     }
 }
 

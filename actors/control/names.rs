@@ -75,7 +75,7 @@ impl FromStr for AdminTokenId {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<AdminTokenId, NameError> {
-        lower_hex(text).map(AdminTokenId).ok_or(NameError::AdminTokenId)
+        lower_hex(text.as_bytes()).map(AdminTokenId).ok_or(NameError::AdminTokenId)
     }
 }
 
@@ -85,10 +85,12 @@ impl fmt::Display for AdminTokenId {
     }
 }
 
-pub(super) fn lower_hex(text: &str) -> Option<[u8; 12]> {
-    let mut bytes = [0; 12];
-    let is_lower = !text.bytes().any(|b| b.is_ascii_uppercase());
-    (is_lower && hex::decode_to_slice(text, &mut bytes).is_ok()).then_some(bytes)
+/// Decodes 24 lower-case hex digits. Every request does so for its account, and the crate `hex` branches on each digit.
+pub(super) fn lower_hex(digits: &[u8]) -> Option<[u8; 12]> {
+    let digits: &[u8; 24] = digits.try_into().ok()?;
+    let value = |digit: u8| (digit & 0xf) + 9 * (digit >> 6);
+    let are_digits = digits.iter().fold(true, |all, digit| all & matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
+    are_digits.then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
 /// The secret of an access key. Signatures are derived from the text, so its spelling is preserved.

@@ -20,6 +20,7 @@ mod response_budget;
 mod route;
 pub mod server;
 pub mod sigv4;
+mod split;
 mod throttle;
 mod words;
 

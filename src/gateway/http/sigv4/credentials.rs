@@ -6,6 +6,7 @@ use super::error::{MalformedPart, SigV4Error};
 use super::head::Headers;
 use super::limits::PRESIGNED_EXPIRES_S_MAX;
 use super::query::{CanonicalQuery, parameter};
+use crate::http::split::{rsplit_once, split, split_once};
 use std::borrow::Cow;
 use std::time::Duration;
 
@@ -72,9 +73,11 @@ impl<'a> Claim<'a> {
 
     /// Checks the scope against this server and the request's own date, and returns the key id.
     pub(super) fn key_id_in_scope(&self, region: &str) -> Result<&str, SigV4Error> {
-        let mut parts = self.credential.rsplitn(5, '/');
-        let mut next = || parts.next().ok_or(MalformedPart::Credential);
-        let (terminator, service, scope_region, day, key_id) = (next()?, next()?, next()?, next()?, next()?);
+        let last = |text| rsplit_once(text, b'/').ok_or(MalformedPart::Credential);
+        let (rest, terminator) = last(&self.credential)?;
+        let (rest, service) = last(rest)?;
+        let (rest, scope_region) = last(rest)?;
+        let (key_id, day) = last(rest)?;
         if terminator != TERMINATOR || key_id.is_empty() {
             return Err(MalformedPart::Credential.into());
         }
@@ -127,13 +130,13 @@ struct AuthorizationFields<'a> {
 impl<'a> AuthorizationFields<'a> {
     fn parse(header: &'a [u8]) -> Result<Self, MalformedPart> {
         let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
-        let (algorithm, rest) = header.trim().split_once(' ').ok_or(MalformedPart::Algorithm)?;
+        let (algorithm, rest) = split_once(header.trim_ascii(), b' ').ok_or(MalformedPart::Algorithm)?;
         if algorithm != ALGORITHM {
             return Err(MalformedPart::Algorithm);
         }
         let (mut credential, mut signed_headers, mut signature) = (None, None, None);
-        for field in rest.split(',') {
-            let (name, value) = field.trim().split_once('=').ok_or(MalformedPart::Fields)?;
+        for field in split(rest, b',') {
+            let (name, value) = split_once(field.trim_ascii(), b'=').ok_or(MalformedPart::Fields)?;
             let slot = match name {
                 "Credential" => &mut credential,
                 "SignedHeaders" => &mut signed_headers,

@@ -55,11 +55,14 @@ pub(super) fn hex_32(digits: &[u8]) -> Option<[u8; 32]> {
     are_digits.then(|| std::array::from_fn(|at| value(digits[2 * at]) << 4 | value(digits[2 * at + 1])))
 }
 
-/// Appends 32 bytes as lower-case hex.
+/// Appends 32 bytes as lower-case hex. Unlike the table of the crate `hex`, this form is vectorised.
 pub(super) fn push_hex(out: &mut Vec<u8>, bytes: &[u8; 32]) {
-    let mut text = [0; 64];
-    hex::encode_to_slice(bytes, &mut text).expect("64 digits hold 32 bytes");
-    out.extend_from_slice(&text);
+    let digit = |value: u8| value + if value < 10 { b'0' } else { b'a' - 10 };
+    let mut text = [[0; 2]; 32];
+    for (digits, byte) in text.iter_mut().zip(bytes) {
+        *digits = [digit(byte >> 4), digit(byte & 0xf)];
+    }
+    out.extend_from_slice(text.as_flattened());
 }
 
 #[cfg(test)]
