@@ -39,6 +39,24 @@ fn a_user_in_debt_is_refused_before_its_body_also_with_fresh_credentials() {
 }
 
 #[test]
+fn a_user_has_one_debt_and_one_quota_under_the_alias_and_the_id_of_its_bucket() {
+    let node = Node::dev();
+    let tenants = Tenants::new(&node);
+    let by_alias_and_id = |prefix: &str, limit: &str, max: u64| {
+        [json!(tenants.master.bucket), json!(tenants.id)].map(|bucket| {
+            delegate(&tenants.master, &json!({ "bucket": bucket, "prefix": prefix, limit: max }))
+        })
+    };
+    let [by_alias, by_id] = by_alias_and_id(ANN, "bytesPerSecond", 10);
+    by_alias.put(OWN, "large", None, [0; 10_000]).expect(204);
+    check_error(&by_id.put(OWN, "refused", None, "x"), 429, "SlowDown");
+
+    let [by_alias, by_id] = by_alias_and_id("u/eve/", "storedBytes", 15_000);
+    by_alias.put("u/eve/a", "large", None, [0; 10_000]).expect(204);
+    check_error(&by_id.put("u/eve/b", "refused", None, [0; 10_000]), 403, "QuotaExceeded");
+}
+
+#[test]
 fn answers_and_chunked_bodies_use_up_only_their_senders_part_of_the_keys_bytes() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);

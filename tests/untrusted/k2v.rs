@@ -60,6 +60,6 @@ fn grant() -> Grant {
     let key = ACCESS_KEY.parse().expect("a key id");
     let signed =
         Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
-    let requester = Requester::new(&signed).expect("there is no session token");
+    let requester = Requester::new(&signed, &CONTROL).expect("there is no session token");
     Grant::new(&CONTROL, &requester, BUCKET_NAME, Access::Write).expect("the key owns the bucket")
 }

@@ -27,10 +27,10 @@ impl Account {
         Account { key, user: None }
     }
 
-    /// The account of the same key's temporary credentials for `prefix` in the bucket of this name. The prefix is empty
+    /// The account of the same key's temporary credentials for `prefix` in the bucket with this id. The prefix is empty
     /// for all partitions.
     #[must_use]
-    pub fn user(self, bucket: &str, prefix: &str) -> Account {
+    pub fn user(self, bucket: impl AsRef<[u8]>, prefix: &str) -> Account {
         let digest = Sha256::new().chain_update(bucket).chain_update([0]).chain_update(prefix).finalize();
         Account { user: Some(std::array::from_fn(|at| digest[at])), ..self }
     }

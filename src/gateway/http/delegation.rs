@@ -15,6 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use std::num::NonZeroU64;
 use troupe_base::clock::WallMs;
+use troupe_base::ids::BucketId;
 use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
 use troupe_control::{AccessKey, ControlSnapshot, Limits};
 
@@ -107,12 +108,17 @@ impl Policy {
         self.prefix.as_deref().unwrap_or_default()
     }
 
+    /// The bucket that it names now.
+    pub(crate) fn bucket_id(&self, control: &ControlSnapshot, key: &AccessKey) -> Option<BucketId> {
+        control.resolve_bucket(&self.bucket, key).map(|bucket| bucket.id)
+    }
+
     pub(crate) fn is_issued_ahead(&self, now: WallMs) -> bool {
         self.issued > Some(now.0 + ISSUED_AHEAD_MS_MAX)
     }
 
     pub(crate) fn is_revoked(&self, control: &ControlSnapshot, key: &AccessKey) -> bool {
-        let bucket = || control.resolve_bucket(&self.bucket, key).map(|bucket| bucket.id);
+        let bucket = || self.bucket_id(control, key);
         !key.revocations.as_slice().is_empty()
             && key.revocations.covers(&self.bucket, bucket(), self.prefix(), self.issued.unwrap_or(0))
     }

@@ -210,7 +210,8 @@ impl Gateway {
                 (signed, Some(body))
             }
         };
-        let requester = &*trail.requester.insert(identify(&signed)?.of_request(edge::handle(request)));
+        let requester =
+            &*trail.requester.insert(identify(&signed, &control)?.of_request(edge::handle(request)));
         let is_body_open = signed.url_expires_s.is_some()
             && signed.payload == PayloadCheck::Unsigned
             && early_body.is_none();
@@ -337,7 +338,7 @@ impl Gateway {
         match self.authenticate(&head, &control)? {
             Authentication::Proven(signed) => {
                 let (routed, grant) =
-                    self.authorise(routed, length, signer.insert(identify(&signed)?), &control)?;
+                    self.authorise(routed, length, signer.insert(identify(&signed, &control)?), &control)?;
                 Ok(self.rates.check(&grant.allowance(), throttle::usage(&grant, routed.call, length))?)
             }
             Authentication::Unproven(_) => self.check_length(routed.ok().map(|routed| routed.call), length),
@@ -453,8 +454,8 @@ impl Gateway {
 }
 
 /// The signer of a verified request. From here on the request's work is charged to its account.
-fn identify(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
-    Requester::new(signed).inspect(|requester| set_current_account(requester.account()))
+fn identify(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
+    Requester::new(signed, control).inspect(|requester| set_current_account(requester.account()))
 }
 
 /// A copy, because a clone would keep the connection's read buffer.

@@ -47,10 +47,14 @@ pub struct Requester {
 
 impl Requester {
     /// The signer of a verified request. Fails if its session token is no policy.
-    pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+    pub fn new(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
         let own = Account::of_key(signed.key.fingerprint());
-        let account = policy.as_ref().map_or(own, |policy| own.user(&policy.bucket, policy.prefix()));
+        let account = policy.as_ref().map_or(own, |policy| {
+            // By the id, because a bucket has several names. A policy that names no bucket permits nothing.
+            let bucket = control.key_by_id(signed.key).and_then(|key| policy.bucket_id(control, key));
+            own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
+        });
         Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, account, request: None })
     }
 
@@ -166,8 +170,7 @@ impl Grant {
     ) -> Result<Grant, ApiError> {
         let key = requester.live_key(control)?;
         let is_delegated = |bucket: &&Bucket| {
-            let named = |policy: &Policy| control.resolve_bucket(&policy.bucket, key).map(|named| named.id);
-            requester.policy.as_deref().is_none_or(|policy| named(policy) == Some(bucket.id))
+            requester.policy.as_deref().is_none_or(|policy| policy.bucket_id(control, key) == Some(bucket.id))
         };
         let bucket = control.resolve_bucket(name, key).filter(is_delegated);
         Grant::on(bucket, requester, key, access)

@@ -91,7 +91,8 @@ impl Scene {
             Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
         let admitted = Admitted {
             call,
-            grant: Grant::new(&control, &Requester::new(&signed).unwrap(), "app", call.access()).unwrap(),
+            grant: Grant::new(&control, &Requester::new(&signed, &control).unwrap(), "app", call.access())
+                .unwrap(),
             target,
             query,
             head: &head,
