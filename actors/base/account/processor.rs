@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 thread_local! {
@@ -26,6 +26,7 @@ pub struct InTurns<F> {
     work: F,
     turn: Option<oneshot::Receiver<()>>,
     last_slice_us: u64,
+    spent_us: u64,
 }
 
 #[derive(Default)]
@@ -44,7 +45,7 @@ struct Restore(Option<Box<Scheduler>>);
 
 /// Runs `work` on the current account's share of this thread. Long work must yield now and then, which ends a slice.
 pub fn in_turns<F: Future + Unpin>(work: F) -> InTurns<F> {
-    InTurns { work, turn: None, last_slice_us: 0 }
+    InTurns { work, turn: None, last_slice_us: 0, spent_us: 0 }
 }
 
 /// Runs the rounds of this thread until it is dropped. Spawn it on a single-threaded runtime, in the same way as the tasks
@@ -62,11 +63,18 @@ pub async fn take_turns() {
     }
 }
 
+impl<F> InTurns<F> {
+    /// The time of its slices so far. Zero on a thread that does not [`take_turns`].
+    pub fn spent(&self) -> Duration {
+        Duration::from_micros(self.spent_us)
+    }
+}
+
 impl<F: Future + Unpin> Future for InTurns<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let InTurns { work, turn, last_slice_us } = self.get_mut();
+        let InTurns { work, turn, last_slice_us, spent_us } = self.get_mut();
         if turn.is_none() {
             *turn = with_scheduler(|it| it.queue_if_busy(current_account(), *last_slice_us)).flatten();
         }
@@ -82,8 +90,10 @@ impl<F: Future + Unpin> Future for InTurns<F> {
         *last_slice_us = us_since(began);
         scheduler.slices += 1;
         scheduler.spent_us += *last_slice_us;
+        let charged_us = (*last_slice_us).min(*PROCESSOR_SLICE_US.end());
+        *spent_us += charged_us;
         if has_waited {
-            scheduler.waiting.charge(current_account(), (*last_slice_us).min(*PROCESSOR_SLICE_US.end()));
+            scheduler.waiting.charge(current_account(), charged_us);
         }
         polled
     }
@@ -152,7 +162,6 @@ mod tests {
     use crate::request_context::on_account;
     use futures_util::FutureExt;
     use std::sync::mpsc;
-    use std::time::Duration;
 
     /// One slice, which takes a whole round on the paused clock.
     fn slice(user: &'static str, note: &mpsc::Sender<&'static str>) -> impl Future<Output = ()> + use<> {
@@ -178,6 +187,22 @@ mod tests {
             task.await.unwrap();
         }
         assert_eq!(order.try_iter().take(4).collect::<Vec<_>>(), ["first", "eve", "ann", "eve"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_has_spent_its_slices_and_not_its_waits() {
+        simulate_clocks(WallMs(0));
+        tokio::spawn(take_turns());
+        tokio::spawn(async {}).await.unwrap();
+        let slice = Duration::from_micros(PROCESSOR_ROUND_US);
+        let mut work = in_turns(Box::pin(async {
+            for _ in 0..2 {
+                tokio::time::advance(slice).now_or_never();
+                tokio::time::sleep(100 * slice).await;
+            }
+        }));
+        (&mut work).await;
+        assert_eq!(work.spent(), 2 * slice);
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub(crate) enum Attack {
     Conditions,
     /// Opens 2,000 watches as four users, and keeps waking them
     Watches,
+    /// The same as 64 users, with 32 watches each
+    SpreadWatches,
     /// Lets 600,000 values expire at once
     Expired,
     /// Sends batches of 100,000 items
@@ -73,13 +75,14 @@ impl Attack {
                 let item = |n| format!(r#""sk":"{n}","v":"","if":{}"#, json!((n == 0).then_some("absent")));
                 busy(size(20), batch(eve, &partition, size(1000), item))
             }
-            Attack::Watches => {
-                let partition = nested(4);
+            Attack::Watches | Attack::SpreadWatches => {
+                let (users, watches) = if self == Attack::Watches { (4, size(500)) } else { (size(64), 32) };
+                let partition = nested(users);
                 eve.put(&partition, "k", None, "v").expect(204);
                 let writer = busy(1, eve.put_request(&partition, "k", None, "v").with("if-match", "*"));
-                (0..4).map(nested).fold(writer, |crowd, prefix| {
+                (0..users).map(nested).fold(writer, |crowd, prefix| {
                     let user = user(&key, &prefix, None);
-                    crowd.with(size(500), Habit::Watching, &user, [watch(&user, &prefix)])
+                    crowd.with(watches, Habit::Watching, &user, [watch(&user, &prefix)])
                 })
             }
             Attack::Expired => busy(1, eve.request("GET", None, &[])),

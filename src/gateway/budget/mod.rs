@@ -196,11 +196,6 @@ impl Budget {
         self.lock().ledger.total()
     }
 
-    /// What one account holds.
-    pub(crate) fn held(&self, account: Account) -> u64 {
-        self.lock().ledger.held(account)
-    }
-
     /// Grows `share` to `amount`, within its account's share or at the cost of larger holders.
     fn grow(&self, share: &mut Share, amount: usize, urgency: Urgency) -> bool {
         let (account, more) = (share.payer.account, (amount - share.amount) as u64);

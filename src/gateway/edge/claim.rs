@@ -51,11 +51,6 @@ impl RequestHandle {
         link.capacity.polls.take(self.payer(account), polls).map_err(|BudgetExhausted| ShareUsedUp)
     }
 
-    /// The polls and watches that `account` has at the request's listener.
-    pub(crate) fn polls_of(&self, account: Account) -> u64 {
-        self.link.upgrade().map_or(0, |link| link.capacity.polls.held(account))
-    }
-
     /// `None` if the request has ended, or has no claim yet.
     pub(crate) fn activity(&self, now: Instant) -> Option<RequestActivity> {
         self.link.upgrade()?.activity(self.number, now)

@@ -106,14 +106,14 @@ pub(crate) const WATCH_RETRIES_MAX: u32 = 5;
 /// The pause before each of these retries.
 pub(crate) const WATCH_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Polls and watches of one user at a node, above which its watches are paced.
-pub(crate) const UNPACED_WATCHES_MAX: u64 = 32;
+/// The watches of all users together get one part in this many of a worker's time. Beyond it, their events come later.
+pub(crate) const FAN_OUT_TIME_DIVISOR: u32 = 4;
 
-/// Pages that the paced watches of a worker read together in each [`FAN_OUT_INTERVAL`]. The others wait for their turns.
-pub(crate) const FAN_OUT_PAGES: usize = 2;
+/// After a quiet time, they may use their part of this period at once. That is enough for about a hundred small pages.
+pub(crate) const FAN_OUT_BURST: Duration = Duration::from_millis(40);
 
-/// The resolution of the timer. It rounds up, so an interval lasts up to twice as long.
-pub(crate) const FAN_OUT_INTERVAL: Duration = Duration::from_millis(1);
+/// What a page is taken to cost beyond its measured time: waking its watch, and writing to the socket.
+pub(crate) const FAN_OUT_PAGE_OVERHEAD: Duration = Duration::from_micros(50);
 
 /// How long a stopping node still accepts connections that were being established.
 pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);

@@ -5,7 +5,7 @@
 
 use super::events::{push_comment, push_error};
 use super::fan_out;
-use crate::budget::{Payer, Share};
+use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
@@ -20,6 +20,7 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use bytes::Bytes;
 use futures_util::stream::unfold;
 use std::convert::Infallible;
+use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::account::processor::in_turns;
 use troupe_base::job::Stop;
@@ -61,6 +62,7 @@ pub(super) fn respond(
         source,
         state: State::Reading,
         failures: 0,
+        last_page: Duration::ZERO,
         share: None,
         memory: service.response_budget(request),
         grant: request.grant.clone(),
@@ -88,6 +90,8 @@ struct EventStream<R: Render> {
     state: State,
     /// Pages that found too few replicas, since the source last caught up.
     failures: u32,
+    /// The time that this thread spent on the previous page.
+    last_page: Duration,
     /// For the chunk that is being sent.
     share: Option<Share>,
     memory: ResponseBudget,
@@ -145,11 +149,15 @@ impl<R: Render> EventStream<R> {
                 tokio::task::yield_now().await;
             }
             self.state = State::Reading;
-            let Payer { account, request } = self.grant.payer();
-            fan_out::pace(account, || request.map_or(0, |request| request.polls_of(account))).await;
-            // Boxed, so that an idle stream does not carry the memory for it.
-            let page = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
-            match page.await {
+            fan_out::pace(self.grant.requester().account(), self.last_page).await;
+            let page = {
+                // Boxed, so that an idle stream does not carry the memory for it.
+                let mut reading = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
+                let page = (&mut reading).await;
+                self.last_page = reading.spent();
+                page
+            };
+            match page {
                 Ok((end, mut share)) => {
                     if end == PageEnd::Last {
                         (self.state, self.failures) = (State::CaughtUp, 0);
