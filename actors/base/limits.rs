@@ -1018,8 +1018,11 @@ pub const EXPIRY_STEP_BYTES: u64 = 4 << 20;
 /// its moments of expiry have passed. Reads hide its values on time all the same.
 pub const EXPIRY_PROMPT_ITEM_BYTES_MAX: usize = 16 << 10;
 
-/// At each end of a page of due rows, in the order of partition keys, one in this many may overtake a backlog.
-pub const EXPIRY_OVERTAKING_DIVISOR: usize = 16;
+/// A prefix of partition keys is a backlog if it has one in this many rows of a full page of due rows. Other rows overtake it.
+pub const EXPIRY_BACKLOG_DIVISOR: usize = 16;
+
+/// Rows of one full page that overtake. The rest wait, so that a backlog cannot hold up the cursor that passes it.
+pub const EXPIRY_OVERTAKING_ROWS_MAX: usize = 64;
 
 /// A page of the index with up to this many partitions looks up the due values of each. A longer one first asks which
 /// partitions have any.

@@ -1,4 +1,4 @@
-//! One user's backlog of expired values, beside the values of others.
+//! Users' backlogs of expired values, beside the values of others.
 
 use crate::world::{Cluster, partition, until, with_nodes};
 use actix::System;
@@ -25,20 +25,18 @@ async fn write(cluster: &Cluster, writes: Vec<ItemWrite>) {
 }
 
 #[test]
-fn an_expiry_overtakes_the_backlog_of_another_user() {
+fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
     System::new().block_on(async {
         let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
         // In one shard, one commit makes all values due, and positions tell the order of their deletions.
         let eve = partition("u/eve/x");
-        let ann =
-            (0..100_000).map(|n| partition(&format!("u/ann/{n}"))).find(|ann| ann.shard() == eve.shard());
-        let (earlier, later) =
-            (expired(&eve, 2 * EXPIRY_STEP_ROWS), expired(&ann.unwrap(), 3 * EXPIRY_STEP_ROWS + 9));
-        write(
-            &cluster,
-            (1..=4 * EXPIRY_STEP_ROWS).map(|at| expired(&eve, at)).chain([later.clone()]).collect(),
-        )
-        .await;
+        let [ann, bob] = ["ann", "bob"].map(|user| {
+            let mut own = (0..100_000).map(|n| partition(&format!("u/{user}/{n}")));
+            own.find(|own| own.shard() == eve.shard()).unwrap()
+        });
+        let (earlier, later) = (expired(&eve, 2 * EXPIRY_STEP_ROWS), expired(&ann, 3 * EXPIRY_STEP_ROWS + 9));
+        let backlogs = (1..=4 * EXPIRY_STEP_ROWS).map(|at| expired([&eve, &bob][at % 2], at));
+        write(&cluster, backlogs.chain([later.clone()]).collect()).await;
         let deleted_at = |write: &ItemWrite| {
             let snapshot = cluster.nodes[0].shards.store().snapshot().unwrap();
             let stored = snapshot.stored_item(&write.key()).unwrap().unwrap();

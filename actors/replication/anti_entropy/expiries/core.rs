@@ -1,11 +1,12 @@
 //! Finds the items with values that are due, a page at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
 use troupe_base::limits::{
-    EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_DIVISOR, EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
+    EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_ROWS_MAX,
+    EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
 };
 use troupe_causality::Expiry;
 use troupe_store::counters::CountersDelta;
@@ -74,7 +75,7 @@ impl ExpiryPass {
         self.step(snapshot, |_| {})
     }
 
-    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefix of partition keys that fills it. The
+    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of partition keys that fill it. The
     /// store knows no users, but the partitions of one user have a common prefix.
     ///
     /// # Errors
@@ -123,15 +124,26 @@ impl ExpiryPass {
     }
 }
 
-/// Keeps the rows whose names lack the prefix that nearly all have. In the order of names, they are at the two ends.
+/// Keeps the rows that belong to no backlog. Each row joins the group of the longest prefix that it shares with many others, and
+/// a group of many is a backlog. Of the other groups the smallest are kept, up to a limit.
 fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
-    let mut names: Vec<_> = rows.iter().map(&name).collect();
+    let many = rows.len().div_ceil(EXPIRY_BACKLOG_DIVISOR).max(2);
+    let mut names: Vec<_> = rows.iter().map(name).zip(0_usize..).collect();
     names.sort_unstable();
-    let end = names.len().div_ceil(EXPIRY_OVERTAKING_DIVISOR);
-    let middle = names.get(end..names.len() - end).unwrap_or_default();
-    let Some((low, high)) = middle.first().zip(middle.last()) else { return };
-    let common = &low[..low.iter().zip(high).take_while(|(low, high)| low == high).count()];
-    rows.retain(|row| !name(row).starts_with(common));
+    let mut shared = vec![0; names.len()];
+    for (first, run) in names.windows(many).enumerate() {
+        let common = run[0].0.iter().zip(&run[many - 1].0).take_while(|(low, high)| low == high).count();
+        shared[first..first + many].iter_mut().for_each(|bytes| *bytes = common.max(*bytes));
+    }
+    let mut groups: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
+    for ((name, row), bytes) in names.iter().zip(shared) {
+        groups.entry(&name[..bytes]).or_default().push(*row);
+    }
+    let mut small: Vec<_> = groups.into_values().filter(|group| group.len() < many).collect();
+    small.sort_by_key(Vec::len);
+    let kept: BTreeSet<_> = small.into_iter().flatten().take(EXPIRY_OVERTAKING_ROWS_MAX).collect();
+    let numbered = std::mem::take(rows).into_iter().enumerate();
+    rows.extend(numbered.filter_map(|(at, row)| kept.contains(&at).then_some(row)));
 }
 
 #[cfg(test)]
@@ -152,12 +164,24 @@ mod tests {
     }
 
     #[test]
-    fn other_users_overtake_one_that_fills_a_page_with_any_number_of_partitions() {
-        for partitions in [1, 7, 500] {
-            let mut rows: Vec<_> = (0..500).map(|n| format!("u/eve/{}", n % partitions)).collect();
-            rows.splice(250..250, ["u/zoe/x", "u/eva/x", "u/ann/x"].map(String::from));
-            keep_outliers(&mut rows, |row| row.clone().into_bytes());
-            assert_eq!(rows, ["u/zoe/x", "u/eva/x", "u/ann/x"]);
+    fn other_users_overtake_those_that_fill_a_page_with_any_number_of_partitions() {
+        let (users, others) = (["eve", "bob", "kim", "max", "eve2"], ["u/zoe/x", "u/eva/x", "u/ann/x"]);
+        for backlogs in 1..=users.len() {
+            for partitions in [1, 7, 500] {
+                let name = |n| format!("u/{}/{}", users[n % backlogs], n / backlogs % partitions);
+                let mut rows: Vec<_> = (0..500).map(name).collect();
+                rows.splice(250..250, others.map(String::from));
+                keep_outliers(&mut rows, |row| row.clone().into_bytes());
+                assert_eq!(rows, others, "{backlogs} backlogs in {partitions} partitions each");
+            }
         }
+    }
+
+    #[test]
+    fn a_backlog_that_poses_as_many_small_groups_overtakes_only_in_part() {
+        let name = |n: usize| format!("u/eve/{}-{n}", "/".repeat(n / 8));
+        let mut rows: Vec<_> = (0..500).map(name).chain(["u/zoe/x".to_owned()]).collect();
+        keep_outliers(&mut rows, |row| row.clone().into_bytes());
+        assert_eq!((rows.len(), rows.last().unwrap().as_str()), (EXPIRY_OVERTAKING_ROWS_MAX, "u/zoe/x"));
     }
 }
