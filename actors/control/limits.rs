@@ -18,3 +18,16 @@ pub(crate) const TOKEN_CREATORS_MAX: usize = 64;
 /// The most prefixes of one key whose revocations are kept apart. Every node holds them in memory. Beyond it, the oldest
 /// revocation applies to all of the key's temporary credentials.
 pub(crate) const KEY_REVOCATIONS_MAX: u16 = 10_000;
+
+/// A key's own calls displace no revocation that is younger, so they spare other users' credentials of up to this age.
+pub(crate) const REVOCATION_KEPT_MS: u64 = 3_600_000;
+
+/// With this many revocations younger than [`REVOCATION_KEPT_MS`], a key's calls are paced.
+pub(crate) const UNPACED_REVOCATIONS_MAX: usize = 5000;
+
+/// Prefixes that a paced key may revoke in each [`REVOCATION_PACE_MS`]. Beyond it: 429. The slots would suffice for 83, which
+/// leaves room for nodes that admit a call at the same moment.
+pub(crate) const PACED_REVOCATIONS_MAX: usize = 60;
+
+/// See [`PACED_REVOCATIONS_MAX`].
+pub(crate) const REVOCATION_PACE_MS: u64 = 60_000;

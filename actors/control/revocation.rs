@@ -3,8 +3,11 @@
 //!
 //! A key has a fixed number of slots, each one row. When all are taken, a new revocation displaces the oldest, which from
 //! then on applies to every prefix of the key. Its time stays in the same row, so no order of gossip lifts it.
+//!
+//! A user can make its backend revoke, by signing out. [`Revocations::wait_ms`] keeps a flood of that from displacing young revocations.
 
 use super::key_id::KeyId;
+use super::limits::{PACED_REVOCATIONS_MAX, REVOCATION_KEPT_MS, REVOCATION_PACE_MS, UNPACED_REVOCATIONS_MAX};
 use super::names::Alias;
 use super::snapshot::Bucket;
 use serde::{Deserialize, Serialize};
@@ -79,6 +82,17 @@ impl Revocations {
                 .iter()
                 .take_while(|revocation| revocation.prefix() == prefix)
                 .any(|revocation| issued_ms <= revocation.up_to_ms && names_bucket(revocation))
+    }
+
+    /// How long the key has to wait from `now_ms` before it may ask for another revocation. `None` if it may do so now.
+    pub fn wait_ms(&self, now_ms: u64) -> Option<u64> {
+        let ages = self.by_prefix.iter().map(|revocation| now_ms.saturating_sub(revocation.up_to_ms));
+        let mut young: Vec<u64> = ages.filter(|age| *age < REVOCATION_KEPT_MS).collect();
+        if young.len() < UNPACED_REVOCATIONS_MAX {
+            return None;
+        }
+        let (_, age, _) = young.select_nth_unstable(PACED_REVOCATIONS_MAX - 1);
+        REVOCATION_PACE_MS.checked_sub(*age).filter(|wait| *wait > 0)
     }
 
     /// The revocations, ordered by prefix.

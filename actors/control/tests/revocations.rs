@@ -1,6 +1,9 @@
 //! Revocations of temporary credentials, and the limits of keys.
 
 use super::*;
+use crate::limits::{
+    KEY_REVOCATIONS_MAX, PACED_REVOCATIONS_MAX, REVOCATION_KEPT_MS, UNPACED_REVOCATIONS_MAX,
+};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -29,6 +32,24 @@ fn the_oldest_revocation_is_displaced_and_then_covers_every_prefix() {
     assert_eq!(added, [0, 1, 0, 1]);
     let revocations = Revocations::from_iter(slots);
     assert_eq!([2, 3].map(|issued_ms| revocations.covers("app", None, "z", issued_ms)), [true, false]);
+}
+
+#[test]
+fn a_flood_that_waits_as_it_is_told_cannot_fill_the_slots_with_young_revocations() {
+    let flood = |count, now_ms| std::iter::repeat_n(revocation("u/eve/", now_ms), count);
+    let mut slots: Vec<_> = flood(UNPACED_REVOCATIONS_MAX - 1, 0).collect();
+    let wait_ms =
+        |slots: &[Revocation], now_ms| slots.iter().cloned().collect::<Revocations>().wait_ms(now_ms);
+    let mut now_ms = 0;
+    while now_ms < REVOCATION_KEPT_MS {
+        assert_eq!(wait_ms(&slots, now_ms), None);
+        // Twenty other nodes admit a call at the same moment as the last one.
+        slots.extend(flood(PACED_REVOCATIONS_MAX + 20, now_ms));
+        now_ms += wait_ms(&slots, now_ms).unwrap();
+    }
+    assert!(slots.len() < KEY_REVOCATIONS_MAX.into());
+    slots.extend(flood(PACED_REVOCATIONS_MAX, 2 * now_ms));
+    assert_eq!(wait_ms(&slots, 2 * now_ms), None, "old revocations do not count");
 }
 
 #[test]

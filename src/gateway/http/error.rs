@@ -60,6 +60,14 @@ pub enum ApiError {
     /// The control plane did not confirm a revocation.
     #[error("the cluster did not confirm the revocation, which may or may not take effect: send it again")]
     RevocationUnknown,
+    /// Further revocations would soon end the credentials of other users.
+    #[error(
+        "the access key has revoked too many prefixes in the last hour: nothing was revoked, try again in {wait_s} s"
+    )]
+    TooManyRevocations {
+        /// For `Retry-After`.
+        wait_s: u64,
+    },
     /// A rate of the key or of its user is used up.
     #[error(transparent)]
     SlowDown(#[from] RateExceeded),
@@ -274,7 +282,7 @@ impl ApiError {
             E::Policy(_) => (StatusCode::BAD_REQUEST, "InvalidToken"),
             E::ExpiredToken => (StatusCode::FORBIDDEN, "ExpiredToken"),
             E::RevokedToken => (StatusCode::FORBIDDEN, "RevokedToken"),
-            E::SlowDown(_) => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
+            E::SlowDown(_) | E::TooManyRevocations { .. } => (StatusCode::TOO_MANY_REQUESTS, "SlowDown"),
             E::NoSuchBucket => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::NoSuchKey(_) => (StatusCode::NOT_FOUND, "NoSuchKey"),
             E::PreconditionFailed(_) | E::BatchPreconditionFailed { .. } => PRECONDITION_FAILED,
@@ -417,6 +425,9 @@ impl ApiError {
         }
         if let ApiError::SlowDown(exceeded) = self {
             response.insert_header((RETRY_AFTER, exceeded.retry_after_s()));
+        }
+        if let ApiError::TooManyRevocations { wait_s } = self {
+            response.insert_header((RETRY_AFTER, *wait_s));
         }
         if matches!(self, ApiError::Write(WriteError::TooManyOutcomes)) {
             response.insert_header((RETRY_AFTER, OUTCOME_PURGE_INTERVAL_S));

@@ -15,7 +15,7 @@ use troupe_audit::Initiator;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::CONTROL_CONFIRM_S;
-use troupe_control::{Command, Control, ControlError, Revocation};
+use troupe_control::{Command, Control, KeyId, Revocation};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -65,12 +65,12 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     }));
     // A task of its own, so that a caller who hangs up does not free the turn early.
     let decided = actix_rt::spawn(async move {
-        let result = change_in_turn(&control, Command::Revoke { key, revocations: vec![revocation] }).await;
+        let result = revoke_in_turn(&control, key, revocation).await;
         line.finish(if result.is_ok() { "ok" } else { "failed" });
         result
     });
     Outcome::later(async move {
-        decided.await.unwrap_or(Err(ControlError::Stopped)).map_err(|_| ApiError::RevocationUnknown)?;
+        decided.await.unwrap_or(Err(ApiError::RevocationUnknown))?;
         // Credentials that are issued after the answer must not fall into the revoked millisecond.
         sleep(Duration::from_millis(1)).await;
         Ok(HttpResponse::NoContent().finish())
@@ -78,12 +78,19 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 }
 
 /// Keys take one place in the control plane's queue together, so that operators do not wait behind them.
-async fn change_in_turn(control: &Control, command: Command) -> Result<(), ControlError> {
+async fn revoke_in_turn(control: &Control, key: KeyId, revocation: Revocation) -> Result<(), ApiError> {
     static TURN: Semaphore = Semaphore::const_new(1);
     let _turn = timeout(Duration::from_secs(CONTROL_CONFIRM_S), TURN.acquire())
         .await
-        .map_err(|_| ControlError::Busy)?;
-    control.change(command).await
+        .map_err(|_| ApiError::RevocationUnknown)?;
+    // Checked in the turn, so that the calls that waited for it count.
+    let wait_ms =
+        control.snapshot().key_by_id(key).and_then(|key| key.revocations.wait_ms(revocation.up_to_ms));
+    if let Some(wait_ms) = wait_ms {
+        return Err(ApiError::TooManyRevocations { wait_s: wait_ms.div_ceil(1000) });
+    }
+    let command = Command::Revoke { key, revocations: vec![revocation] };
+    control.change(command).await.map_err(|_| ApiError::RevocationUnknown)
 }
 
 #[cfg(test)]

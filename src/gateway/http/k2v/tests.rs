@@ -19,12 +19,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::job::Stop;
 use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT};
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
-use troupe_control::{Command, Control, ControlOptions, KeyId};
+use troupe_control::{Command, Control, ControlOptions, KeyId, Revocation};
 use troupe_replication::Replicas;
 use troupe_shard::{ShardLimits, ShardParts, Shards};
 use troupe_store::Epoch;
@@ -175,6 +176,30 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
         assert_eq!(answer.await.unwrap_err().code(), "AccessDenied");
     }
     assert_eq!(scene.items().await, 1);
+}
+
+#[actix_web::test]
+async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other_users() {
+    tokio::time::pause();
+    let scene = Scene::with_items(1).await;
+    let (control, now) = (&scene.service.control, wall_now().0);
+    let snapshot = control.snapshot();
+    let bucket = snapshot.resolve_global("app").unwrap();
+    let of_user = |user| Revocation::new(CALLER, bucket, PartitionKey::new(&format!("u/{user}/")).ok(), now);
+    control
+        .change(Command::Revoke { key: CALLER, revocations: (1..5000).map(of_user).collect() })
+        .await
+        .unwrap();
+    let sign_out =
+        async |key, prefix: &str| scene.admit(key, "/app?revoke", &json!({ "prefix": prefix })).await;
+    // Both are admitted before either is decided.
+    let (last, refused) = (sign_out(CALLER, "u/eve/").await, sign_out(CALLER, "u/eve2/").await);
+    last.await.unwrap();
+    let response = refused.await.unwrap_err().response("garage", "/app");
+    assert_eq!(response.status(), 429);
+    assert!(response.headers().contains_key("retry-after"));
+    assert_eq!(control.snapshot().key_by_id(CALLER).unwrap().revocations.as_slice().len(), 5000);
+    sign_out(OWNER, "u/eve/").await.await.unwrap();
 }
 
 #[actix_web::test]
