@@ -15,6 +15,7 @@
 //! 10. Readiness to serve.
 
 use super::change;
+use super::cluster_format::ClusterFormat;
 use super::command::{Command, ControlError};
 use super::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer, ProposerPhase};
 use super::digests::{BUCKETS, RowDigests};
@@ -36,7 +37,6 @@ use super::stamps::HybridClock;
 use super::state::ControlState;
 use super::status::{Readiness, StatusTracker};
 use super::trusted::Trusted;
-use super::upgrade::{self, ClusterFormat};
 use crate::layout::{Incarnation, Layout, LayoutParameters, LayoutsInUse, ShardSet, Tracker};
 use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -1622,7 +1622,7 @@ impl ControlCore {
 
     // ---- Raising the format version ----
     //
-    // The protocol is drawn in `upgrade.rs`.
+    // The protocol is drawn in `change/upgrade.rs`.
 
     /// The version to which the store is raised before the change in flight is written. A target counts only once it is
     /// durable, because a sole voter has decided nothing before that.
@@ -1653,7 +1653,7 @@ impl ControlCore {
         let is_under_way = proposed
             .chain(&self.commands)
             .any(|pending| matches!(pending.command, Command::ActivateFormat { .. }));
-        if !is_under_way && upgrade::are_all(&self.state, &self.layout, &raised) {
+        if !is_under_way && change::upgrade::are_all(&self.state, &self.layout, &raised) {
             let command = Command::ActivateFormat { version, raised };
             self.commands.push_back(PendingCommand { request: None, command, since_ms: self.uptime_ms });
         }

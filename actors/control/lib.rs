@@ -22,6 +22,7 @@ extern crate self as troupe_control;
 
 mod actor;
 mod change;
+mod cluster_format;
 mod command;
 mod core;
 mod cors;
@@ -54,9 +55,9 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod trusted;
-mod upgrade;
 
 pub use actor::{Control, OnCluster};
+pub use cluster_format::ClusterFormat;
 pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
@@ -79,4 +80,3 @@ pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket
 pub use state::ControlState;
 pub use status::{ControlStatus, Readiness};
 pub use trusted::Trusted;
-pub use upgrade::ClusterFormat;

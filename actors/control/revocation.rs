@@ -6,10 +6,8 @@
 //!
 //! A user can make its backend revoke, by signing out. [`Revocations::wait_ms`] keeps a flood of that from displacing young revocations.
 
-use super::key_id::KeyId;
 use super::limits::{PACED_REVOCATIONS_MAX, REVOCATION_KEPT_MS, REVOCATION_PACE_MS, UNPACED_REVOCATIONS_MAX};
 use super::names::Alias;
-use super::snapshot::Bucket;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, PartitionKey};
@@ -30,13 +28,6 @@ pub struct Revocation {
 }
 
 impl Revocation {
-    /// Ends the credentials of `key` that were issued up to `up_to_ms`.
-    pub fn new(key: KeyId, bucket: &Bucket, prefix: Option<PartitionKey>, up_to_ms: u64) -> Revocation {
-        let local = bucket.local_aliases.iter().filter(|(owner, _)| *owner == key).map(|(_, alias)| alias);
-        let aliases = local.chain(&bucket.global_aliases).cloned().collect();
-        Revocation { prefix, bucket: bucket.id, aliases, up_to_ms, displaced_ms: None }
-    }
-
     /// The prefix; empty for all partitions.
     pub fn prefix(&self) -> &str {
         self.prefix.as_ref().map_or("", PartitionKey::as_str)

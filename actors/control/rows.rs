@@ -32,6 +32,7 @@
 //!
 //! `key_id.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
+use super::cluster_format::ClusterFormat;
 use super::decree::Acceptor;
 use super::entities::{ClusterSecret, Secrets};
 use super::key_id::KeyId;
@@ -39,7 +40,6 @@ use super::merge::Merge;
 use super::names::{AdminTokenId, Alias};
 use super::position::DecreePosition;
 use super::state::ControlState;
-use super::upgrade::ClusterFormat;
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

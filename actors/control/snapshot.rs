@@ -2,15 +2,15 @@
 //!
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
+use super::cluster_format::ClusterFormat;
 use super::cors::CorsRule;
 use super::entities::{BucketNames, Imported, Limits, Quotas};
 use super::key_id::KeyId;
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
-use super::revocation::Revocations;
+use super::revocation::{Revocation, Revocations};
 use super::state::ControlState;
 use super::trusted::Trusted;
-use super::upgrade::ClusterFormat;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
@@ -75,6 +75,13 @@ impl Bucket {
     /// Its first global alias, or else its id.
     pub fn name(&self) -> String {
         self.global_aliases.first().map_or_else(|| self.id.to_string(), ToString::to_string)
+    }
+
+    /// The revocation of the credentials that `key` has issued for this bucket and `prefix`, up to `up_to_ms`.
+    pub fn revocation(&self, key: KeyId, prefix: Option<PartitionKey>, up_to_ms: u64) -> Revocation {
+        let local = self.local_aliases.iter().filter(|(owner, _)| *owner == key).map(|(_, alias)| alias);
+        let aliases = local.chain(&self.global_aliases).cloned().collect();
+        Revocation { prefix, bucket: self.id, aliases, up_to_ms, displaced_ms: None }
     }
 }
 

@@ -1,3 +1,4 @@
+use super::cluster_format::ClusterFormat;
 use super::entities::{
     AdminTokenState, BucketState, Closing, Imported, KeyState, Limits, PermissionState, Quotas, Secrets,
 };
@@ -6,7 +7,6 @@ use super::layout_signature::LayoutSignature;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias};
 use super::revocation::Revocation;
-use super::upgrade::ClusterFormat;
 use crate::layout::{
     Incarnation, Layout, LayoutVersion, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker,
 };

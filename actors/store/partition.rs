@@ -10,14 +10,12 @@
 
 use super::counters::{CountersDelta, PartitionCounters};
 use super::digest::item_digest;
-use super::keys::{partitions, unlisted};
 use super::range::KeyRange;
-use super::rows::{Keyspace, RowView};
 use super::{Snapshot, StoreError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, SortKey};
+use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_causality::{Expiry, Item};
 
 /// The bytes charged to `stored_bytes` for the dot and length of each sibling. It is part of the store's format.
@@ -171,40 +169,6 @@ pub struct StoredPartition {
     pub state: PartitionState,
 }
 
-impl StoredPartition {
-    /// The first `rows_max` partitions of an ascending range, including those that hold only tombstones.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub fn page(
-        view: &impl RowView,
-        bucket: BucketId,
-        range: &KeyRange,
-        rows_max: usize,
-    ) -> Result<Vec<StoredPartition>, StoreError> {
-        let mut page = Vec::new();
-        if range.is_void() {
-            return Ok(page);
-        }
-        view.scan_partitions(bucket, range, &mut |key, state| {
-            page.extend(
-                PartitionKey::new(key)
-                    .map(|key| StoredPartition { partition: Partition::new(bucket, key), state }),
-            );
-            if page.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
-        let rows = view.range(Keyspace::Unlisted, partitions::bounds(bucket, range), false)?;
-        for stored in
-            rows.filter_map(|row| row.and_then(|row| unlisted::read(view, row)).transpose()).take(rows_max)
-        {
-            page.push(stored?);
-        }
-        page.sort_by(|a, b| a.partition.key.cmp(&b.partition.key));
-        page.truncate(rows_max);
-        Ok(page)
-    }
-}
-
 /// Leaves out the item's context, which differs between replicas that hold the same values.
 fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
     let siblings = item.siblings().map(|(_, value)| SIBLING_BYTES + value.bytes().map_or(0, <[u8]>::len));
@@ -217,7 +181,7 @@ fn stored_bytes(sort_key: &str, item: &Item<'_>) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use troupe_base::ids::WriterId;
+    use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Dot, Value};
 
     #[test]

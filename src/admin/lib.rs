@@ -52,7 +52,7 @@ pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use node_view::{
     Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive, UsageError,
-    VariableError,
+    VariableError, hostname,
 };
 pub use program::Program;
 pub use state::{Admin, ConsoleEntrance};

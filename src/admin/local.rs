@@ -6,7 +6,9 @@ use super::model::{
     LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp,
     WorkerVariable,
 };
-use super::{Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, activity, findings, top};
+use super::{
+    Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, activity, findings, hostname, top,
+};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -130,11 +132,6 @@ fn answer_blocking(identity: &NodeIdentity, view: &dyn NodeView, call: LocalCall
         LocalCall::GetServing => Ok(json!(view.serving())),
         LocalCall::CreateMetadataSnapshot => view.take_snapshot().map(|path| json!(path)),
     }
-}
-
-/// The host name of this machine.
-pub fn hostname() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// The free space on the disk that holds a folder.

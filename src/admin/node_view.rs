@@ -296,6 +296,11 @@ pub struct Gauge {
     pub value: f64,
 }
 
+/// The host name of this machine.
+pub fn hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
 /// Facts about the node that do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {

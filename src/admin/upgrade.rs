@@ -1,7 +1,7 @@
 //! How far an upgrade is, as this node sees it.
 
 use super::model::{GetUpgradeStatusResponse, UpgradeNode, UpgradeState};
-use super::{Admin, local};
+use super::{Admin, hostname};
 use std::collections::BTreeSet;
 use troupe_base::format::SUPPORTED;
 use troupe_control::ClusterFormat;
@@ -26,9 +26,7 @@ fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();
     let nodes = ids.into_iter().map(|id| {
         let (hostname, program, formats) = match peers.get(id) {
-            _ if *id == own => {
-                (Some(local::hostname()), Some(admin.identity.program.to_string()), Some(SUPPORTED))
-            }
+            _ if *id == own => (Some(hostname()), Some(admin.identity.program.to_string()), Some(SUPPORTED)),
             Some(peer) => {
                 (peer.hostname.clone(), peer.version.clone(), peer.program.filter(|_| peer.state.is_up()))
             }

@@ -413,7 +413,7 @@ fn engine_settings(
     threads: &EngineThreads,
     had_store: bool,
 ) -> Result<EngineSettings, NodeError> {
-    let hostname = troupe_admin::local::hostname();
+    let hostname = troupe_admin::hostname();
     Ok(EngineSettings {
         node_key: identity.key,
         seed: rand::random(),

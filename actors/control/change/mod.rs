@@ -7,11 +7,11 @@ mod bucket;
 pub(super) mod import;
 pub(super) mod layout;
 mod provision;
+pub(super) mod upgrade;
 
 use super::command::{Command, ControlError};
 use super::merge::Stamp;
 use super::state::ControlState;
-use super::upgrade;
 use crate::layout::LayoutParameters;
 
 /// The delta that applies `command` to `state`, empty if nothing changes. `first` are the parameters of a first layout

@@ -8,11 +8,46 @@
 //! or damaged one is recognised there.
 
 use super::{names, partitions};
-use crate::StoreError;
 use crate::partition::StoredPartition;
+use crate::range::KeyRange;
 use crate::rows::{Keyspace, RawRow, RowView};
+use crate::{Snapshot, StoreError};
+use std::ops::ControlFlow;
+use troupe_base::ids::{BucketId, Partition, PartitionKey};
 
 pub(crate) const NAME: &str = "unlisted";
+
+impl StoredPartition {
+    /// The first `rows_max` partitions of an ascending range, including those that hold only tombstones.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn page(
+        view: &impl RowView,
+        bucket: BucketId,
+        range: &KeyRange,
+        rows_max: usize,
+    ) -> Result<Vec<StoredPartition>, StoreError> {
+        let mut page = Vec::new();
+        if range.is_void() {
+            return Ok(page);
+        }
+        view.scan_partitions(bucket, range, &mut |key, state| {
+            page.extend(
+                PartitionKey::new(key)
+                    .map(|key| StoredPartition { partition: Partition::new(bucket, key), state }),
+            );
+            if page.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        let rows = view.range(Keyspace::Unlisted, partitions::bounds(bucket, range), false)?;
+        for stored in rows.filter_map(|row| row.and_then(|row| read(view, row)).transpose()).take(rows_max) {
+            page.push(stored?);
+        }
+        page.sort_by(|a, b| a.partition.key.cmp(&b.partition.key));
+        page.truncate(rows_max);
+        Ok(page)
+    }
+}
 
 /// The partition of a row; `None` if the names do not confirm it.
 ///

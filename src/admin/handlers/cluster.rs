@@ -8,7 +8,7 @@ use crate::model::{
     ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatisticsResponse,
     GetClusterStatusResponse, NodeAssignedRole, NodeResp,
 };
-use crate::{Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, local};
+use crate::{Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, hostname, local};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +90,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         },
         hostname: match peer {
             Some(peer) => peer.hostname.clone(),
-            None => is_self.then(local::hostname),
+            None => is_self.then(hostname),
         },
         is_up: is_self || peer.is_some_and(|peer| peer.state.is_up()),
         last_seen_secs_ago: peer.filter(|peer| !peer.state.is_up()).and_then(|peer| peer.since_s),

@@ -142,12 +142,8 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
     let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
     let key = search::key_id(&asked.access_key_id)?;
-    let revocation = Revocation::new(
-        key,
-        super::bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?,
-        prefix,
-        call.now.0,
-    );
+    let revocation = super::bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?
+        .revocation(key, prefix, call.now.0);
     call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
     json(&())
 }

@@ -1,34 +1,23 @@
 //! Ties a verified request to its account and its credential.
 
 use super::capacity::{Purpose, ShareUsedUp};
-use super::link::{ClientLink, RequestNumber};
+use super::link::{Claim, ClientLink, Credential, RequestNumber};
 use crate::budget::{BudgetExhausted, Payer, RequestActivity, Share};
-use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use troupe_base::account::Account;
-use troupe_control::Control;
-
-/// What admitted a request.
-pub(crate) trait Credential: Debug + Send + Sync {
-    /// Whether it would still admit the request.
-    fn is_valid(self: Arc<Self>, control: &Control) -> bool;
-}
-
-/// The rights of a verified request.
-#[derive(Debug)]
-pub(super) struct Claim {
-    pub(super) account: Account,
-    pub(super) purpose: Purpose,
-    pub(super) credential: Option<Arc<dyn Credential>>,
-    _shares: Vec<Share>,
-}
 
 /// Names a request from any thread, without keeping its connection.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestHandle {
     pub(super) link: Weak<ClientLink>,
     pub(super) number: RequestNumber,
+}
+
+impl ClientLink {
+    pub(super) fn handle(self: &Arc<ClientLink>, number: RequestNumber) -> RequestHandle {
+        RequestHandle { link: Arc::downgrade(self), number }
+    }
 }
 
 impl RequestHandle {

@@ -1,19 +1,20 @@
 //! One connection, shared between its stream, its requests and the registry.
 
 use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
-use super::claim::{Claim, Credential, RequestHandle};
 use super::connection::{CloseReason, ConnectionCore};
 use super::limits::{REVOKED_SWEEPS_MAX, STALLED_AFTER};
 use super::progress::{AnswerPace, TransferProgress};
 use super::shedding::{Candidate, ClientNetwork, Holder};
-use crate::budget::RequestActivity;
+use crate::budget::{RequestActivity, Share};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
+use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Instant;
 use troupe_base::account::Account;
+use troupe_control::Control;
 
 /// A connection, shared by its worker and the registry. The lock is held for a few instructions at a time. Only the
 /// worker takes it, except when the registry checks the connection.
@@ -29,6 +30,21 @@ pub struct ClientLink {
 /// The number of a request on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestNumber(u64);
+
+/// What admitted a request.
+pub(crate) trait Credential: Debug + Send + Sync {
+    /// Whether it would still admit the request.
+    fn is_valid(self: Arc<Self>, control: &Control) -> bool;
+}
+
+/// The rights of a verified request.
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub(super) account: Account,
+    pub(super) purpose: Purpose,
+    pub(super) credential: Option<Arc<dyn Credential>>,
+    pub(super) _shares: Vec<Share>,
+}
 
 #[derive(Debug)]
 struct LinkInner {
@@ -97,10 +113,6 @@ impl ClientLink {
             state.slots.extend(slot);
             state.add(Some(abort))
         })
-    }
-
-    pub(super) fn handle(self: &Arc<ClientLink>, number: RequestNumber) -> RequestHandle {
-        RequestHandle { link: Arc::downgrade(self), number }
     }
 
     /// Fails if the request was shed.

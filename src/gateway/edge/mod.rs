@@ -38,8 +38,9 @@ mod tls;
 
 pub use bound_socket::{AcceptGate, BoundSocket};
 pub use capacity::{Capacity, PROBES, Purpose, ShareUsedUp};
-pub(crate) use claim::{Credential, RequestHandle};
+pub(crate) use claim::RequestHandle;
 pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
+pub(crate) use link::Credential;
 pub use registry::Registry;
 pub(crate) use request::handle;
 pub use request::{claim, client_address};

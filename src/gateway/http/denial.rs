@@ -2,9 +2,8 @@
 //! wrong secret; the log and the metrics do.
 
 use super::error::ApiError;
-use super::grant::Requester;
+use super::grant::{LoggedPrefix, Requester};
 use super::limits::DENIAL_KEY_CHARS;
-use super::request_log::LoggedPrefix;
 use super::route::Target;
 use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
 use crate::call::Access;

@@ -9,7 +9,6 @@ use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
 use super::limits::GRANT_CHECK_PAUSE;
-use super::request_log;
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::budget::{Payer, Share};
 use crate::call::Access;
@@ -20,6 +19,7 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use actix_web::http::header::ETAG;
 use bytes::Bytes;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -133,6 +133,18 @@ impl Requester {
         };
         let prefix = prefix.as_ref().map_or("", PartitionKey::as_str);
         narrower(prefix, policy.map_or("", Policy::prefix)).filter(|_| is_allowed).map(str::to_owned)
+    }
+}
+
+/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or a line.
+pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
+
+impl fmt::Display for LoggedPrefix<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.and_then(Requester::user_prefix) {
+            Some(prefix) => write!(f, "{prefix:?}"),
+            None => f.write_str("-"),
+        }
     }
 }
 
@@ -390,6 +402,15 @@ impl Grant {
         self.used().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
+    /// Logs the error that ends a response after its status was sent. It is no warning, because credentials expire all the time.
+    pub(super) fn log_stream_failure(&self, error: &ApiError) {
+        log::info!(
+            target: "troupe::http",
+            code = error.code(), bucket:% = self.bucket(), key:% = self.key(), prefix:% = LoggedPrefix(Some(self.requester()));
+            "a stream ended with an error"
+        );
+    }
+
     /// Checks the permission once more before a response is returned.
     pub(crate) fn release(
         &self,
@@ -466,7 +487,7 @@ impl MessageBody for Revocable {
         match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
             Err(error) => {
-                request_log::stream_failed(&self.grant, &error);
+                self.grant.log_stream_failure(&error);
                 Poll::Ready(Some(Err(error.into())))
             }
         }

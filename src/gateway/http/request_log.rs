@@ -3,7 +3,7 @@
 
 use super::denial;
 use super::error::ApiError;
-use super::grant::{Grant, Requester};
+use super::grant::{LoggedPrefix, Requester};
 use super::limits::REFUSAL_DETAIL_CHARS;
 use super::query::Query;
 use super::route::{Target, route};
@@ -41,9 +41,6 @@ pub(super) struct RequestInfo<'r> {
     /// Of a batch, one of its partitions.
     pub(super) partition: Option<&'r Partition>,
 }
-
-/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or a line.
-pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
 
 struct OrDash<T>(Option<T>);
 
@@ -165,24 +162,6 @@ impl RequestLog {
             true => format!("{:?}", partition.key.as_str()),
             false => partition_digest(partition),
         })
-    }
-}
-
-/// Logs the error that ends a response after its status was sent. It is no warning, because credentials expire all the time.
-pub(super) fn stream_failed(grant: &Grant, error: &ApiError) {
-    log::info!(
-        target: "troupe::http",
-        code = error.code(), bucket:% = grant.bucket(), key:% = grant.key(), prefix:% = LoggedPrefix(Some(grant.requester()));
-        "a stream ended with an error"
-    );
-}
-
-impl fmt::Display for LoggedPrefix<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.and_then(Requester::user_prefix) {
-            Some(prefix) => write!(f, "{prefix:?}"),
-            None => f.write_str("-"),
-        }
     }
 }
 

@@ -25,7 +25,7 @@ use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::job::Stop;
 use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT};
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
-use troupe_control::{Command, Control, ControlOptions, KeyId, Revocation};
+use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
 use troupe_shard::{ShardLimits, ShardParts, Shards};
 use troupe_store::Epoch;
@@ -185,7 +185,7 @@ async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other
     let (control, now) = (&scene.service.control, wall_now().0);
     let snapshot = control.snapshot();
     let bucket = snapshot.resolve_global("app").unwrap();
-    let of_user = |user| Revocation::new(CALLER, bucket, PartitionKey::new(&format!("u/{user}/")).ok(), now);
+    let of_user = |user| bucket.revocation(CALLER, PartitionKey::new(&format!("u/{user}/")).ok(), now);
     control
         .change(Command::Revoke { key: CALLER, revocations: (1..5000).map(of_user).collect() })
         .await

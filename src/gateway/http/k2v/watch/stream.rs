@@ -12,7 +12,6 @@ use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
 use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
-use crate::http::request_log;
 use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
@@ -125,7 +124,7 @@ impl<R: Render> EventStream<R> {
         };
         // Checked after the read, so that the chunk holds nothing that was written after a revocation.
         if let Err(error) = self.check_grant().and(filled) {
-            request_log::stream_failed(&self.grant, &error);
+            self.grant.log_stream_failure(&error);
             let body = error.response(&self.region, &self.raw_path).into_body().try_into_bytes();
             out = Vec::new();
             push_error(&mut out, &body.unwrap_or_default());

@@ -1,21 +1,8 @@
-//! Raises the cluster's format version, in two decrees.
-//!
-//! ```text
-//! operator ─▶ decree: target ─▶ each node raises its store ── StoreRaised ──▶ first voter ─▶ decree: active
-//! ```
-//!
-//! One decree would not do: a node may go back to the older program after any check. That program refuses a raised
-//! store, so a node that has reported cannot go back. A node that went back earlier keeps serving, and the second decree
-//! waits for it.
+//! The format version that a cluster uses, and the one that it is being raised to.
 
-use super::command::ControlError;
 use super::merge::Merge;
-use super::state::ControlState;
-use crate::layout::Layout;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use troupe_base::format::{FormatRange, FormatVersion};
-use troupe_base::ids::NodeId;
 use troupe_base::mutation::{Mutation, is_on};
 
 /// A cluster's format version. Both fields only rise.
@@ -65,32 +52,4 @@ impl ClusterFormat {
         other.merge_with(&self);
         if other == self { ClusterFormat::default() } else { other }
     }
-}
-
-/// The delta of the first decree.
-pub(super) fn finalize(state: &ControlState, target: FormatVersion) -> Result<ControlState, ControlError> {
-    let active = state.format.active;
-    if !matches!(target.0.checked_sub(active.0), Some(0 | 1)) {
-        return Err(ControlError::WrongFormatVersion { given: target, active });
-    }
-    Ok(ControlState { format: ClusterFormat { active, target }, ..ControlState::default() })
-}
-
-/// The delta of the second decree. It is empty if a node has got a role since the reports were counted.
-pub(super) fn activate(
-    state: &ControlState,
-    version: FormatVersion,
-    raised: &BTreeSet<NodeId>,
-) -> ControlState {
-    let mut delta = ControlState::default();
-    if are_all(state, &state.layout(), raised) {
-        delta.format = ClusterFormat { active: version, target: version };
-    }
-    delta
-}
-
-/// Whether the stores of all nodes with a role are raised, and those of voters that have just lost theirs.
-pub(super) fn are_all(state: &ControlState, layout: &Layout, raised: &BTreeSet<NodeId>) -> bool {
-    layout.nodes().union(&state.voters()).all(|node| raised.contains(node))
-        || is_on(Mutation::FormatActivatedWithoutAllNodes)
 }
