@@ -9,7 +9,6 @@ use super::error::ApiError;
 use super::k2v::listing::Listing;
 use super::k2v::rules::{check_serving, check_still_open};
 use super::limits::GRANT_CHECK_PAUSE;
-use super::request_log;
 use super::sigv4::{Authenticated, SigV4Error};
 use crate::budget::{Payer, Share};
 use crate::call::Access;
@@ -20,6 +19,7 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use actix_web::http::header::ETAG;
 use bytes::Bytes;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -47,10 +47,14 @@ pub struct Requester {
 
 impl Requester {
     /// The signer of a verified request. Fails if its session token is no policy.
-    pub fn new(signed: &Authenticated<KeyId>) -> Result<Requester, ApiError> {
+    pub fn new(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<Requester, ApiError> {
         let policy = signed.session_token.as_deref().map(Policy::parse).transpose()?.map(Arc::new);
         let own = Account::of_key(signed.key.fingerprint());
-        let account = policy.as_ref().map_or(own, |policy| own.user(&policy.bucket, policy.prefix()));
+        let account = policy.as_ref().map_or(own, |policy| {
+            // By the id, because a bucket has several names. A policy that names no bucket permits nothing.
+            let bucket = control.key_by_id(signed.key).and_then(|key| policy.bucket_id(control, key));
+            own.user(bucket.map(|id| id.0).unwrap_or_default(), policy.prefix())
+        });
         Ok(Requester { key: signed.key, policy, url_expires_s: signed.url_expires_s, account, request: None })
     }
 
@@ -132,6 +136,18 @@ impl Requester {
     }
 }
 
+/// The prefix of temporary credentials, or a dash. It is quoted, so that it cannot forge a field or a line.
+pub(super) struct LoggedPrefix<'r>(pub(super) Option<&'r Requester>);
+
+impl fmt::Display for LoggedPrefix<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.and_then(Requester::user_prefix) {
+            Some(prefix) => write!(f, "{prefix:?}"),
+            None => f.write_str("-"),
+        }
+    }
+}
+
 /// The permission that admitted a request. Clones share what was handed out, also with a thread that parses the body.
 #[derive(Debug, Clone)]
 pub struct Grant {
@@ -166,8 +182,7 @@ impl Grant {
     ) -> Result<Grant, ApiError> {
         let key = requester.live_key(control)?;
         let is_delegated = |bucket: &&Bucket| {
-            let named = |policy: &Policy| control.resolve_bucket(&policy.bucket, key).map(|named| named.id);
-            requester.policy.as_deref().is_none_or(|policy| named(policy) == Some(bucket.id))
+            requester.policy.as_deref().is_none_or(|policy| policy.bucket_id(control, key) == Some(bucket.id))
         };
         let bucket = control.resolve_bucket(name, key).filter(is_delegated);
         Grant::on(bucket, requester, key, access)
@@ -387,6 +402,15 @@ impl Grant {
         self.used().as_deref().map_or(Ok(()), |used| check_covered(used, prefix, needed))
     }
 
+    /// Logs the error that ends a response after its status was sent. It is no warning, because credentials expire all the time.
+    pub(super) fn log_stream_failure(&self, error: &ApiError) {
+        log::info!(
+            target: "troupe::http",
+            code = error.code(), bucket:% = self.bucket(), key:% = self.key(), prefix:% = LoggedPrefix(Some(self.requester()));
+            "a stream ended with an error"
+        );
+    }
+
     /// Checks the permission once more before a response is returned.
     pub(crate) fn release(
         &self,
@@ -463,7 +487,7 @@ impl MessageBody for Revocable {
         match check_serving(&self.control).and_then(|()| self.grant.check(&self.control)) {
             Ok(()) => page,
             Err(error) => {
-                request_log::stream_failed(&self.grant, &error);
+                self.grant.log_stream_failure(&error);
                 Poll::Ready(Some(Err(error.into())))
             }
         }
