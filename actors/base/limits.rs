@@ -961,6 +961,10 @@ pub const RIVAL_ANSWER_MS_MAX: u64 = 1500;
 /// report.
 pub const DUPLICATE_REPORTED_MS: u64 = 600_000;
 
+/// The latest processes of each peer whose ping counts a node keeps. They are in every hello. A snapshot of an older
+/// process is not recognised as reverted.
+pub const PEER_PROCESSES_REMEMBERED_MAX: usize = 32;
+
 /// Duplicate nodes that are reported at once. Further ones are only logged.
 pub const DUPLICATES_REPORTED_MAX: usize = 16;
 

@@ -334,6 +334,10 @@ mutations! {
     DueValuesCounted,
     /// An overwritten value keeps its row in the schedule of expiries.
     ScheduleRowKept,
+    /// A ping raises the counts for all peers, so that a reverted process catches up through a peer that cannot tell.
+    PingCountedForEveryPeer,
+    /// A node keeps the ping count of a peer's latest process only.
+    EndedProcessForgotten,
 }
 
 impl Mutation {

@@ -40,8 +40,8 @@ pub enum Effect<A> {
         environments: Vec<Environment>,
         condition: NodeCondition,
     },
-    /// The ping with this number was answered, and the round trip measured.
-    Measured { sent_us: u64 },
+    /// The ping with this number was answered, and the round trip measured. Record the peer's count of `pings`.
+    Measured { sent_us: u64, pings: u64 },
     /// The peer skipped a frame of this kind, because it runs an older version.
     NotUnderstood { kind: u8 },
 }
@@ -190,11 +190,11 @@ impl<A> LinkProtocol<A> {
                 condition.truncate();
                 Ok(Some(Effect::Pinged { sent_us, cluster, environments, condition }))
             }
-            Head::Pong { sent_us } => {
+            Head::Pong { sent_us, pings } => {
                 let sent = self.opened + Duration::from_micros(sent_us.min(self.micros(now)));
                 self.unanswered = None;
                 self.round_trip.pong(now.saturating_duration_since(sent));
-                Ok(Some(Effect::Measured { sent_us }))
+                Ok(Some(Effect::Measured { sent_us, pings }))
             }
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
             Head::Goodbye(goodbye) => {

@@ -42,8 +42,8 @@ pub enum Head {
         environments: Vec<Environment>,
         condition: NodeCondition,
     },
-    /// Answers a ping.
-    Pong { sent_us: u64 },
+    /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on all links together.
+    Pong { sent_us: u64, pings: u64 },
     /// Bytes of a message that is longer than a frame, as the frame's body.
     Piece { is_last: bool },
     /// A frame of a kind that the sender does not know was skipped.

@@ -11,7 +11,7 @@
 //! rotation a node proves both of its secrets, and two nodes link if they have one in common.
 
 use super::version::{VersionMismatch, agree};
-use super::{Duplicate, Environment, Link};
+use super::{Duplicate, Environment, Link, PingCount};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -49,6 +49,8 @@ pub struct Hello {
     pub(crate) previous_proof: Option<[u8; 32]>,
     /// The format version of its cluster, once it has one.
     pub(crate) format: Option<FormatVersion>,
+    /// How many of its pings the receiver's latest processes have answered. A receiver that is behind must exit.
+    pub(crate) ping_counts: Vec<PingCount>,
 }
 
 /// Why a node rejects another. The variant order is the wire format: append only.

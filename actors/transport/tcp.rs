@@ -26,8 +26,8 @@ pub use traffic::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, RpcSecret,
-    Services, Subsystem, Transport,
+    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, PingCount,
+    RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -71,6 +71,8 @@ pub struct TcpOptions {
     pub remembered: Vec<PeerAddr>,
     /// The nodes to refuse.
     pub removed: BTreeSet<NodeId>,
+    /// The [`KnownPeers::ping_counts`] from before the restart.
+    pub ping_counts: Vec<(NodeId, PingCount)>,
 }
 
 /// Why the transport cannot start.
@@ -94,6 +96,8 @@ pub struct KnownPeers {
     pub addrs: Vec<(NodeId, String)>,
     /// Nodes that were removed.
     pub removed: BTreeSet<NodeId>,
+    /// How many pings the latest processes of each node have answered, the oldest process first.
+    pub ping_counts: Vec<(NodeId, PingCount)>,
 }
 
 /// The links of one node.
@@ -197,6 +201,13 @@ impl Tcp {
         }
     }
 
+    /// Returns once a peer has proven that this process continues from a snapshot of its memory. The transport has then
+    /// stopped, and the process must exit.
+    pub async fn reverted(&self) {
+        // The hub keeps the sender.
+        let _ = self.hub.subscribe_reverted().wait_for(|is_reverted| *is_reverted).await;
+    }
+
     /// The duplicate nodes that this node saw in the last minutes.
     pub fn duplicates(&self) -> Vec<Duplicate> {
         self.hub.duplicates()
@@ -242,8 +253,9 @@ impl Tcp {
 
     /// The peers to persist.
     pub fn known(&self) -> KnownPeers {
+        let ping_counts = self.hub.ping_counts().records();
         let roster = self.hub.roster();
-        KnownPeers { addrs: roster.addrs(), removed: roster.removed().clone() }
+        KnownPeers { addrs: roster.addrs(), removed: roster.removed().clone(), ping_counts }
     }
 
     /// The traffic on all links since the start.
@@ -251,7 +263,7 @@ impl Tcp {
         self.hub.traffic().snapshot()
     }
 
-    /// Subscribes to changes of [`Tcp::known`]. Spurious notifications are possible.
+    /// Subscribes to changes of [`Tcp::known`], except its ping counts. Spurious notifications are possible.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.hub.subscribe_changes()
     }

@@ -122,6 +122,15 @@ pub enum NodeError {
         /// `metadata_dir`.
         path: PathBuf,
     },
+    /// The process continued from a snapshot of its memory, now or before this start.
+    #[error(
+        "this machine was reverted to a snapshot of its memory, or is a live clone: a peer has had answers from the node that \
+         the node has forgotten. Its data could delete acknowledged writes at other replicas, so the node does not run on it. If \
+         the original still runs, leave this clone stopped. Otherwise move everything except `node_key` out of {} and start the \
+         node, which then fetches its data from the others. Only if they do not have it, remove just the file `reverted` there",
+        .0.display()
+    )]
+    Reverted(PathBuf),
     /// A server ended unexpectedly.
     #[error("the {what} is not served: {reason}")]
     Server {

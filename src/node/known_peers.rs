@@ -5,14 +5,19 @@
 //! boot 1763000000000           the number of the node's latest run
 //! peer <node id> <host:port>   where a node was found
 //! removed <node id>            a node whose connections are refused
+//! pings <node id> <process id> <count> <checksum>   how many pings a process of that node has answered
 //! ```
+//!
+//! A count that is too high would stop a healthy peer, so its line ends with four bytes of its SHA-256, in hex.
 
+use sha2::{Digest, Sha256};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file;
+use troupe_transport::PingCount;
 use troupe_transport::tcp::KnownPeers;
 
 /// The file's name.
@@ -28,7 +33,7 @@ pub(super) struct SavedPeers {
     pub(super) peers: KnownPeers,
 }
 
-/// Reads the file. Invalid lines are ignored, because the file only saves operators from naming the nodes again.
+/// Reads the file. Invalid lines are ignored, because a node can run without any of them.
 pub(super) fn read(metadata_dir: &Path) -> io::Result<SavedPeers> {
     let mut text = Vec::new();
     match File::open(metadata_dir.join(FILE)) {
@@ -53,7 +58,15 @@ fn text_of(saved_peers: &SavedPeers) -> String {
     for node in &saved_peers.peers.removed {
         let _ = writeln!(text, "removed {node}");
     }
+    for (node, count) in &saved_peers.peers.ping_counts {
+        let _ = writeln!(text, "{}", pings_line(*node, *count));
+    }
     text
+}
+
+fn pings_line(node: NodeId, count: PingCount) -> String {
+    let line = format!("pings {node} {} {}", count.run, count.pings);
+    format!("{line} {}", hex::encode(&Sha256::digest(&line)[..4]))
 }
 
 fn parse(text: &str) -> SavedPeers {
@@ -66,6 +79,13 @@ fn parse(text: &str) -> SavedPeers {
                 saved_peers.peers.addrs.extend(node.parse().ok().map(|node| (node, (*addr).to_owned())));
             }
             ["removed", node] => saved_peers.peers.removed.extend(node.parse::<NodeId>().ok()),
+            ["pings", node, run, pings, _] => {
+                if let (Ok(node), Ok(run), Ok(pings)) = (node.parse(), run.parse(), pings.parse())
+                    && line == pings_line(node, PingCount { run, pings })
+                {
+                    saved_peers.peers.ping_counts.push((node, PingCount { run, pings }));
+                }
+            }
             _ => {}
         }
     }
@@ -78,7 +98,8 @@ mod tests {
 
     fn saved_peers() -> SavedPeers {
         let addrs = vec![(NodeId([1; 32]), "a:1".to_owned()), (NodeId([2; 32]), "[::1]:2".to_owned())];
-        SavedPeers { boot: 7, peers: KnownPeers { addrs, removed: [NodeId([3; 32])].into() } }
+        let ping_counts = vec![(NodeId([1; 32]), PingCount { run: 5, pings: 60 })];
+        SavedPeers { boot: 7, peers: KnownPeers { addrs, removed: [NodeId([3; 32])].into(), ping_counts } }
     }
 
     #[test]
@@ -95,12 +116,13 @@ mod tests {
     fn the_format_is_stable_and_invalid_lines_are_ignored() {
         let one = "01".repeat(32);
         let text = format!(
-            "boot 7\npeer {one} a:1\npeer {} [::1]:2\nremoved {}\n",
+            "boot 7\npeer {one} a:1\npeer {} [::1]:2\nremoved {}\npings {one} 5 60 e820d399\n",
             "02".repeat(32),
             "03".repeat(32)
         );
         assert_eq!(text_of(&saved_peers()), text);
-        let damaged = format!("\nhello\npeer {one}\npeer xyz a:1\nremoved 7\n{text}boots 9");
+        let damaged =
+            format!("\nhello\npeer {one}\npeer xyz a:1\nremoved 7\npings {one} 6 70 00000000\n{text}boots 9");
         assert_eq!(parse(&damaged), saved_peers());
     }
 }

@@ -28,6 +28,7 @@ mod new_cluster;
 mod operator;
 mod peers;
 mod removed;
+mod reverted;
 mod rpc;
 mod sample;
 mod servers;
@@ -146,6 +147,7 @@ impl Node {
         std::fs::create_dir_all(dir)
             .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
         new_cluster::check_finished(dir)?;
+        reverted::check(dir)?;
         let (failures, failed) = mpsc::unbounded_channel();
         let on_broken = || {
             let failures = failures.clone();
@@ -341,7 +343,7 @@ impl Node {
             admin,
             k2v,
             mut k2v_port,
-            watches,
+            watches: [watching, outlived],
             time_saver,
             mut failed,
             stop,
@@ -349,7 +351,7 @@ impl Node {
         } = self;
         // Set before the port closes, so that `/readyz` warns load balancers. It also cancels snapshots and repairs.
         stop.begin();
-        watches.iter().for_each(JoinHandle::abort);
+        watching.abort();
         // A server that never ran cannot be asked to stop.
         if k2v_port.was_opened() {
             k2v.take_leave().await;
@@ -359,6 +361,7 @@ impl Node {
         self.backup_stop.begin();
         engine.leave().await;
         rpc.stop().await;
+        outlived.abort();
         // An interrupted round restarts after the next boot, and skips what it had repaired.
         lane::stop_and_join(vec![threads.anti_entropy]).await;
         time_saver.stop().await;

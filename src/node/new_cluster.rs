@@ -4,13 +4,14 @@
 //! leaves the new key in a separate file, and the node does not start until the command has run again.
 //!
 //! ```text
-//! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation removed
+//! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
 //! ```
 
 use super::NodeError;
 use super::identity::{self, KEY_FILE};
 use super::known_peers;
 use super::lane::Lane;
+use super::reverted;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -79,7 +80,7 @@ impl NewClusterPlan {
         let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
-        for file in [known_peers::FILE, "incarnation"] {
+        for file in [known_peers::FILE, "incarnation", reverted::FILE] {
             remove(&self.dir, file)?;
         }
         Ok(())

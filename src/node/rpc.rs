@@ -5,6 +5,7 @@ use super::disk::Disk;
 use super::identity::Identity;
 use super::known_peers::{self, SavedPeers};
 use super::removed::exclude_removed;
+use super::reverted;
 use arc_swap::ArcSwap;
 use rand::Rng;
 use sha2::{Digest, Sha256};
@@ -30,6 +31,9 @@ use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Tr
 
 /// How often the store's latest commit is read and changes to the known peers are saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the ping counts are saved while no link changes. A crash loses the later ones.
+const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The links and their background tasks.
 pub(super) struct Rpc {
@@ -72,6 +76,7 @@ impl Rpc {
             peers: config.rpc.bootstrap_peers.clone(),
             remembered: saved_peers.addrs.into_iter().map(at).collect(),
             removed: saved_peers.removed,
+            ping_counts: saved_peers.ping_counts,
         };
         let tcp = Tcp::new(options, listener)?;
         let tasks = vec![actix_rt::spawn(keep_reading_positions(store.clone(), Arc::clone(&environments)))];
@@ -128,13 +133,18 @@ impl Rpc {
         Ok(())
     }
 
-    /// Stops the node if peers report that an older process runs with its key.
+    /// Stops the node if peers report that an older process runs with its key, or that this one was reverted.
     pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
         let (tcp, path) = (Arc::clone(&self.tcp), dir.to_owned());
         actix_rt::spawn(async move {
-            let duplicate = tcp.superseded().await;
+            let failure = tokio::select! {
+                biased;
+                // Blocks this thread, so that no stop can end the process before the file exists.
+                () = tcp.reverted() => reverted::mark(&path),
+                duplicate = tcp.superseded() => NodeError::Duplicate { duplicate, path },
+            };
             // If the receiver is gone, the node is already stopping.
-            let _ = failures.send(NodeError::Duplicate { duplicate, path });
+            let _ = failures.send(failure);
         })
     }
 
@@ -259,7 +269,7 @@ async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
 /// Saves changes to the known peers, at most once per interval.
 async fn keep_saving_peers(tcp: Arc<Tcp>, peers_file: PeersFile) {
     let mut changes = tcp.changes();
-    while changes.changed().await.is_ok() {
+    while !matches!(tokio::time::timeout(PING_COUNTS_SAVE_INTERVAL, changes.changed()).await, Ok(Err(_))) {
         peers_file.keep(&tcp).await;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

@@ -154,6 +154,7 @@ impl TcpNode {
             peers: config.peers,
             remembered: Vec::new(),
             removed: BTreeSet::new(),
+            ping_counts: Vec::new(),
         };
         let tcp = Tcp::new(options, listener).expect("the key is one");
         let (echo, calls) = Echo::new();

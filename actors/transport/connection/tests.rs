@@ -34,7 +34,7 @@ impl Linked {
             self.now += Duration::from_millis(LINK_TICK_MS);
             let due = self.connection.tick(self.now).map_err(|_| tick * LINK_TICK_MS)?;
             if let Some(sent_us) = due.ping.filter(|_| answers_pings) {
-                self.receive(Head::Pong { sent_us }, b"").unwrap();
+                self.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
             }
         }
         Ok(())
@@ -168,7 +168,7 @@ fn frames_out_of_place_end_the_link() {
     let piece = frame::head_bytes(&Head::Piece { is_last: true });
     let nested = linked.receive(Head::Piece { is_last: true }, &piece);
     assert_eq!(nested, Err(LinkError::OutOfPlace));
-    let other = Frame { version: 2, head: Head::Pong { sent_us: 0 }, body: b"", bytes: 0 };
+    let other = Frame { version: 2, head: Head::Pong { sent_us: 0, pings: 1 }, body: b"", bytes: 0 };
     assert_eq!(linked.connection.receive(linked.now, other, 0), Err(LinkError::Version(2)));
 }
 
@@ -201,7 +201,7 @@ fn a_link_is_lost_if_the_peer_sends_but_answers_no_ping() {
     for second in 0..20 {
         assert!(linked.connection.tick(linked.now).is_ok(), "{second} s");
         let sent_us = linked.connection.micros(linked.now);
-        linked.receive(Head::Pong { sent_us }, b"").unwrap();
+        linked.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
         linked.now += step;
     }
     let lost = (0..).find(|_| {
@@ -238,11 +238,14 @@ fn a_pause_of_this_node_is_not_held_against_the_peer_unless_the_link_was_silent_
 fn a_pong_measures_the_round_trip_and_a_false_one_does_no_harm() {
     let mut linked = Linked::new();
     linked.now += Duration::from_micros(500);
-    assert_eq!(linked.receive(Head::Pong { sent_us: 100 }, b""), Ok(Some(Effect::Measured { sent_us: 100 })));
+    assert_eq!(
+        linked.receive(Head::Pong { sent_us: 100, pings: 1 }, b""),
+        Ok(Some(Effect::Measured { sent_us: 100, pings: 1 }))
+    );
     assert_eq!(linked.connection.round_trip().smoothed_us(), Some(400));
     assert_eq!(
-        linked.receive(Head::Pong { sent_us: u64::MAX }, b""),
-        Ok(Some(Effect::Measured { sent_us: u64::MAX }))
+        linked.receive(Head::Pong { sent_us: u64::MAX, pings: 1 }, b""),
+        Ok(Some(Effect::Measured { sent_us: u64::MAX, pings: 1 }))
     );
     assert_eq!(linked.connection.round_trip().smoothed_us(), Some(350));
 }
@@ -274,6 +277,6 @@ fn a_peer_is_suspected_while_a_ping_stays_unanswered() {
     assert!(!linked.connection.is_suspected(linked.now + Duration::from_millis(LINK_SUSPECT_MS - 1)));
     linked.now += Duration::from_millis(LINK_SUSPECT_MS);
     assert!(linked.connection.is_suspected(linked.now));
-    linked.receive(Head::Pong { sent_us }, b"").unwrap();
+    linked.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
     assert!(!linked.connection.is_suspected(linked.now));
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::Link;
+use crate::{Link, PingCount};
 use proptest::prelude::*;
 use troupe_base::account::Account;
 use troupe_base::correlation::CorrelationId;
@@ -20,6 +20,7 @@ fn hello() -> Box<Hello> {
         environments: vec![Environment { id: 300, sequence: 2 }],
         duplicate: None,
         previous_proof: None,
+        ping_counts: vec![PingCount { run: 3, pings: 4 }],
     })
 }
 
@@ -36,7 +37,11 @@ fn check(head: Head, body: &[u8], expected: &str) {
 #[test]
 fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let proof = "07".repeat(32);
-    check(Head::Hello(hello()), b"", &format!("0000003601000101{proof}00050907010103613a3101ac020200000101"));
+    check(
+        Head::Hello(hello()),
+        b"",
+        &format!("0000003901000101{proof}00050907010103613a3101ac020200000101010304"),
+    );
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
     let mismatch =
         crate::version::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
@@ -51,7 +56,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     let condition = NodeCondition::default();
     let ping = Head::Ping { sent_us: 9, cluster: None, environments: Vec::new(), condition };
     check(ping, b"", "0000000701060900000000");
-    check(Head::Pong { sent_us: 9 }, b"", "00000003010709");
+    check(Head::Pong { sent_us: 9, pings: 2 }, b"", "0000000401070902");
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");
 }
@@ -79,7 +84,7 @@ fn a_longer_hello_is_read_and_other_frames_may_not_be_longer() {
     write(&mut bytes, 1, &Head::Hello(hello()), b"what a later version adds");
     assert!(matches!(read(&bytes), Ok(Read::Frame(Frame { head: Head::Hello(_), .. }))));
     bytes.clear();
-    write(&mut bytes, 1, &Head::Pong { sent_us: 9 }, b"x");
+    write(&mut bytes, 1, &Head::Pong { sent_us: 9, pings: 2 }, b"x");
     assert_eq!(read(&bytes), Err(FrameError::Malformed));
 }
 

@@ -24,6 +24,7 @@ fn hello() -> Hello {
         environments: Vec::new(),
         duplicate: None,
         previous_proof: None,
+        ping_counts: Vec::new(),
     }
 }
 

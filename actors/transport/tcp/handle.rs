@@ -14,6 +14,7 @@ use troupe_base::wake::wake_soon;
 /// The end of a link that the rest of the node holds.
 pub(super) struct LinkHandle {
     serial: u64,
+    run: u64,
     program: FormatRange,
     outbox: Mutex<Outbox<OnOutcome>>,
     waker: Arc<AtomicWaker>,
@@ -32,10 +33,11 @@ struct Probes {
 }
 
 impl LinkHandle {
-    pub(super) fn new(serial: u64, program: FormatRange) -> LinkHandle {
+    pub(super) fn new(serial: u64, run: u64, program: FormatRange) -> LinkHandle {
         let outbox = Mutex::new(Outbox::new());
         LinkHandle {
             serial,
+            run,
             program,
             outbox,
             waker: Arc::default(),
@@ -76,6 +78,11 @@ impl LinkHandle {
 
     pub(super) fn serial(&self) -> u64 {
         self.serial
+    }
+
+    /// The random id of the peer's process.
+    pub(super) fn run(&self) -> u64 {
+        self.run
     }
 
     /// The format versions that the peer supports.

@@ -41,6 +41,8 @@ pub(super) enum HandshakeError {
     NotAdmitted(Goodbye),
     #[error("{0}")]
     Duplicate(Duplicate),
+    #[error("the peer has had answers from this process that the process does not remember")]
+    Reverted,
 }
 
 impl HandshakeError {
@@ -53,7 +55,8 @@ impl HandshakeError {
             | HandshakeError::TooSlow
             | HandshakeError::OtherNode(_)
             | HandshakeError::NoNode
-            | HandshakeError::Duplicate(_) => None,
+            | HandshakeError::Duplicate(_)
+            | HandshakeError::Reverted => None,
         }
     }
 }
@@ -108,7 +111,7 @@ impl Handshake {
                 return Ok(None);
             }
             let mut opened = TlsSession { stream, incoming: Incoming::default() };
-            let own = self.hub.hello(ConnectionSide::Dialer, &session, dial.link);
+            let own = self.hub.hello(peer, ConnectionSide::Dialer, &session, dial.link);
             opened.send(&Head::Hello(Box::new(own))).await?;
             let hello = match opened.receive_hello().await? {
                 Ok(hello) if hello.link == dial.link => hello,
@@ -121,6 +124,7 @@ impl Handshake {
             };
             let version = self.hub.hello_check(session).admit(peer, ConnectionSide::Listener, &hello);
             let version = version.map_err(HandshakeError::NotAdmitted)?;
+            self.check_not_reverted(peer, &hello)?;
             if let Some(duplicate) =
                 hello.duplicate.as_deref().filter(|duplicate| duplicate.node == self.hub.own())
             {
@@ -146,7 +150,7 @@ impl Handshake {
         let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
         let mut opened = TlsSession { stream, incoming: Incoming::default() };
         let Head::Hello(hello) = opened.receive().await? else { return Err(HandshakeError::NoNode) };
-        let own = self.hub.hello(ConnectionSide::Listener, &session, hello.link);
+        let own = self.hub.hello(peer, ConnectionSide::Listener, &session, hello.link);
         let version = match self.hub.hello_check(session).admit(peer, ConnectionSide::Dialer, &hello) {
             Ok(version) => version,
             Err(goodbye) => return Err(opened.reject(goodbye).await),
@@ -158,6 +162,7 @@ impl Handshake {
     pub(super) async fn answer(&self, proven: ProvenConnection) -> Result<LinkTask, HandshakeError> {
         let ProvenConnection { from, mut opened, peer, hello, own, version } = proven;
         let there = from.ip();
+        self.check_not_reverted(peer, &hello)?;
         opened.move_to_this_thread()?;
         in_time(async {
             if peer == self.hub.own() || self.hub.rival(peer, hello.run).is_some() {
@@ -185,6 +190,18 @@ impl Handshake {
             }
         })
         .await
+    }
+
+    /// Refuses the link if `hello` proves that this process was reverted, before anything is sent or served over it.
+    fn check_not_reverted(&self, peer: NodeId, hello: &Hello) -> Result<(), HandshakeError> {
+        if !self.hub.ping_counts().is_reverted(peer, &hello.ping_counts) {
+            return Ok(());
+        }
+        // A peer without a role must not be able to stop this node.
+        if self.services.trusts(peer) {
+            self.hub.stop_as_reverted();
+        }
+        Err(HandshakeError::Reverted)
     }
 
     /// Resolves a conflict between the sender of `hello`, which is known to be running, and another process with the
@@ -277,7 +294,7 @@ impl TlsSession {
             match self.receive().await? {
                 Head::Hello(hello) => return Ok(Ok(hello)),
                 Head::Goodbye(goodbye) => return Ok(Err(goodbye)),
-                Head::Ping { sent_us, .. } => self.send(&Head::Pong { sent_us }).await?,
+                Head::Ping { sent_us, .. } => self.send(&Head::Pong { sent_us, pings: 0 }).await?,
                 _ => return Err(HandshakeError::NoNode),
             }
         }

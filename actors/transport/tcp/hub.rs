@@ -4,6 +4,7 @@ use super::TcpOptions;
 use super::handle::LinkHandle;
 use super::traffic::Counters;
 use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
+use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
     DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
@@ -37,6 +38,9 @@ pub(super) struct Hub {
     duplicates: Mutex<BTreeMap<NodeId, (Duplicate, Instant)>>,
     /// Set when an older process with this node's key is running. This process must then exit.
     superseded: watch::Sender<Option<Duplicate>>,
+    ping_counts: Mutex<PingCounts>,
+    /// Set when a peer has proven that this process was reverted. It must then exit.
+    is_reverted: watch::Sender<bool>,
     cluster: Mutex<Option<ClusterId>>,
     /// The cluster's format version; 0 without a cluster.
     format: AtomicU8,
@@ -79,6 +83,8 @@ impl Hub {
             disk: options.disk,
             duplicates: Mutex::default(),
             superseded: watch::Sender::new(None),
+            ping_counts: Mutex::new(PingCounts::new(options.run, options.ping_counts)),
+            is_reverted: watch::Sender::new(false),
             cluster: Mutex::new(options.cluster),
             format: AtomicU8::new(0),
             roster: Mutex::new(roster),
@@ -105,6 +111,10 @@ impl Hub {
 
     pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
         self.roster.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn ping_counts(&self) -> MutexGuard<'_, PingCounts> {
+        self.ping_counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn cluster(&self) -> Option<ClusterId> {
@@ -200,6 +210,17 @@ impl Hub {
         self.superseded.subscribe()
     }
 
+    /// Records that this process was reverted. All links end at once, and no new one comes up.
+    pub(super) fn stop_as_reverted(&self) {
+        self.stop();
+        self.all_handles().iter().for_each(|handle| handle.end());
+        self.is_reverted.send_replace(true);
+    }
+
+    pub(super) fn subscribe_reverted(&self) -> watch::Receiver<bool> {
+        self.is_reverted.subscribe()
+    }
+
     pub(super) fn has_links(&self) -> bool {
         !self.all_handles().is_empty()
     }
@@ -239,8 +260,8 @@ impl Hub {
         }
     }
 
-    /// This node's hello in a session.
-    pub(super) fn hello(&self, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
+    /// This node's hello to `peer` in a session.
+    pub(super) fn hello(&self, peer: NodeId, side: ConnectionSide, session: &[u8; 32], link: Link) -> Hello {
         Hello {
             program: SUPPORTED,
             format: self.format(),
@@ -254,6 +275,7 @@ impl Hub {
             environments: self.environments(),
             duplicate: None,
             previous_proof: self.secret.prove_previous(side, session),
+            ping_counts: self.ping_counts().of(peer),
         }
     }
 
@@ -287,7 +309,7 @@ impl Hub {
             ConnectionSide::Listener => peer,
         };
         let link = hello.link;
-        let handle = Arc::new(LinkHandle::new(serial, hello.program));
+        let handle = Arc::new(LinkHandle::new(serial, hello.run, hello.program));
         let mut roster = self.roster();
         let conflict = roster.link_up(peer, link, EstablishedLink { serial, dialer, run: hello.run })?;
         roster.set_process(peer, run);

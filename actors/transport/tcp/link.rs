@@ -10,7 +10,7 @@ use crate::frame::{self, Head, Read};
 use crate::hello::Goodbye;
 use crate::outbox::OutgoingMessage;
 use crate::version::agree;
-use crate::{Link, NotSent, OnOutcome, Refusal, Services, UnknownOutcome};
+use crate::{Link, NotSent, OnOutcome, PingCount, Refusal, Services, UnknownOutcome};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use std::io;
@@ -285,13 +285,15 @@ impl LinkTask {
                 {
                     return Err(LinkEnd::OtherCluster);
                 }
-                self.send(OutgoingMessage::Link(Head::Pong { sent_us }));
+                let pings = self.hub.ping_counts().count_ping(self.peer);
+                self.send(OutgoingMessage::Link(Head::Pong { sent_us, pings }));
                 self.hub.roster().note(self.peer, |state| {
                     (state.environments, state.condition) = (environments, condition);
                 });
                 self.hub.publish_soon();
             }
-            Effect::Measured { sent_us } => {
+            Effect::Measured { sent_us, pings } => {
+                self.hub.ping_counts().record(self.peer, PingCount { run: self.handle.run(), pings });
                 let (number, asked_us) = self.probe;
                 if sent_us >= asked_us {
                     self.handle.probe_answered(number);

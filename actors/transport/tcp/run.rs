@@ -97,9 +97,8 @@ async fn answer_all(handshake: Handshake, mut proven: Receiver<ProvenConnection>
 /// in bulk.
 pub(super) fn log_rejection(error: &HandshakeError, from: std::net::SocketAddr) {
     let level = match error {
-        HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion(_) | Goodbye::Removed) => {
-            log::Level::Warn
-        }
+        HandshakeError::NotAdmitted(Goodbye::OtherCluster | Goodbye::OtherVersion(_) | Goodbye::Removed)
+        | HandshakeError::Reverted => log::Level::Warn,
         HandshakeError::NotAdmitted(
             Goodbye::WrongSecret
             | Goodbye::Oneself

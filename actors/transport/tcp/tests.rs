@@ -70,6 +70,7 @@ impl NodeUnderTest {
             peers: Vec::new(),
             remembered: Vec::new(),
             removed: BTreeSet::new(),
+            ping_counts: Vec::new(),
         };
         let tcp = Tcp::new(options, listener).unwrap();
         let (recorder, served) = mpsc::unbounded_channel();
@@ -131,6 +132,7 @@ impl RawPeer {
             environments: Vec::new(),
             duplicate: None,
             previous_proof: None,
+            ping_counts: Vec::new(),
         }
     }
 
@@ -343,7 +345,7 @@ async fn an_unresponsive_process_is_replaced_by_the_next_one() {
     new.send(&[(Head::Hello(Box::new(hello)), b"")]).await;
     // It must prove that it is running, as its hello may be old.
     new.receive_until(|head| matches!(head, Head::Ping { .. })).await;
-    new.send(&[(Head::Pong { sent_us: 0 }, b"")]).await;
+    new.send(&[(Head::Pong { sent_us: 0, pings: 1 }, b"")]).await;
     new.receive_until(|head| matches!(head, Head::Hello(hello) if hello.duplicate.is_none())).await;
     new.send(&[(request(), b"x")]).await;
     new.receive_until(|head| *head == Head::Answer { id: 1 }).await;
@@ -365,4 +367,29 @@ async fn a_hello_of_a_dead_process_displaces_no_link() {
     present.send(&[(request(), b"x")]).await;
     present.receive_until(|head| *head == Head::Answer { id: 1 }).await;
     assert_eq!(target.tcp.duplicates(), []);
+}
+
+#[tokio::test]
+async fn a_node_that_is_behind_its_own_pongs_serves_nothing_and_ends_its_links() {
+    let mut target = NodeUnderTest::start();
+    let mut bystander = RawPeer::linked(&target, 3).await;
+    let mut peer = RawPeer::linked(&target, 2).await;
+    let condition = crate::NodeCondition::default();
+    peer.send(&[(Head::Ping { sent_us: 7, cluster: None, environments: Vec::new(), condition }, b"")]).await;
+    peer.receive_until(|head| *head == Head::Pong { sent_us: 7, pings: 1 }).await;
+    let hello = |peer: &RawPeer, pings| {
+        Head::Hello(Box::new(Hello { ping_counts: vec![PingCount { run: 1, pings }], ..peer.hello() }))
+    };
+
+    let mut peer = RawPeer::connect(&target, 2).await;
+    peer.send(&[(hello(&peer, 1), b"")]).await;
+    peer.receive_until(|head| matches!(head, Head::Hello(_))).await;
+
+    let mut peer = RawPeer::connect(&target, 2).await;
+    peer.send(&[(hello(&peer, 2), b""), (request(), b"x")]).await;
+    assert_eq!(peer.receive().await, None);
+    target.tcp.reverted().await;
+    bystander.send(&[(request(), b"x")]).await;
+    bystander.is_cut_off().await;
+    assert!(target.served.try_recv().is_err());
 }
