@@ -5,8 +5,11 @@
 
 use serde_json::{Value, json};
 use std::path::Path;
+use std::time::Duration;
 use troupe_audit::Initiator;
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::limits::CONNECT_MS_MAX;
 use troupe_config::BootstrapConfig;
 use troupe_control::layout::{NodeRole, StagedRole};
 use troupe_control::{
@@ -58,6 +61,9 @@ const KEY_NAME: &str = "default key";
 /// The capacity of a node whose disk size is unknown.
 const CAPACITY_BYTES_DEFAULT: u64 = 1_000_000_000_000;
 
+/// The delay before a single node tries again to apply its layout.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 /// Assigns every shard to `node`, unless the layout does so already.
 ///
 /// # Errors
@@ -80,7 +86,17 @@ pub(crate) async fn single_node_layout(
     }
     let roles = vec![(node, role_of_disk(metadata_dir, &BootstrapConfig::default()))];
     control.change(Command::StageLayout { roles, parameters: None }).await?;
-    control.change(Command::ApplyLayout { version: current.number + 1 }).await?;
+    // A node that is its own bootstrap peer finds that out by connecting.
+    let apply = || control.change(Command::ApplyLayout { version: current.number + 1 });
+    let give_up = monotonic_now() + Duration::from_millis(CONNECT_MS_MAX);
+    loop {
+        match apply().await {
+            Err(ControlError::Unacquainted) if monotonic_now() < give_up => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            outcome => break outcome?,
+        }
+    }
     audit("ApplyClusterLayout", json!({ "version": current.number + 1, "nodes": 1 }));
     Ok(())
 }

@@ -177,6 +177,12 @@ impl Control {
         let _ = self.actor.send(CoreEvent(Event::DataIntact(is_intact))).await;
     }
 
+    /// Reports that every configured peer is this node itself.
+    pub async fn peers_are_self(&self) {
+        // A node that stops finds that out again after its next start.
+        let _ = self.actor.send(CoreEvent(Event::PeersAreSelf)).await;
+    }
+
     /// Lets this node vote again although too few voters answered the recovery of its lost promises.
     pub async fn accept_lost_promises(&self) {
         // If the node stops, the operator repeats the command.

@@ -272,6 +272,7 @@ impl ControlCore {
             Event::Start { token_key, incarnation, has_peers } => {
                 self.start(token_key, incarnation, has_peers)
             }
+            Event::PeersAreSelf => self.join_alone(),
             Event::Command { request, command } => self.enqueue(request, command),
             Event::Persisted => self.on_persisted(now),
             Event::PersistFailed(error) => self.on_persist_failed(now, error),
@@ -1329,6 +1330,12 @@ impl ControlCore {
         }
         let message = ControlMessage::Rows { is_broadcast: true, rows: rows.to_vec() };
         self.linked.iter().map(|peer| self.send(now, *peer, message.clone())).collect()
+    }
+
+    /// Stops waiting for peers, unless a node of a cluster has connected and this one is catching up with it.
+    fn join_alone(&mut self) -> Vec<Effect> {
+        let position = self.in_flight.as_ref().and_then(|pending| pending.position).unwrap_or(self.position);
+        if position.cluster.is_some() { Vec::new() } else { self.join() }
     }
 
     /// Records that this node has caught up with the cluster.

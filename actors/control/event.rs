@@ -25,6 +25,8 @@ pub enum Event {
         /// Whether the node must ask peers before it may assume that there is no cluster yet.
         has_peers: bool,
     },
+    /// Every configured peer has turned out to be this node itself, so it has no peers to ask.
+    PeersAreSelf,
     /// A caller submits a command.
     Command {
         /// The request to answer.

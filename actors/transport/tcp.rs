@@ -181,6 +181,15 @@ impl Tcp {
         outcome
     }
 
+    /// Whether `peer`, one of [`TcpOptions::peers`], is this node itself. Waits until a node answers there.
+    pub async fn is_self(&self, peer: &PeerAddr) -> bool {
+        let node = match peer.node {
+            Some(node) => Ok(node),
+            None => self.outcome_at(&peer.addr, self.hub.subscribe_changes()).await,
+        };
+        node == Ok(self.hub.own())
+    }
+
     async fn outcome_at(&self, addr: &str, mut changes: watch::Receiver<u64>) -> Result<NodeId, String> {
         loop {
             if let Some(outcome) = self.hub.roster().outcome(addr) {

@@ -22,6 +22,7 @@ use troupe_base::blocking;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
+use troupe_control::Control;
 use troupe_control::incarnation::actor::CommitPositions;
 use troupe_control::membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_gateway::metrics::CountedPeers;
@@ -44,6 +45,7 @@ pub(super) struct Rpc {
     tcp: Arc<Tcp>,
     counted: Arc<CountedPeers>,
     has_secret: bool,
+    bootstrap_peers: Vec<PeerAddr>,
     environments: Arc<ArcSwap<Vec<Environment>>>,
     peers_file: PeersFile,
     tasks: Vec<JoinHandle<()>>,
@@ -82,7 +84,18 @@ impl Rpc {
         let tasks = vec![actix_rt::spawn(keep_reading_positions(store.clone(), Arc::clone(&environments)))];
         let has_secret = config.rpc.secret.is_some();
         let counted = CountedPeers::new(tcp.clone());
-        Ok(Rpc { addr, public_addr, tcp, counted, has_secret, environments, peers_file, tasks })
+        let bootstrap_peers = config.rpc.bootstrap_peers.clone();
+        Ok(Rpc {
+            addr,
+            public_addr,
+            tcp,
+            counted,
+            has_secret,
+            bootstrap_peers,
+            environments,
+            peers_file,
+            tasks,
+        })
     }
 
     /// The number of this start.
@@ -127,6 +140,11 @@ impl Rpc {
         self.tcp.start(services).map_err(NodeError::Thread)?;
         self.tasks.extend([
             actix_rt::spawn(excluding),
+            actix_rt::spawn(report_if_alone(
+                self.bootstrap_peers.clone(),
+                Arc::clone(&self.tcp),
+                engine.control.clone(),
+            )),
             actix_rt::spawn(keep_following(engine.membership.clone(), Arc::clone(&self.tcp))),
             actix_rt::spawn(keep_saving_peers(Arc::clone(&self.tcp), self.peers_file.clone())),
         ]);
@@ -251,6 +269,16 @@ async fn keep_reading_positions(store: Arc<NodeStore>, environments: Arc<ArcSwap
         interval.tick().await;
         environments.store(Arc::new(commit_positions(&store)));
     }
+}
+
+/// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait for them forever.
+async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) {
+    for peer in &peers {
+        if !tcp.is_self(peer).await {
+            return;
+        }
+    }
+    control.peers_are_self().await;
 }
 
 /// Passes the addresses that membership discovers to the transport, so that it connects to every member.

@@ -4,7 +4,9 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use troupe_harness::memory::{Watch, anonymous_kib};
-use troupe_harness::{Config, Credentials, Home, Node, RPC_SECRET, free_address, wait_within};
+use troupe_harness::{
+    Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, wait_for_status, wait_within,
+};
 
 /// A node and its RPC address.
 struct Member {
@@ -177,4 +179,15 @@ fn connecting_does_not_tell_open_ports_from_closed_ones() {
     let outcomes = a.node.admin().post("/v2/ConnectClusterNodes", &[], &ports).expect(200).json();
     assert_eq!(outcomes[0]["success"], false);
     assert_eq!([&outcomes[1], &outcomes[2]], [&outcomes[0]; 2]);
+}
+
+/// One configuration for every size of cluster names the node itself.
+#[test]
+fn a_new_node_whose_only_bootstrap_peer_is_itself_founds_a_cluster() {
+    for (host, arguments) in [("localhost", &PROVISIONED[1..]), ("127.0.0.1", PROVISIONED)] {
+        let config = Config::new(1).ending_with("[troupe]\nbootstrap_expect = 1");
+        let itself = format!("{host}:{}", config.rpc.port());
+        let node = Node::server(Home::new(), &config.with_peers(RPC_SECRET, &[itself]), arguments);
+        wait_for_status("the node serves", 204, || node.client().put("pk", "sk", None, "value"));
+    }
 }

@@ -1,5 +1,8 @@
 use super::*;
 use crate::layout::{Incarnation, LayoutParameters, LayoutsInUse};
+use crate::position::DecreePosition;
+use crate::rows::position_row;
+use troupe_base::ids::ClusterId;
 use troupe_base::limits::CONTROL_QUEUE_MAX;
 use troupe_store::CommitError;
 use troupe_store::lane::PersistError;
@@ -179,4 +182,15 @@ fn rows_of_a_peer_begin_one_exchange_a_tick_however_many_messages_they_fill() {
     assert_eq!(effect_names(core.step(NOW, Event::Tick { uptime_ms: 500 })), ["send"]);
     assert_eq!(effect_names(core.step(NOW, Event::Tick { uptime_ms: 750 })), [""; 0]);
     assert_eq!(take_rows(&mut core), ["send"]);
+}
+
+#[test]
+fn a_new_node_stops_waiting_for_peers_that_are_itself_unless_it_has_found_a_cluster() {
+    let joining = position_row(DecreePosition { cluster: Some(ClusterId([1; 32])), decided: 0 });
+    for (rows, expected) in [(vec![], vec!["persist 1"]), (vec![joining], vec![])] {
+        let mut core = ControlCore::load(NODE, LayoutParameters::replicated(1), &rows).unwrap();
+        core.step(NOW, Event::Start { token_key: [7; 32], incarnation: Incarnation(1), has_peers: true });
+        core.step(NOW, Event::Persisted);
+        assert_eq!(effect_names(core.step(NOW, Event::PeersAreSelf)), expected);
+    }
 }

@@ -75,7 +75,6 @@ spec:
             # The volume's mode lets the pod's group read them, and nobody else.
             - name: TROUPE_ALLOW_WORLD_READABLE_SECRETS
               value: "true"
-            {{- /* A new node that knows of peers waits for one, even if it is that peer itself. */}}
             {{- if gt (len $peers) 1 }}
             - name: TROUPE_BOOTSTRAP_PEERS
               value: {{ join "," $peers }}
