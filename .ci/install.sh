@@ -59,6 +59,8 @@ is_installed() { # PACKAGE
         python3-venv) python3 -c 'import ensurepip' ;;
         iproute2) command -v ip ;;
         e2fsprogs) command -v mkfs.ext4 ;;
+        qemu-system-x86) command -v qemu-system-x86_64 ;;
+        busybox-static) command -v busybox && ! ldd "$(command -v busybox)" ;;
         libfaketime) compgen -G '/usr/lib/*/faketime/libfaketime.so.1' ;;
         prometheus) command -v prometheus && command -v promtool ;;
         systemd) command -v systemd-analyze ;;
@@ -69,6 +71,22 @@ is_installed() { # PACKAGE
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
 }
+
+# Installs what a virtual machine needs, and sets $TROUPE_TEST_KERNEL.
+provide_machine() {
+    [ "$(uname -m)" = x86_64 ] && provide qemu-system-x86 busybox-static && locked apt unpack_kernel \
+        && export TROUPE_TEST_KERNEL=$shared/kernel
+}
+
+# The package is only unpacked: installing it would change what this machine boots.
+unpack_kernel() (
+    [ ! -e "$shared/kernel/complete" ] || return 0
+    [ -e "$shared/apt-updated" ] || { apt-get update -qq && touch "$shared/apt-updated"; } || return
+    package=$(apt-cache depends linux-image-cloud-amd64 | awk '/Depends: linux-image/ { print $2 }')
+    mkdir -p "$shared/kernel" && cd "$shared/kernel" && apt-get download -qq "$package" \
+        && dpkg-deb --extract "$package"_*.deb . && rm "$package"_*.deb \
+        && find . -name '*.ko.xz' -exec busybox unxz {} + && touch complete
+)
 
 # Sets $python to an interpreter with the packages of tests/NAME/requirements.txt.
 provide_python() { # NAME

@@ -52,6 +52,7 @@ torture() {
 
 # Rare faults, and faults that last for minutes. The surge takes all processors, so it runs alone.
 long_tail() {
+    provide_machine || skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
     cargo test --workspace --test long_tail -- --nocapture --skip surge::
     cargo test --workspace --test long_tail -- --nocapture surge::
 }

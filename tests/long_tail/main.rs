@@ -9,10 +9,12 @@
 #[expect(dead_code, reason = "the cluster tests use the rest of it")]
 #[path = "../cluster/load.rs"]
 mod load;
+mod machine;
 mod writers;
 
 mod absences;
 mod clones;
 mod damaged_replicas;
 mod flipped_bits;
+mod reverts;
 mod surge;
