@@ -5,6 +5,7 @@ use super::disk::Disk;
 use super::identity::Identity;
 use super::known_peers::{self, SavedPeers};
 use super::removed::exclude_removed;
+use super::reverted;
 use arc_swap::ArcSwap;
 use rand::Rng;
 use sha2::{Digest, Sha256};
@@ -21,6 +22,7 @@ use troupe_base::blocking;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
+use troupe_control::Control;
 use troupe_control::incarnation::actor::CommitPositions;
 use troupe_control::membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_gateway::metrics::CountedPeers;
@@ -31,6 +33,9 @@ use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Tr
 /// How often the store's latest commit is read and changes to the known peers are saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often the ping counts are saved while no link changes. A crash loses the later ones.
+const PING_COUNTS_SAVE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The links and their background tasks.
 pub(super) struct Rpc {
     /// Where the port is bound.
@@ -40,6 +45,7 @@ pub(super) struct Rpc {
     tcp: Arc<Tcp>,
     counted: Arc<CountedPeers>,
     has_secret: bool,
+    bootstrap_peers: Vec<PeerAddr>,
     environments: Arc<ArcSwap<Vec<Environment>>>,
     peers_file: PeersFile,
     tasks: Vec<JoinHandle<()>>,
@@ -72,12 +78,24 @@ impl Rpc {
             peers: config.rpc.bootstrap_peers.clone(),
             remembered: saved_peers.addrs.into_iter().map(at).collect(),
             removed: saved_peers.removed,
+            ping_counts: saved_peers.ping_counts,
         };
         let tcp = Tcp::new(options, listener)?;
         let tasks = vec![actix_rt::spawn(keep_reading_positions(store.clone(), Arc::clone(&environments)))];
         let has_secret = config.rpc.secret.is_some();
         let counted = CountedPeers::new(tcp.clone());
-        Ok(Rpc { addr, public_addr, tcp, counted, has_secret, environments, peers_file, tasks })
+        let bootstrap_peers = config.rpc.bootstrap_peers.clone();
+        Ok(Rpc {
+            addr,
+            public_addr,
+            tcp,
+            counted,
+            has_secret,
+            bootstrap_peers,
+            environments,
+            peers_file,
+            tasks,
+        })
     }
 
     /// The number of this start.
@@ -122,19 +140,29 @@ impl Rpc {
         self.tcp.start(services).map_err(NodeError::Thread)?;
         self.tasks.extend([
             actix_rt::spawn(excluding),
+            actix_rt::spawn(report_if_alone(
+                self.bootstrap_peers.clone(),
+                Arc::clone(&self.tcp),
+                engine.control.clone(),
+            )),
             actix_rt::spawn(keep_following(engine.membership.clone(), Arc::clone(&self.tcp))),
             actix_rt::spawn(keep_saving_peers(Arc::clone(&self.tcp), self.peers_file.clone())),
         ]);
         Ok(())
     }
 
-    /// Stops the node if peers report that an older process runs with its key.
+    /// Stops the node if peers report that an older process runs with its key, or that this one was reverted.
     pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
         let (tcp, path) = (Arc::clone(&self.tcp), dir.to_owned());
         actix_rt::spawn(async move {
-            let duplicate = tcp.superseded().await;
+            let failure = tokio::select! {
+                biased;
+                // Blocks this thread, so that no stop can end the process before the file exists.
+                () = tcp.reverted() => reverted::mark(&path),
+                duplicate = tcp.superseded() => NodeError::Duplicate { duplicate, path },
+            };
             // If the receiver is gone, the node is already stopping.
-            let _ = failures.send(NodeError::Duplicate { duplicate, path });
+            let _ = failures.send(failure);
         })
     }
 
@@ -243,6 +271,16 @@ async fn keep_reading_positions(store: Arc<NodeStore>, environments: Arc<ArcSwap
     }
 }
 
+/// Notifies the control plane if all `peers` are this node itself. A new node would otherwise wait for them forever.
+async fn report_if_alone(peers: Vec<PeerAddr>, tcp: Arc<Tcp>, control: Control) {
+    for peer in &peers {
+        if !tcp.is_self(peer).await {
+            return;
+        }
+    }
+    control.peers_are_self().await;
+}
+
 /// Passes the addresses that membership discovers to the transport, so that it connects to every member.
 async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
     let mut interval = tokio::time::interval(CHECK_INTERVAL);
@@ -259,7 +297,7 @@ async fn keep_following(membership: Membership, tcp: Arc<Tcp>) {
 /// Saves changes to the known peers, at most once per interval.
 async fn keep_saving_peers(tcp: Arc<Tcp>, peers_file: PeersFile) {
     let mut changes = tcp.changes();
-    while changes.changed().await.is_ok() {
+    while !matches!(tokio::time::timeout(PING_COUNTS_SAVE_INTERVAL, changes.changed()).await, Ok(Err(_))) {
         peers_file.keep(&tcp).await;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
