@@ -35,6 +35,7 @@ const KEY_NAME: &str = "dev";
 const CONFIG_FILE: &str = "troupe.toml";
 
 pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError> {
+    super::owner::assume(&args.dir)?;
     logging::start();
     let unwritable = |source| CliError::WriteFile { path: args.dir.join(CONFIG_FILE), source };
     let file = config_file(&args.dir).map_err(unwritable)?;

@@ -69,6 +69,11 @@ pub(super) enum CliError {
     DefaultKeyMissing { prefix: &'static str },
     #[error("the file of the default key, {}: {source}", .path.display())]
     KeyFile { path: PathBuf, source: SecretFileError },
+    #[error(
+        "{dir} belongs to the user {owner}, and this process runs as {user}: {source}. Run it as the owner, or hand the folder \
+         over with `chown -R {user} {dir}`", dir = .dir.display()
+    )]
+    OtherOwner { dir: PathBuf, owner: u32, user: u32, source: std::io::Error },
     #[error("requests to this node may fail: {reason}; `troupe status` says what to do")]
     NotServed { reason: String },
     #[error("{whole} of {all} shards have all of their replicas; `troupe status` shows what is missing")]
@@ -145,6 +150,7 @@ impl CliError {
             | CliError::DefaultKeyMissing { .. }
             | CliError::LostDataOnAll
             | CliError::KeyFile { .. }
+            | CliError::OtherOwner { .. }
             | CliError::NoPermission(_)
             | CliError::WhichBucket { .. }
             | CliError::CannotDelegate { .. }

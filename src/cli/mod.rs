@@ -31,6 +31,7 @@ mod limits;
 mod manual;
 mod meta;
 mod node;
+mod owner;
 mod parameters;
 mod permission;
 mod remote;
@@ -202,6 +203,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         None => Ok(Config::load(file.as_deref())?),
         Some(_) => Err(CliError::from(RemoteError::LocalCommand)),
     };
+    let load_as_owner = || load().and_then(|config| owner::assume(&config.metadata_dir).map(|()| config));
     let client = || match &remote {
         None => load().map(|config| Client::Socket(config.admin_socket())),
         Some(remote) => Ok(Client::Port(Box::new(remote.clone()))),
@@ -209,7 +211,7 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
         Command::Dev(args) => return dev::run(args, program).await,
-        Command::Server(args) => return server::run(load()?, args, program).await,
+        Command::Server(args) => return server::run(load_as_owner()?, args, program).await,
         Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
         Command::Node(command) => node::run(&client()?, &command).await,
         Command::Alarms => alarms::run(&client()?).await,
@@ -222,7 +224,9 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
         Command::Stats(args) => status::stats(&client()?, &args).await,
         Command::Worker(command) => worker::run(&client()?, command).await,
         Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
-        Command::Meta(meta::MetaCommand::NewCluster { yes }) => meta::new_cluster(&load()?, yes).await,
+        Command::Meta(meta::MetaCommand::NewCluster { yes }) => {
+            meta::new_cluster(&load_as_owner()?, yes).await
+        }
         Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
         Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
         Command::Repair(args) => repair::run(&client()?, &args).await,

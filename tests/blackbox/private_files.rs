@@ -1,9 +1,11 @@
 //! A node's files are private to its user, whatever the umask.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use troupe_harness::{Home, Node};
+use std::process::Command;
+use troupe_harness::{Config, Home, Node, PROVISIONED, program, run, unconfigured};
 
 /// Every file and folder below `dir`, itself included, with its permission bits.
 fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
@@ -32,4 +34,39 @@ fn files_are_0600_and_folders_0700_under_an_open_umask() {
         let expected = if path.is_dir() { 0o700 } else { 0o600 };
         assert_eq!(mode, expected, "{}: {mode:04o}", path.display());
     }
+}
+
+#[test]
+fn only_the_owner_of_a_folder_opens_it() {
+    const OWNER: u32 = 23456;
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: only root can give a folder to another user");
+    }
+    let config = Config::new(1);
+    let home = Node::server(Home::new(), &config, PROVISIONED).stop();
+    let (file, dir) = (config.write(home.path()), home.path().join("meta"));
+    // The folder of the build may be private. A file that this process wrote could be busy while another test forks.
+    let copy = home.path().join("troupe");
+    assert!(Command::new("install").arg(program()).arg(&copy).status().unwrap().success());
+    modes(&dir).iter().for_each(|(path, _)| lchown(path, Some(OWNER), Some(OWNER)).unwrap());
+    fs::set_permissions(home.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+    let new_cluster_as = |user| {
+        let mut command = unconfigured(&copy);
+        command.uid(user).gid(user).arg("-c").arg(&file).args(["meta", "new-cluster", "--yes"]);
+        run(command)
+    };
+
+    let stranger = new_cluster_as(OWNER + 1).printed();
+    assert!(stranger.contains(&format!("`chown -R {} {}`", OWNER + 1, dir.display())), "{stranger}");
+
+    let root = new_cluster_as(0);
+    assert!(root.is_success(), "{root:?}");
+    assert!(modes(&dir).iter().all(|(path, _)| path.metadata().unwrap().uid() == OWNER));
+
+    let (victim, lock) = (home.write("victim", "of root"), dir.join("store/lane-0-of-1/lock.mdb"));
+    fs::remove_file(&lock).unwrap();
+    symlink(&victim, &lock).unwrap();
+    assert!(!new_cluster_as(0).is_success());
+    assert_eq!(fs::read_to_string(victim).unwrap(), "of root");
 }
