@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_control::layout::{LayoutParameters, LayoutVersion};
-use troupe_transport::DiskState;
+use troupe_transport::{DiskState, Goodbye};
 
 /// A warning for each value in the configuration file that differs from the current layout.
 pub fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
@@ -68,7 +68,13 @@ fn not_open(admin: &Admin) -> Option<String> {
     if admin.view.disk() == DiskState::Stuck {
         return Some("the node's disk has completed no write for seconds".to_owned());
     }
-    (admin.control.snapshot().layout.version().number == 0).then(|| "no layout has been applied".to_owned())
+    let layout = admin.control.snapshot().layout.clone();
+    // Behind one load balancer, two clusters would answer in turn. Only the smaller one gives way.
+    let foreign = admin.view.turned_away().into_iter().filter(|(_, why)| *why == Goodbye::OtherCluster);
+    if foreign.count() > layout.nodes().len() {
+        return Some("most of the node's peers belong to another cluster".to_owned());
+    }
+    (layout.version().number == 0).then(|| "no layout has been applied".to_owned())
 }
 
 /// The health that the replicas report, as a client of this node would experience it.

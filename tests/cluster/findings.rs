@@ -3,7 +3,8 @@
 use crate::health::wait_until_ready;
 use std::time::Instant;
 use troupe_harness::{
-    Cluster, Config, Connection, Home, Node, RPC_SECRET, Response, free_address, wait_until,
+    Cluster, Config, Connection, Home, Node, PROVISIONED, RPC_SECRET, Response, free_address,
+    wait_for_status, wait_until,
 };
 
 const VALUE_BYTES: usize = 20_000;
@@ -105,6 +106,24 @@ fn a_rejected_node_reports_the_reason() {
             if said.lines().any(is_it) { Ok(()) } else { Err(said) }
         });
     }
+}
+
+#[test]
+fn a_node_whose_peers_are_a_larger_cluster_is_not_ready_and_they_stay_ready() {
+    let cluster = Cluster::start(3);
+    let peers: Vec<String> = cluster.members.iter().map(|member| member.rpc_addr.to_string()).collect();
+    let config = |peers: &[String]| Config::new(1).with_peers(RPC_SECRET, peers);
+    let home = Node::server(Home::new(), &config(&[]), PROVISIONED).stop();
+    let node = Node::server_unawaited(home, &config(&peers), &[], &[]);
+    wait_until("the node gives way", || {
+        let ran = node.cli.try_run(&["healthcheck"]);
+        if !ran.is_success() && ran.printed().contains("another cluster") {
+            Ok(())
+        } else {
+            Err(ran.printed())
+        }
+    });
+    (0..3).for_each(|at| _ = wait_for_status("it is ready", 200, || cluster.admin(at).get("/readyz", &[])));
 }
 
 /// The responses to the first request that finds the port open.
