@@ -98,6 +98,14 @@ async fn create(admin: &Admin, call: &AdminCall) -> AdminResult {
 async fn import(admin: &Admin, call: &AdminCall) -> AdminResult {
     let asked: ImportKeyRequest = call.body()?;
     let id: KeyId = asked.access_key_id.parse()?;
+    // Ids are public and logged, so a secret must not become one.
+    if !id.looks_random() && asked.secret_access_key.parse().is_ok_and(|secret: KeyId| secret.looks_random())
+    {
+        return Err(AdminError::Field {
+            field: "secretAccessKey",
+            expected: "the secret, not the id: the two are swapped",
+        });
+    }
     let command = Command::CreateKey {
         id,
         secret: asked.secret_access_key.parse()?,

@@ -56,7 +56,9 @@ async fn a_key_is_imported_only_once() {
     assert_eq!(shown["secretAccessKey"], json!("ab".repeat(32)));
     let (status, code, _) = api.refused("POST", "/v2/ImportKey", body).await;
     assert_eq!((status, code.as_str()), (409, "KeyAlreadyExists"));
-    for (id, secret) in [("GKshort", "ab".repeat(32)), (id, "secret".to_owned())] {
+    for (id, secret) in
+        [("GKshort", "ab".repeat(32)), (id, "secret".to_owned()), (&"ab".repeat(32), id.to_owned())]
+    {
         let body = json!({ "accessKeyId": id, "secretAccessKey": secret });
         let (status, _, message) = api.refused("POST", "/v2/ImportKey", body).await;
         assert_eq!(status, 400);
