@@ -38,6 +38,9 @@ async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
     if version.0.saturating_sub(active.0) > 1 {
         return Err(ControlError::WrongFormatVersion { given: version, active }.into());
     }
+    if version == active {
+        return json(&upgrade::status(admin));
+    }
     check_nodes(admin, version)?;
     let mut changes = admin.control.changes();
     call.change(admin, Command::FinalizeUpgrade { version }).await?;
