@@ -47,6 +47,12 @@ pub(crate) enum ProvisionError {
         "the layout gives shards to other nodes: a node with such a layout does not start with --single-node"
     )]
     OtherNodes,
+    /// The node has peers, which may have a layout.
+    #[error(
+        "--single-node makes a cluster of its own, and this node has `bootstrap_peers`: to join them, run `troupe server` without \
+         it. It is part of the image's default command"
+    )]
+    HasPeers,
     /// The control plane refused.
     #[error(transparent)]
     Control(#[from] ControlError),
@@ -92,8 +98,9 @@ pub(crate) async fn single_node_layout(
     loop {
         match apply().await {
             Err(ControlError::Unacquainted) if monotonic_now() < give_up => {
-                tokio::time::sleep(RETRY_PAUSE).await
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
+            Err(ControlError::Unacquainted) => return Err(ProvisionError::HasPeers),
             outcome => break outcome?,
         }
     }
@@ -134,12 +141,12 @@ pub(crate) async fn provision_defaults(control: &Control, defaults: &Defaults) -
         "EnsureDefaults",
         json!({ "globalAlias": defaults.bucket.as_ref().map(Alias::as_str), "accessKeyId": key }),
     );
-    warn_of_missing(control, defaults);
+    warn_of_changes(control, defaults);
     Ok(())
 }
 
-/// Warns if the configured bucket or key has been deleted or has expired.
-fn warn_of_missing(control: &Control, defaults: &Defaults) {
+/// Warns if the configured bucket or key has been deleted or has expired, or if the key has a predecessor.
+fn warn_of_changes(control: &Control, defaults: &Defaults) {
     let snapshot = control.snapshot();
     if let Some(name) =
         defaults.bucket.as_ref().filter(|name| snapshot.resolve_global(name.as_str()).is_none())
@@ -149,6 +156,12 @@ fn warn_of_missing(control: &Control, defaults: &Defaults) {
         );
     }
     let Some(id) = defaults.key.as_ref().map(|key| key.id) else { return };
+    for earlier in snapshot.keys().into_iter().filter(|key| key.id != id && key.name.as_str() == KEY_NAME) {
+        log::warn!(
+            "the earlier default key {0} still works: `troupe key delete {0}`, or rename it to keep it",
+            earlier.id
+        );
+    }
     match snapshot.key_by_id(id) {
         None => log::warn!("the default key {id} was deleted and is not made again: give another id"),
         Some(key) if key.is_expired(troupe_base::clock::wall_now().0) => {
