@@ -50,9 +50,10 @@ programs() {
     for arch in "${architectures[@]}"; do
         target=${cpu[$arch]}-unknown-linux-gnu gcc=$staging/tools/bin/${cpu[$arch]}-conda-linux-gnu
         # Our RUSTFLAGS replace the builder's, which may select its own processor. jemalloc aborts if the kernel's pages are
-        # larger than it was built for, and kernels for arm64 use up to 64 KiB.
+        # larger than it was built for, and kernels for arm64 use up to 64 KiB. The C libraries are hardened as Debian's are.
         env TROUPE_COMMIT="$commit" RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo" \
             AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16 "CC_${target//-/_}=$gcc-gcc" "AR_${target//-/_}=$gcc-ar" \
+            "CFLAGS_${target//-/_}=-fstack-protector-strong -D_FORTIFY_SOURCE=2" \
             cargo build --profile dist --locked --target "$target" --config "target.$target.linker='$gcc-gcc'"
         [ "$(current_commit)" = "$commit" ] || fail "the source changed during the build of $commit: start again"
         check_portable "$gcc-objdump" "$built/$target"/dist/{troupe,k2v-cli}
@@ -201,7 +202,7 @@ staged_commit() {
     "$staging/$host/troupe" --version | sed -n 's/.*(commit \(.*\))/\1/p'
 }
 
-# Fails if a program needs more than the libraries of a distribution with glibc $glibc.
+# Fails if a program needs more than the libraries of a distribution with glibc $glibc, or if their C code is not hardened.
 check_portable() { # OBJDUMP PROGRAM...
     local headers newest
     headers=$("$1" --private-headers "${@:2}")
@@ -209,6 +210,7 @@ check_portable() { # OBJDUMP PROGRAM...
     [ "$newest" = "$glibc" ] || fail "the programs need glibc $newest, and must run with $glibc"
     ! grep -E 'NEEDED|RPATH|RUNPATH' <<<"$headers" | grep -vE ' (lib(c|dl|gcc_s|m|pthread|rt|util)|ld-linux.*)\.so' \
         || fail "the programs need the above, which other machines may lack"
+    grep -qE ' __\w+_chk$' <<<"$("$1" --dynamic-syms "${@:2}")" || fail "the C code was compiled without _FORTIFY_SOURCE"
 }
 
 # Man pages, completions and licences. zsh looks into one folder under /usr, and into another under /usr/local.
