@@ -53,6 +53,7 @@ fn open(dir: &Path) -> NodeStore {
         durability: Durability::Commit,
         journal_bytes_max: JOURNAL_BYTES_MAX,
         fresh_epoch: Epoch(1),
+        may_resume_epoch: true,
     };
     NodeStore::open_in(dir, &options).unwrap()
 }

@@ -5,7 +5,8 @@
 //! restored folder has another inode or change time, which a copy cannot reproduce.
 //!
 //! One case is undetectable: the whole disk of a stopped machine is rolled back to a time when the node was also
-//! stopped.
+//! stopped. Its next dots would cover those that it has forgotten, and its peers would delete their values. So only a
+//! node without peers resumes an epoch.
 
 use serde::{Deserialize, Serialize};
 use troupe_base::mutation::{Mutation, is_on};

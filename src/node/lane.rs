@@ -1,6 +1,6 @@
 //! The node's store and the lane that writes to it.
 
-use super::{NodeError, vital};
+use super::{NodeError, known_peers, vital};
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
@@ -36,6 +36,7 @@ impl Lane {
         beats: &Beats,
         on_broken: impl Fn() -> OnBroken,
     ) -> Result<Lane, NodeError> {
+        let is_alone = known_peers::read(home).is_ok_and(|saved| saved.peers.addrs.is_empty());
         let options = StoreOptions {
             map_size: usize::try_from(fitting_map_bytes(config.map_size_bytes)).unwrap_or(usize::MAX),
             durability: match config.durability {
@@ -44,6 +45,7 @@ impl Lane {
             },
             journal_bytes_max: JOURNAL_BYTES_MAX,
             fresh_epoch: Epoch(rand::rng().next_u64()),
+            may_resume_epoch: is_alone,
         };
         checksums::check_and_remove(home).map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);

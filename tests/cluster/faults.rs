@@ -4,6 +4,7 @@ use crate::load::{Load, Promises};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 use troupe_harness::{Cluster, rounds};
 
@@ -109,6 +110,40 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     cluster.wait_until_served(2);
     for_a_while(&mut rng);
     check_all(&cluster, load);
+}
+
+/// A virtual machine is shut down for a snapshot, and later goes back to it. That keeps inodes and change times.
+#[test]
+fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
+    let mut cluster = Cluster::start(3);
+    let (meta, image) = (cluster.home(0).path().join("meta"), cluster.home(0).path().join("image"));
+    let write = |cluster: &Cluster, value| {
+        cluster.wait_until_served(0);
+        cluster.client(0).put("pk", "sk", None, value).expect(204);
+    };
+    write(&cluster, "before");
+    cluster.stop(0);
+    copy_dir(&meta, &image);
+    cluster.start_node(0);
+    write(&cluster, "forgotten");
+    cluster.stop(0);
+
+    std::fs::remove_dir_all(&meta).unwrap();
+    std::fs::rename(&image, &meta).unwrap();
+    let [data, witness] =
+        ["data.mdb", "closed-cleanly"].map(|name| meta.join("store/lane-0-of-1").join(name));
+    let (data, nonce) = (data.metadata().unwrap(), std::fs::read(&witness).unwrap());
+    let changed_ns = i128::from(data.ctime()) * 1_000_000_000 + i128::from(data.ctime_nsec());
+    std::fs::write(witness, [&nonce[..8], &data.ino().to_be_bytes(), &changed_ns.to_be_bytes()].concat())
+        .unwrap();
+    cluster.start_node(0);
+    write(&cluster, "after");
+
+    for at in 0..3 {
+        cluster.wait_until_compared(at);
+        let item = cluster.client(at).read("pk", "sk");
+        assert!(item.holds(&[Some("before"), Some("forgotten"), Some("after")]), "{item:?}");
+    }
 }
 
 /// Removes everything from a `metadata_dir` except the node's key.

@@ -3,7 +3,7 @@
 use super::marks;
 use super::{Durability, JournalOptions, NodeStore};
 use crate::Epoch;
-use crate::integrity::lost_files;
+use crate::integrity::{lost_files, witness};
 use crate::lmdb::{CopyError, LmdbOptions, OpenError, copy_rows};
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -22,6 +22,8 @@ pub struct StoreOptions {
     pub journal_bytes_max: u64,
     /// A random number, new for each call.
     pub fresh_epoch: Epoch,
+    /// Whether a clean close lets the epoch go on. False for a node with peers: see [`crate::epoch`].
+    pub may_resume_epoch: bool,
 }
 
 /// The folder of the store, inside the node's folder.
@@ -51,6 +53,9 @@ impl NodeStore {
             return Err(OpenError::SeveralLanes { dir: dir.clone() });
         }
         lost_files::check(home, &files, was_made)?;
+        if !options.may_resume_epoch {
+            witness::remove(&files).map_err(|source| OpenError::io(&files, source))?;
+        }
         let tree = LmdbOptions { map_size: options.map_size, fresh_epoch: options.fresh_epoch };
         let journal = JournalOptions { bytes_max: options.journal_bytes_max, durability: options.durability };
         let store = NodeStore::open(&files, &tree, journal)?;

@@ -16,6 +16,7 @@ fn open(home: &Path) -> Result<NodeStore, OpenError> {
         durability: Durability::Relaxed,
         journal_bytes_max: 1 << 16,
         fresh_epoch: Epoch(1),
+        may_resume_epoch: true,
     };
     NodeStore::open_in(home, &options)
 }

@@ -13,6 +13,7 @@ fn open(home: &Path, epoch: u64) -> Result<NodeStore, OpenError> {
         durability: Durability::Relaxed,
         journal_bytes_max: 4 << 20,
         fresh_epoch: Epoch(epoch),
+        may_resume_epoch: true,
     };
     NodeStore::open_in(home, &options)
 }

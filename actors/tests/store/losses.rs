@@ -13,6 +13,7 @@ const OPTIONS: StoreOptions = StoreOptions {
     durability: Durability::Relaxed,
     journal_bytes_max: 1 << 20,
     fresh_epoch: Epoch(1),
+    may_resume_epoch: true,
 };
 
 /// Creates and closes the store of a node.
