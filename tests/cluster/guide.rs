@@ -91,6 +91,7 @@ impl Machine {
         let machine = Machine { root, site, number };
         machine.shim("systemctl", include_str!("systemctl.sh"));
         machine.shim("useradd", "#!/bin/sh\n");
+        machine.shim("runuser", "#!/bin/sh\nshift 3\nexec \"$@\"\n");
         machine.shim(
             "hostname",
             "#!/bin/sh\n[ \"${1:-}\" = -I ] && echo \"$ADDRESS \" || echo \"machine$NUMBER\"\n",
@@ -283,6 +284,9 @@ fn a_node_by_itself_is_set_up_by_one_command_or_step_by_step() {
     assert!(one.run("troupe bucket list").contains("data"));
 
     let other = lone_machine(6);
+    let shipped = include_str!("../../deploy/troupe.toml").replace("[::]", &other.address());
+    let rpc = format!("rpc_bind_addr = \"{}:3901\"", other.address());
+    other.run(&format!("cat >/etc/troupe.toml <<'END'\n{rpc}\n{shipped}END"));
     other.run(&in_background("exec troupe -c /etc/troupe.toml server"));
     wait_within(TIMEOUT, "the node runs", || {
         let shown = other.run("[ ! -S /var/lib/troupe/admin.sock ] || echo up");

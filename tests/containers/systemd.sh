@@ -11,16 +11,18 @@ follow deb
 # The watchdog is made impatient, and the ports speak TLS.
 inside sh -euc '
     install -d -o troupe -m 700 /srv/backup
-    mkdir -p /etc/troupe /etc/systemd/system/troupe.service.d
+    mkdir -p /etc/systemd/system/troupe.service.d
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=first \
         -addext subjectAltName=IP:127.0.0.1 -keyout /etc/troupe/key.pem -out /etc/troupe/cert.pem 2>/dev/null
     umask 077
-    openssl rand -hex 32 > /etc/troupe/rpc_secret
+    mkdir /etc/troupe/private
+    openssl rand -hex 32 > /etc/troupe/private/rpc_secret
+    rm /etc/troupe.toml
     cat > /etc/troupe.toml <<END
 metadata_dir = "/var/lib/troupe"
 replication_factor = 1
 rpc_bind_addr = "127.0.0.1:3901"
-rpc_secret_file = "/etc/troupe/rpc_secret"
+rpc_secret_file = "/etc/troupe/private/rpc_secret"
 metadata_snapshots_dir = "/srv/backup"
 [k2v_api]
 api_bind_addr = "127.0.0.1:3904"
@@ -44,8 +46,13 @@ wait_for "one node has every shard" troupe healthcheck
 inside troupe bucket create data >/dev/null
 [ "$(inside stat --format=%a /var/lib/troupe)" = 700 ] || fail "others can read the data"
 
-# A new certificate, without a new process.
+# The node can change no configuration, and its user can leave no link for root to follow.
 pid() { inside systemctl show --property MainPID --value troupe; }
+writable=$(inside nsenter --target "$(pid)" --mount runuser -u troupe -- find /etc/troupe /etc/troupe.toml -writable)
+writable+=$(inside runuser -u troupe -- find /etc/troupe /etc/troupe.toml -writable \( -type d -o -name troupe.toml \))
+[ -z "$writable" ] || fail "the node can change $writable"
+
+# A new certificate, without a new process.
 shown() { inside sh -c 'openssl s_client -connect 127.0.0.1:3904 </dev/null 2>/dev/null | openssl x509 -noout -subject'; }
 first=$(pid)
 shown | grep -q first || fail "the port shows another certificate"
