@@ -71,11 +71,17 @@ client() { # SCRIPT DOCKER-OPTION...
         --env AWS_ACCESS_KEY_ID="${key%%:*}" --env AWS_SECRET_ACCESS_KEY="${key##*:}" "${@:2}" troupe -euc "$1"
 }
 
+metrics() { # POD CURL-OPTION...
+    local address
+    address=$(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$network-$1")
+    curl --silent --show-error --fail --noproxy '*' "${@:2}" "http://$address:3903/metrics"
+}
+
 # An epoch changes if its node was not stopped cleanly, or if anything has touched its store.
 epochs() {
-    local address
-    for address in $(docker inspect --format '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "$network"-troupe-{0,1,2}); do
-        curl --silent --show-error --fail --noproxy '*' "http://$address:3903/metrics" | grep '^troupe_store_epoch'
+    local pod
+    for pod in troupe-{0,1,2}; do
+        metrics $pod | grep '^troupe_store_epoch'
     done
 }
 
@@ -97,6 +103,10 @@ writer=$(client 'until [ -e /tmp/stop ]; do k2v-cli incr stock apples; sleep 0.2
 
 is_refused replicsa --set replicsa=5
 is_refused "layout remove" --set replicas=1
+is_refused "two nodes" --set replicas=2,force=true
+for name in My_B ab a..b 10.0.0.1; do
+    is_refused bucket --set bucket=$name
+done
 
 # A node that cannot start stops the rollout, and no other upgrade begins meanwhile.
 before=$(first_pods)
@@ -116,12 +126,25 @@ writes=$(docker logs "$writer" | wc -l)
 
 helm uninstall troupe
 kubectl wait --for delete --timeout 3m pod/troupe-{0,1,2}
+is_refused data-troupe-1 --install --set replicas=1
 upgrade --install --wait
 [ "$(client 'k2v-cli get stock apples')" = "$writes" ] || fail "the counter is not $writes after a new installation"
 epochs | diff "$scratch/epochs" - || fail "a node took a restart for a crash or a restore"
 
-# A second release in the namespace, of a single node.
+# A second release in the namespace, of a single node, with a token for its metrics.
+token=$(openssl rand -hex 16)
+kubectl patch secret troupe --patch "{\"stringData\": {\"metrics_token\": \"$token\"}}"
 helm install single "$chart" --set image.repository=troupe,replicas=1,secretName=troupe --wait >/dev/null
 wait_for client 'k2v-cli ls' --env K2V_ENDPOINT=http://single-0.single-nodes:3904
 [ "$(client 'k2v-cli incr stock apples' --env K2V_ENDPOINT=http://single-0.single-nodes:3904)" = 1 ] || fail "the releases share data"
-echo "the chart: installed, rolled back and upgraded during $writes writes of which none failed, and installed again with its data"
+! metrics single-0 >/dev/null 2>&1 || fail "the metrics need no token"
+metrics single-0 --oauth2-bearer "$token" >/dev/null
+
+# It grows to three pods. No kubelet serves `kubectl exec`.
+helm uninstall troupe
+"$tests/containers/documented.sh" more-pods \
+    | sed -E "s,(upgrade |statefulset/)troupe,\1single,; s/troupe-([012][ ;])/single-\1/g; s/kubectl exec (\S+) --/docker exec $network-\1/g" \
+    | timeout 5m bash -e >/dev/null
+docker kill "$network-single-0" >/dev/null
+wait_for client '[ "$(k2v-cli get stock apples)" = 1 ]' --env K2V_ENDPOINT=http://single-1.single-nodes:3904
+echo "the chart: installed, rolled back and upgraded during $writes writes of which none failed, installed again with its data, and grown"

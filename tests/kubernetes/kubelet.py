@@ -34,7 +34,11 @@ def run(*command):
 def variables(pod, container):
     values = {}
     for variable in container["env"]:
-        if "valueFrom" in variable:
+        if secret := variable.get("valueFrom", {}).get("secretKeyRef"):
+            data = api("GET", f"secrets/{secret['name']}")["data"]
+            if secret["key"] in data or not secret.get("optional"):
+                values[variable["name"]] = base64.b64decode(data[secret["key"]]).decode()
+        elif "valueFrom" in variable:
             section, field = variable["valueFrom"]["fieldRef"]["fieldPath"].split(".")
             values[variable["name"]] = pod[section][field]
         else:

@@ -89,6 +89,15 @@ spec:
             # For probes and Prometheus. Without a token it serves only health and metrics.
             - name: TROUPE_ADMIN__API_BIND_ADDR
               value: "[::]:3903"
+            # Metrics need a token only if the Secret has one.
+            - name: TROUPE_ADMIN__METRICS_REQUIRE_TOKEN
+              value: "false"
+            - name: TROUPE_ADMIN__METRICS_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: {{ .Values.secretName | default .Release.Name }}
+                  key: metrics_token
+                  optional: true
             # The time that the readiness probe and the services need to stop sending requests to a stopping node.
             - name: TROUPE_STOP_DELAY_SECONDS
               value: "5"
