@@ -10,9 +10,11 @@ import json
 import re
 import subprocess
 import sys
+import tomllib
 from collections import defaultdict
 from pathlib import Path
 
+from cyclonedx.model import HashAlgorithm, HashType
 from cyclonedx.model.bom import Bom
 from cyclonedx.model.component import Component, ComponentType
 from cyclonedx.model.license import LicenseExpression
@@ -21,6 +23,20 @@ from packageurl import PackageURL
 
 NOTICE_FILE = re.compile(r"((un)?licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE)
 RULE = "=" * 100
+STD_LICENCE = "(MIT OR Apache-2.0) AND Unicode-3.0"
+# The crates that the standard library links on Linux. The toolchain has no manifests of them.
+STD_CRATES = {
+    "addr2line": "Apache-2.0 OR MIT",
+    "adler2": "0BSD OR MIT OR Apache-2.0",
+    "cfg-if": "MIT OR Apache-2.0",
+    "gimli": "MIT OR Apache-2.0",
+    "hashbrown": "MIT OR Apache-2.0",
+    "libc": "MIT OR Apache-2.0",
+    "memchr": "Unlicense OR MIT",
+    "miniz_oxide": "MIT OR Zlib OR Apache-2.0",
+    "object": "Apache-2.0 OR MIT",
+    "rustc-demangle": "MIT OR Apache-2.0",
+}
 
 
 def output(command):
@@ -37,16 +53,41 @@ def linked_crates():
     return [crate for crate in packages if crate["source"] and (crate["name"], crate["version"]) in linked]
 
 
+def std_crates():
+    """Yields name, version and licence. The version is in the source paths that the compiled crate records."""
+    folder = Path(output("rustc --print target-libdir").strip())
+    for name, licence in STD_CRATES.items():
+        compiled = b"".join(file.read_bytes() for file in folder.glob(f"lib{name.replace('-', '_')}-*"))
+        version = re.search(rf"/{name}-(\d+\.\d+\.\d+)/".encode(), compiled)
+        if not version:
+            sys.exit(f"error: {folder} shows no version of {name}: bring STD_CRATES up to date")
+        yield name, version[1].decode(), licence
+
+
+def c_libraries(crates):
+    """Yields name, version and licence. Two of the crates have their library's version behind their own."""
+    crate = {crate["name"]: crate for crate in crates}
+    header = next(Path(crate["lmdb-master-sys"]["manifest_path"]).parent.rglob("lmdb.h")).read_text()
+    yield "LMDB", ".".join(re.findall(r"#define MDB_VERSION_(?:MAJOR|MINOR|PATCH)\s+(\d+)", header)), "OLDAP-2.8"
+    yield "jemalloc", crate["tikv-jemalloc-sys"]["version"].split("+")[1], "BSD-2-Clause"
+    yield "Zstandard", crate["zstd-sys"]["version"].split("+zstd.")[1], "BSD-3-Clause OR GPL-2.0-only"
+
+
 def component(name, version, licence, **more):
     licences = [LicenseExpression(licence.replace("/", " OR "))]
     return Component(name=name, version=version, bom_ref=f"{name}@{version}", licenses=licences, **more)
 
 
 def sbom(version, rust, crates):
-    libraries = [component("rust-std", rust, "MIT OR Apache-2.0")]
-    for crate in crates:
-        purl = PackageURL("cargo", name=crate["name"], version=crate["version"])
-        libraries.append(component(crate["name"], crate["version"], crate["license"], purl=purl))
+    libraries = [component("rust-std", rust, STD_LICENCE), *(component(*library) for library in c_libraries(crates))]
+    locked = tomllib.loads(Path("Cargo.lock").read_text())["package"]
+    checksums = {(crate["name"], crate["version"]): crate.get("checksum") for crate in locked}
+    licences = {(name, release): licence for name, release, licence in std_crates()}
+    licences |= {(crate["name"], crate["version"]): crate["license"] for crate in crates}
+    for (name, release), licence in licences.items():
+        checksum = checksums.get((name, release))
+        hashes = [HashType(alg=HashAlgorithm.SHA_256, content=checksum)] if checksum else []
+        libraries.append(component(name, release, licence, purl=PackageURL("cargo", name=name, version=release), hashes=hashes))
     bom = Bom(components=libraries)
     bom.metadata.component = component("troupe", version, "Apache-2.0", type=ComponentType.APPLICATION)
     bom.register_dependency(bom.metadata.component, libraries)
@@ -56,8 +97,13 @@ def sbom(version, rust, crates):
 def notices(rust, crates):
     yield "The programs troupe and k2v-cli contain these libraries, unchanged. The texts of their licences follow."
     yield "Where a library offers a choice of licences, all texts are here, and Troupe does not choose the GPL.\n"
-    yield f"Rust's standard library {rust}: MIT OR Apache-2.0"
+    yield f"Rust's standard library {rust}: {STD_LICENCE}"
+    yield "    Copyright The Rust Project Developers, and Unicode, Inc. It contains these crates:"
+    yield from (f"    {name} {release}: {licence}" for name, release, licence in std_crates())
     files_by_text = defaultdict(list)
+    for name in ["Apache-2.0", "MIT", "Unicode-3.0"]:
+        file = Path(output("rustc --print sysroot").strip(), f"share/doc/rust/licenses/{name}.txt")
+        files_by_text[file.read_text("utf-8").strip()].append(f"Rust's standard library {rust}: {file.name}")
     for crate in crates:
         name, folder = f"{crate['name']} {crate['version']}", Path(crate["manifest_path"]).parent
         yield f"{name}: {crate['license']}"
