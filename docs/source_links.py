@@ -1,7 +1,7 @@
 """An mdBook preprocessor: points the links that leave the book, such as `../../deploy/troupe.toml`, at the repository.
 
 The repository is this checkout, unless TROUPE_SOURCE_URL names the address of its root on the web. If that variable is
-empty, the links become plain text.
+empty, the links become plain text. The guides of the clients, which live in their packages, replace their pages in the book.
 """
 
 import json
@@ -11,17 +11,33 @@ import re
 import sys
 from pathlib import Path
 
-SOURCE = os.environ.get("TROUPE_SOURCE_URL", Path(__file__).resolve().parent.parent.as_uri()).rstrip("/")
+ROOT = Path(__file__).resolve().parent.parent
+SOURCE = os.environ.get("TROUPE_SOURCE_URL", ROOT.as_uri()).rstrip("/")
+PAGE_OF_GUIDE = {
+    "client/python/README.md": "docs/how-to/python-client.md",
+    "client/javascript/README.md": "docs/how-to/javascript-client.md",
+    "client/README.md": "docs/how-to/rust-client.md",
+}
+GUIDE_OF_PAGE = {page: guide for guide, page in PAGE_OF_GUIDE.items()}
 
 
 def rewrite(chapter):
-    def link(match):
-        target = posixpath.normpath(posixpath.join("docs", posixpath.dirname(chapter["source_path"]), match[2]))
-        if target.startswith("docs/"):
-            return match[0]
-        return f"[{match[1]}]({SOURCE}/{target})" if SOURCE else match[1]
+    page = f"docs/{chapter['source_path']}"
+    source = GUIDE_OF_PAGE.get(page, page)
 
-    chapter["content"] = re.sub(r"\[((?:[^][]|\[[^][]*\])*)\]\((\.\./[^)]*)\)", link, chapter["content"])
+    def link(match):
+        text, path, anchor = match.groups("")
+        target = posixpath.normpath(posixpath.join(posixpath.dirname(source), path))
+        target = PAGE_OF_GUIDE.get(target, target)
+        if target.startswith("docs/"):
+            return f"[{text}]({posixpath.relpath(target, posixpath.dirname(page))}{anchor})"
+        return f"[{text}]({SOURCE}/{target}{anchor})" if SOURCE else text
+
+    if source == page:
+        content, path = chapter["content"], r"\.\./[^)#]*"
+    else:
+        content, path = (ROOT / source).read_text("utf-8"), r"[\w./-]+\.\w+"
+    chapter["content"] = re.sub(rf"\[((?:[^][]|\[[^][]*\])*)\]\(({path})(#[^)]*)?\)", link, content)
 
 
 def visit(node):
