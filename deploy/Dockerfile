@@ -25,11 +25,13 @@ COPY --from=build --chown=10001:10001 /out/empty /var/lib/troupe
 COPY --from=build /out/bin/ /usr/local/bin/
 # For backups to an S3 store over https.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY deploy/troupe.toml /etc/troupe.toml
+COPY deploy/image.toml /etc/troupe.toml
 USER 10001:10001
 # A restore sorts in a temporary file, and only the volume may be writable.
 ENV HOME=/var/lib/troupe TMPDIR=/var/lib/troupe
 VOLUME /var/lib/troupe
+# `troupe dev` creates its folder here.
+WORKDIR /var/lib/troupe
 EXPOSE 3901 3903 3904
 # SIGTERM stops the node gracefully; it drains for ten seconds at most.
 STOPSIGNAL SIGTERM

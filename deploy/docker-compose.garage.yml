@@ -1,5 +1,5 @@
 # Troupe's K2V beside a Garage that serves S3, for programs that use both: one key, one bucket name, two endpoints. From the
-# root of the repository:
+# folder that holds deploy/:
 #
 #   mkdir -p deploy/secrets
 #   id="GK$(openssl rand -hex 12)" secret="$(openssl rand -hex 32)"
@@ -24,7 +24,7 @@ services:
     image: troupe
     command: ["server", "--single-node"]
     environment:
-      TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
+      TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: "false"
       TROUPE_GARAGE__FOLLOW: http://s3:3903
       TROUPE_GARAGE__ADMIN_TOKEN_FILE: /run/secrets/garage_token
       TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"

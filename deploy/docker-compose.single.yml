@@ -1,4 +1,4 @@
-# One node that keeps its data in a volume. From the root of the repository:
+# One node that keeps its data in a volume. From the folder that holds deploy/:
 #
 #   mkdir -p deploy/secrets
 #   echo "GK$(openssl rand -hex 12):$(openssl rand -hex 32)" > deploy/secrets/default_key
@@ -19,7 +19,7 @@ services:
       dockerfile: deploy/Dockerfile
     image: troupe
     environment:
-      TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
+      TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: "false"
       TROUPE_DEFAULT_BUCKET: data
       TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
       TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"

@@ -1,4 +1,4 @@
-# Three nodes in three zones, each with a copy of everything. From the root of the repository:
+# Three nodes in three zones, each with a copy of everything. From the folder that holds deploy/:
 #
 #   mkdir -p deploy/secrets
 #   openssl rand -hex 32 > deploy/secrets/rpc_secret
@@ -35,7 +35,7 @@ x-node: &node
 x-environment: &environment
   TROUPE_REPLICATION_FACTOR: "3"
   TROUPE_RPC_BIND_ADDR: "0.0.0.0:3901"
-  TROUPE_ADMIN__API_BIND_ADDR: "0.0.0.0:3903"
+  TROUPE_ADMIN__METRICS_REQUIRE_TOKEN: "false"
   TROUPE_RPC_SECRET_FILE: /run/secrets/rpc_secret
   TROUPE_DEFAULT_KEY_FILE: /run/secrets/default_key
   TROUPE_ALLOW_WORLD_READABLE_SECRETS: "true"

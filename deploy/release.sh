@@ -114,7 +114,7 @@ images() {
     for arch in "${architectures[@]}"; do
         context=$scratch/image-$arch
         install -D -t "$context/out/bin" "$staging/$arch"/*
-        install -D -m 644 -t "$context/deploy" deploy/troupe.toml
+        install -D -m 644 -t "$context/deploy" deploy/image.toml
         install -D -m 644 -t "$context/doc" LICENSE "$out/NOTICES.txt"
         # Mozilla's authorities. The builder's own file may hold private ones.
         install -D -m 644 "$staging/tools/ssl/cacert.pem" "$context/etc/ssl/certs/ca-certificates.crt"
@@ -213,10 +213,15 @@ check_portable() { # OBJDUMP PROGRAM...
     grep -qE ' __\w+_chk$' <<<"$("$1" --dynamic-syms "${@:2}")" || fail "the C code was compiled without _FORTIFY_SOURCE"
 }
 
-# Man pages, completions and licences. zsh looks into one folder under /usr, and into another under /usr/local.
+# Man pages, completions, licences, and the files that the guides use. zsh looks into one folder under /usr, and into another under /usr/local.
 write_share() { # FOLDER ZSH-FOLDER
-    local name program
+    local name program file
     install -D -m 644 -t "$1/doc/troupe" LICENSE "$out/NOTICES.txt"
+    # They keep the paths that the guides name. The compose files lose their `build`, which needs the source.
+    for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} client/examples/*.sh; do
+        install -D -m 644 "$file" "$1/troupe/$file"
+    done
+    sed -i -e '/^ *build:$/,/^ *dockerfile:/d' -e 's/ up --build / up /' "$1"/troupe/deploy/*.yml
     mkdir -p "$1"/{man/man1,bash-completion/completions,fish/vendor_completions.d,"zsh/$2"}
     for name in troupe k2v-cli; do
         program=$staging/$host/$name

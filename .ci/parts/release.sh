@@ -11,10 +11,14 @@ release() {
 # Part of `release`: the notices, the SBOM and the book.
 check_documents() {
     local name
-    for name in "OpenLDAP Public License" jemalloc/COPYING zstd/LICENSE; do
+    for name in "OpenLDAP Public License" jemalloc/COPYING zstd/LICENSE addr2line; do
         grep -q "$name" "$artefacts/NOTICES.txt" || fail "the notices lack $name"
     done
+    for name in OLDAP-2.8 SHA-256; do
+        grep -q "$name" "$artefacts"/*.cdx.json || fail "the SBOM lacks $name"
+    done
     tar --directory "$scratch" -xf "$artefacts"/*-book.tar.gz
+    grep -q 'id="moving-data"' "$scratch"/*-book/how-to/rust-client.html || fail "the book lacks the guides of the clients"
     ! grep -rl 'href="file:' "$scratch"/*-book || fail "these pages link to the builder's disk"
     if ! provide_conda syft || ! provide_conda lychee; then
         skip "reading the SBOM and the book" "micromamba cannot install syft and lychee"
@@ -22,7 +26,7 @@ check_documents() {
     fi
     lychee --offline --no-progress --root-dir "$scratch"/*-book "$scratch/*-book/**/*.html"
     SYFT_CHECK_FOR_APP_UPDATE=false syft convert --quiet "$artefacts"/*.cdx.json --output purls >"$scratch/crates"
-    for name in actix-web indicatif lmdb-master-sys; do
+    for name in actix-web gimli indicatif lmdb-master-sys; do
         grep -q "^pkg:cargo/$name@" "$scratch/crates" || fail "the SBOM lacks $name"
     done
     ! grep -E '/(proptest|windows-sys)@' "$scratch/crates" || fail "the SBOM names crates that are not in the programs"
@@ -40,7 +44,7 @@ check_lints() {
     actionlint .{github,forgejo}/workflows/*.yml
 }
 
-# The compose files with the release's image, and its package's unit under a real systemd.
+# The release's image, alone and with its compose files, and its package's unit under a real systemd.
 containers() {
     provide_release "the compose files and the unit" || return 0
     tests/containers/systemd.sh "$artefacts"
@@ -49,7 +53,9 @@ containers() {
         return
     fi
     load_image
-    tests/containers/compose.sh
+    tests/containers/image.sh
+    tar --directory "$scratch" -xf "$artefacts"/*-linux-"$(dpkg --print-architecture)".tar.gz
+    tests/containers/compose.sh "$scratch"/troupe-*/share/troupe
     TROUPE_TEST_CARGO_BENCH="test --workspace" tests/containers/compose.sh --bench \
         --no-disk-probe --seconds 0.05 --rounds 1 --partitions 10 --only read,insert
 }

@@ -21,6 +21,7 @@ start_machine "$1" --volume={"$tools:$tools","$scratch/wheels:/opt/wheels","$(ru
     --volume "${CARGO_HOME:-$HOME/.cargo}/registry:/opt/cargo/registry:ro"
 follow archive
 check_manuals
+check_examples /usr/local/share/troupe
 docker exec --detach "$machine" sh -c "$with_old_glibc /usr/local/bin/troupe dev >exports 2>log"
 wait_for "the node serves" sh -c 'cat log; grep K2V_BUCKET exports'
 counts 1 "$with_old_glibc /usr/local/bin/k2v-cli incr stock apples"

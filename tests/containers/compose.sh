@@ -2,11 +2,14 @@
 # Brings the compose files up, uses what they promise, and takes everything away again.
 #
 #   tests/containers/compose.sh             needs the image `troupe`, see docs/how-to/install.md
+#   tests/containers/compose.sh FOLDER      the same with a release's files, in its share/troupe
 #   tests/containers/compose.sh --parse     only looks at what needs no image
 #   tests/containers/compose.sh --bench --only read,insert
 #                                           measures the first of three nodes, with arguments of the gateway's benchmark
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+root=$PWD
+[ ! -d "${1:-}" ] || cd "$1"
 
 scratch=$(mktemp -d)
 export COMPOSE_PROJECT_NAME=troupe-test-$$ TROUPE_SECRETS=$scratch
@@ -103,7 +106,7 @@ three_nodes() {
 
 # The commands of the guides behind `<!-- tried in containers: NAME -->`, with this test's secrets.
 documented() { # NAME
-    tests/containers/documented.sh "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
+    "$root/tests/containers/documented.sh" "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
 }
 
 # `docker`, where `docker compose` may only be there as the older docker-compose, which cannot wait until services are healthy.

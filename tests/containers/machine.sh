@@ -60,3 +60,12 @@ check_manuals() {
         man troupe-bucket-create && man k2v-cli-get && __load_completion troupe && __load_completion k2v-cli \
             && complete -p troupe k2v-cli' >/dev/null || fail "man pages or completions are missing"
 }
+
+# Checks that the release has the compose files, rules, dashboards and scripts that the guides name.
+check_examples() { # FOLDER
+    local file
+    for file in $(grep -rhoE '(deploy|client/examples)/[a-z/.-]+\.(yml|json|sh)' "$root/docs/how-to" | sort -u); do
+        [[ $file == deploy/release* ]] || inside test -s "$1/$file" || fail "$1 lacks $file"
+    done
+    ! inside grep -rE 'build:|--build|Dockerfile' "$1/deploy" || fail "the compose files need the source"
+}

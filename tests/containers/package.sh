@@ -23,8 +23,9 @@ state() {
 start_machine "$1"
 follow deb
 check_manuals
+check_examples /usr/share/troupe
 ! inside systemctl --quiet is-enabled troupe && [ "$(pid)" = 0 ] || fail "the node starts before it is configured"
-[ "$(inside stat --format=%a /etc/troupe.toml)" = 600 ] || fail "others can read the configuration"
+[ "$(inside stat --format='%U:%G %a' /etc/troupe.toml)" = "root:troupe 640" ] || fail "the configuration is not protected"
 follow first-start
 key=$(inside troupe key info app --show-secret -q)
 k2v set fruit apple red
@@ -59,4 +60,24 @@ for action in remove purge; do
     state | diff "$scratch/state" - || fail "a $action changed the node"
 done
 ! inside systemctl --quiet is-enabled troupe || fail "the purge left the unit enabled"
+
+# The restore of docs/how-to/snapshots.md, first with a link that a compromised node has left.
+snapshot=$(basename "$(inside troupe meta snapshot -q)")
+restore=$(sed -n "s/20300131T120000Z/$snapshot/; /^systemctl stop/,/^systemctl start/p" "$root/docs/how-to/snapshots.md")
+k2v set fruit apple green
+inside runuser -u troupe -- ln -s /etc /var/lib/troupe/store.old
+inside bash -euc "$restore" 2>/dev/null || true
+inside test ! -e /etc/store || fail "the restore followed a link as root"
+inside bash -euc "rm /var/lib/troupe/store.old; systemctl reset-failed; $restore; troupe healthcheck --wait 1m" >/dev/null
+[ "$(k2v get fruit apple)" = red ] || fail "the snapshot was not restored"
+inside systemctl stop troupe
+
+# A node from the archive is not the package's.
+follow archive
+inside sh -euc 'cp troupe-*-linux-*/troupe.service /etc/systemd/system; systemctl daemon-reload; systemctl enable --quiet --now troupe'
+before=$(pid)
+inside sh -c 'dpkg --install troupe_*_$(dpkg --print-architecture).deb' >"$scratch/output" 2>&1
+grep -q 'k2v-cli hides' "$scratch/output" || fail "the package does not warn of the archive's k2v-cli"
+inside dpkg --purge troupe >/dev/null
+[ "$(pid)" = "$before" ] && inside systemctl --quiet is-enabled troupe || fail "the purge stopped or disabled the archive's node"
 echo "the package of $commit: installed, upgraded, removed and purged, with its data and secrets intact"
