@@ -19,6 +19,7 @@ status() { # PATH
 "$(dirname "${BASH_SOURCE[0]}")/documented.sh" run \
     | sed -E "s/(--name|--volume|exec) troupe/\1 $name/g; s/:390[34]:/::/g" | bash -e >/dev/null
 [ "$(status /readyz)" = 200 ] || fail "the admin port does not answer"
+[[ $(docker exec "$name" troupe console) == *//127.0.0.1:3903/* ]] || fail "the console's link is not to the published port"
 [[ $(status /metrics) == 40[13] ]] || fail "the metrics need no token"
 
 docker run --detach --name "$name-dev" troupe dev >/dev/null
