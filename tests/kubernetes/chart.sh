@@ -77,14 +77,6 @@ metrics() { # POD CURL-OPTION...
     curl --silent --show-error --fail --noproxy '*' "${@:2}" "http://$address:3903/metrics"
 }
 
-# An epoch changes if its node was not stopped cleanly, or if anything has touched its store.
-epochs() {
-    local pod
-    for pod in troupe-{0,1,2}; do
-        metrics $pod | grep '^troupe_store_epoch'
-    done
-}
-
 upgrade() { helm upgrade troupe "$chart" --set image.repository=troupe "$@" >/dev/null; }
 await_status() { kubectl wait --timeout 3m "$1" --for "jsonpath={.status.$2}=$3"; }
 first_pods() { kubectl get pod troupe-0 troupe-1 --output 'jsonpath={.items[*].metadata.uid}'; }
@@ -98,7 +90,6 @@ start_kubernetes >/dev/null
 "$tests/containers/documented.sh" chart | bash -e
 await_status poddisruptionbudget/troupe disruptionsAllowed 1
 wait_for client 'k2v-cli ls'
-epochs >"$scratch/epochs"
 writer=$(client 'until [ -e /tmp/stop ]; do k2v-cli incr stock apples; sleep 0.2; done' --detach)
 
 is_refused replicsa --set replicsa=5
@@ -129,7 +120,6 @@ kubectl wait --for delete --timeout 3m pod/troupe-{0,1,2}
 is_refused data-troupe-1 --install --set replicas=1
 upgrade --install --wait
 [ "$(client 'k2v-cli get stock apples')" = "$writes" ] || fail "the counter is not $writes after a new installation"
-epochs | diff "$scratch/epochs" - || fail "a node took a restart for a crash or a restore"
 
 # A second release in the namespace, of a single node, with a token for its metrics.
 token=$(openssl rand -hex 16)
@@ -138,7 +128,13 @@ helm install single "$chart" --set image.repository=troupe,replicas=1,secretName
 wait_for client 'k2v-cli ls' --env K2V_ENDPOINT=http://single-0.single-nodes:3904
 [ "$(client 'k2v-cli incr stock apples' --env K2V_ENDPOINT=http://single-0.single-nodes:3904)" = 1 ] || fail "the releases share data"
 ! metrics single-0 >/dev/null 2>&1 || fail "the metrics need no token"
-metrics single-0 --oauth2-bearer "$token" >/dev/null
+
+# The epoch of a single node changes if it was not stopped cleanly, or if anything has touched its store.
+epoch() { metrics single-0 --oauth2-bearer "$token" | grep '^troupe_store_epoch'; }
+before=$(epoch)
+kubectl delete pod single-0
+wait_for client 'k2v-cli ls' --env K2V_ENDPOINT=http://single-0.single-nodes:3904
+[ "$(epoch)" = "$before" ] || fail "the node took a restart for a crash or a restore"
 
 # It grows to three pods. No kubelet serves `kubectl exec`.
 helm uninstall troupe
