@@ -210,7 +210,7 @@ check_portable() { # OBJDUMP PROGRAM...
     [ "$newest" = "$glibc" ] || fail "the programs need glibc $newest, and must run with $glibc"
     ! grep -E 'NEEDED|RPATH|RUNPATH' <<<"$headers" | grep -vE ' (lib(c|dl|gcc_s|m|pthread|rt|util)|ld-linux.*)\.so' \
         || fail "the programs need the above, which other machines may lack"
-    grep -qE ' __\w+_chk$' <<<"$("$1" --dynamic-syms "${@:2}")" || fail "the C code was compiled without _FORTIFY_SOURCE"
+    grep -q __stack_chk_fail <<<"$("$1" --dynamic-syms "${@:2}")" || fail "the C code was compiled without a stack protector"
 }
 
 # Man pages, completions, licences, and the files that the guides use. zsh looks into one folder under /usr, and into another under /usr/local.
