@@ -167,4 +167,11 @@ mod tests {
         replica.apply(Transition::LossAccepted);
         assert_eq!(replica.status().state, ShardState::Receiving);
     }
+
+    #[test]
+    fn accepting_a_loss_completes_a_replica_that_is_recovering() {
+        let mut replica = Completeness::new(ShardState::Recovering);
+        replica.apply(Transition::LossAccepted);
+        assert!(replica.status().may_vote());
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::writes::{batch, item_write};
 use super::*;
-use troupe_base::limits::{BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX};
+use troupe_base::limits::{BATCH_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_POLLERS_MAX};
 
 const MIB: usize = 1 << 20;
 static LARGE: [u8; MIB] = [7; MIB];
@@ -163,4 +163,14 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
     };
     assert_eq!(peers.len(), 2);
     assert_eq!(states.items[0].encoded().as_ptr(), bytes(writes));
+}
+
+#[test]
+fn one_poller_too_many_is_refused() {
+    let (mut shard, watched) = (shard(), Watched::Item(item_write("k", &Context::empty(), b"").key()));
+    for poll in 0..SHARD_POLLERS_MAX {
+        assert_eq!((shard.poller_count(), shard.admit_poller()), (poll, Ok(())));
+        shard.step(Event::Subscribe { poll: PollId(poll as u64), watched: watched.clone() });
+    }
+    assert_eq!(shard.admit_poller(), Err(PollError::TooMany));
 }

@@ -179,3 +179,65 @@ fn crashes_of_a_replica_leave_nothing_in_the_clock_of_an_idle_shard() {
     }
     assert_eq!(clock.advertised(), Context::empty());
 }
+
+/// Whether four rounds, which show that `writer` has ended, close it.
+fn is_closed_by_rounds(clock: &mut ShardClock, writer: WriterId) -> bool {
+    [B, C, B, C].into_iter().for_each(|peer| round_now(clock, side(peer, OF_B, 0)));
+    clock.advertised().time_of(writer) == CLOSED
+}
+
+#[test]
+fn neither_the_own_writer_nor_the_register_nor_one_too_many_is_tracked() {
+    let mut clock = clock();
+    let last = WriterId(99 + troupe_base::limits::OPEN_WRITERS_MAX as u64);
+    let untracked = [OWN, WriterId::REGISTER, WriterId(last.0 + 1)];
+    untracked[..2].iter().for_each(|writer| clock.observe(*writer));
+    (100..=last.0 + 1).for_each(|writer| clock.observe(WriterId(writer)));
+    assert!(is_closed_by_rounds(&mut clock, last));
+    assert_eq!(untracked.map(|writer| clock.advertised().time_of(writer)), [0; 3]);
+}
+
+/// The replica may have begun to mint under the writer id after that round.
+#[test]
+fn a_round_that_began_before_a_writer_was_seen_does_not_show_its_end() {
+    let mut clock = clock();
+    let early = clock.moment();
+    clock.observe(ENDED);
+    round(&mut clock, early, side(B, OF_B, 0));
+    [C, B, C].into_iter().for_each(|peer| round_now(&mut clock, side(peer, OF_B, 0)));
+    assert_eq!(clock.advertised().time_of(ENDED), 0);
+}
+
+#[test]
+fn conditional_writes_are_covered_once_every_complete_replica_knows_them_finished() {
+    let mut clock = clock();
+    for (peer, finished, is_complete, covered) in
+        [(B, 7, true, 0), (C, 9, false, 0), (C, 5, true, 5), (C, 9, true, 7)]
+    {
+        let before = clock.for_row().time_of(WriterId::REGISTER);
+        round_now(&mut clock, PeerSide { finished, is_complete, ..side(peer, OF_B, 0) });
+        assert_eq!(
+            (clock.advertised().time_of(WriterId::REGISTER), clock.is_dirty()),
+            (covered, covered > before)
+        );
+    }
+    assert_eq!(clock.finished(), 9);
+}
+
+#[test]
+fn the_clock_of_a_peer_is_adopted_and_stored_except_for_the_own_entry() {
+    let mut clock = clock();
+    for (writer, time, adopted) in [(OF_C, 7, 7), (ENDED, CLOSED, CLOSED), (OWN, 7, 0)] {
+        let theirs = Context::of(Dot { writer, time });
+        clock.round_is_stored(&RoundEnd { clock: theirs, ..end(clock.moment(), side(B, OF_B, 0)) });
+        assert_eq!((clock.is_dirty(), clock.for_row().time_of(writer)), (adopted > 0, adopted));
+    }
+}
+
+#[test]
+fn what_a_retired_writer_has_committed_is_stored() {
+    let mut clock = ShardClock::open(Context::empty(), OWN, 5, &[]);
+    assert_eq!((clock.committed(), clock.is_dirty()), (5, false));
+    clock.writer_begins(WriterId(4));
+    assert_eq!((clock.committed(), clock.is_dirty()), (0, true));
+}

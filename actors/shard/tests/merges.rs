@@ -1,5 +1,8 @@
 //! How a replica merges the states that others send, and when it acknowledges them.
 
+mod expiries;
+mod promises;
+mod shard_row;
 mod states;
 mod tombstones;
 mod under_way;
@@ -10,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::WriterId;
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_control::layout::Layout;
-use troupe_store::{Position, ShardState, StoredItem};
+use troupe_store::{Position, ShardState, StoreError, StoredItem};
 use troupe_test_kit::layouts::{held_by, versions};
 
 const B: NodeId = NodeId([2; 32]);
@@ -23,6 +26,7 @@ struct Replica {
     core: ShardCore,
     rows: BTreeMap<ItemKey, Item<'static>>,
     meta: Option<ShardMeta>,
+    register: Option<Register>,
     /// The batches that are not committed yet.
     pending: Vec<(BatchId, Vec<Write>)>,
     requests: u64,
@@ -31,7 +35,7 @@ struct Replica {
 impl Replica {
     fn new() -> Replica {
         let (rows, meta, pending) = (BTreeMap::new(), None, Vec::new());
-        Replica { core: shard(), rows, meta, pending, requests: 0 }
+        Replica { core: shard(), rows, meta, register: None, pending, requests: 0 }
     }
 
     fn step(&mut self, event: Event) -> Vec<Effect> {
@@ -79,8 +83,8 @@ impl Replica {
                         self.rows.remove(&ItemKey { partition: partition.hash, sort_key });
                     }
                     Write::PutShardMeta { meta, .. } => self.meta = Some(meta),
-                    Write::PutRegister { .. }
-                    | Write::Outcomes { .. }
+                    Write::PutRegister { register, .. } => self.register = Register::decode(&register),
+                    Write::Outcomes { .. }
                     | Write::PutControl { .. }
                     | Write::RaiseFormat(_)
                     | Write::Recount { .. }
@@ -92,6 +96,26 @@ impl Replica {
             effects.extend(self.step(persisted(batch.0)));
         }
         effects
+    }
+
+    fn submit(&mut self, staged: Staged) -> Vec<Effect> {
+        self.requests += 1;
+        self.step(Event::Submit { request: RequestId(self.requests), staged })
+    }
+
+    /// Refuses every pending batch, as a full disk does.
+    fn refuse(&mut self) {
+        for (batch, _) in std::mem::take(&mut self.pending) {
+            self.step(Event::Persisted { batch, outcome: Err(PersistError::Full(CommitError::MapFull)) });
+        }
+    }
+
+    /// Brings the shard's row and register up to date. Returns whether that took a commit.
+    fn store_row(&mut self) -> bool {
+        self.step(Event::StoreRow);
+        let is_stored = !self.pending.is_empty();
+        self.commit();
+        is_stored
     }
 
     fn row(&self, key: &str) -> Item<'static> {
@@ -120,6 +144,20 @@ fn value(writer: WriterId, time: u64, text: &'static [u8]) -> Item<'static> {
 fn states(key: &str, item: &Item<'_>, clock: Context) -> States {
     let ItemWrite { partition, sort_key, .. } = item_write(key);
     States::new(clock, vec![ItemState::new(partition, sort_key, item.encode().into()).unwrap()])
+}
+
+/// The result of reading a row that holds `item`.
+fn found(item: &Item<'static>) -> Result<Option<StoredItem<'static>>, StoreError> {
+    Ok(Some(StoredItem { changed: Position(1), item: item.clone() }))
+}
+
+fn damaged(_: &ItemKey) -> Result<Option<StoredItem<'static>>, StoreError> {
+    Err(StoreError::Corrupt { keyspace: "items", key: String::new() })
+}
+
+/// What the state of an item counts towards the bytes in flight, under keys of one letter.
+fn row_bytes(item: &Item<'_>) -> usize {
+    2 + item.encoded_bytes()
 }
 
 fn ok(request: u64) -> Effect {
@@ -385,4 +423,57 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
     assert_eq!(values(&replica.row("k")), [b"v"]);
     let meta = replica.meta.unwrap();
     assert_eq!((meta.state, meta.clock.time_of(THEIRS)), (ShardState::Clockless, 0));
+}
+
+#[test]
+fn the_states_of_one_item_in_a_message_become_one_row() {
+    let (mut replica, mut sent) = (Replica::new(), States::default());
+    for (key, writer, text) in [("a", 1, b"1"), ("b", 2, b"2"), ("a", 3, b"3")] {
+        sent.items.extend(states(key, &value(WriterId(writer), 5, text), Context::empty()).items);
+    }
+    replica.merge(&sent);
+    let bytes = replica.core.bytes_in_flight();
+    replica.commit();
+    let (a, b) = (replica.row("a"), replica.row("b"));
+    assert_eq!((values(&a), values(&b)), (vec![&b"1"[..], b"3"], vec![&b"2"[..]]));
+    assert_eq!(bytes, row_bytes(&a) + row_bytes(&b));
+}
+
+#[test]
+fn a_damaged_row_refuses_a_merge_and_takes_a_replacement_that_the_clock_covers() {
+    let (mut replica, item) = (Replica::new(), value(THEIRS, 5, b"v"));
+    replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));
+    let sent = states("k", &item, Context::empty());
+    assert!(replica.core.stage_merge(NOW, &sent, &mut damaged).is_err());
+    let staged = replica.core.stage_replacement(NOW, &sent, &mut damaged).unwrap();
+    replica.submit(staged);
+    replica.commit();
+    assert_eq!(values(&replica.row("k")), [b"v"]);
+}
+
+#[test]
+fn a_known_dot_of_the_own_writer_does_not_retire_it_and_each_retirement_draws_a_new_one() {
+    let mut replica = Replica::new();
+    let first = replica.core.clock().writer();
+    replica.write("k", &Context::empty(), b"v");
+    let minted = Context::of(Dot { writer: first, time: NOW.0 });
+    replica.merge(&states("other", &value(THEIRS, 5, b"v"), minted));
+    let mut writers = BTreeSet::from([replica.core.clock().writer()]);
+    assert_eq!(writers, [first].into());
+    for _ in 0..2 {
+        replica.step(Event::Distrusted);
+        assert!(writers.insert(replica.core.clock().writer()));
+    }
+}
+
+/// The write is in flight, so the clock that fills the row has to cover what was minted.
+#[test]
+fn an_own_value_that_was_deleted_here_does_not_come_back() {
+    let mut replica = Replica::new();
+    let mine = replica.core.clock().writer();
+    replica.write("k", &Context::empty(), b"v");
+    let late = states("removed", &value(mine, NOW.0 - 1, b"old"), Context::empty());
+    replica.merge(&late);
+    replica.commit();
+    assert!(replica.row("removed").is_tombstone());
 }

@@ -43,3 +43,61 @@ fn a_tombstone_is_collected_in_the_batch_that_stores_the_clock_covering_it() {
         "a crash would take the clock back: {writes:?}"
     );
 }
+
+impl Replica {
+    fn stage_removal(
+        &mut self,
+        why: Removal,
+        keys: &[&str],
+        item: &Item<'static>,
+    ) -> Result<Staged, WriteError> {
+        let rows: Vec<_> =
+            keys.iter().map(|key| (item_write(key).partition, item_key(key).sort_key)).collect();
+        self.core.stage_removal(NOW, why, &rows, &mut |_| found(item))
+    }
+}
+
+#[test]
+fn a_live_value_is_removed_only_with_its_shard() {
+    let (mut replica, item) = (Replica::new(), value(THEIRS, 5, b"v"));
+    replica.step(Event::AllowCollection { upto: Position(u64::MAX), is_sole_replica: false });
+    replica.store_row();
+    for why in [Removal::Collected, Removal::Dropped] {
+        assert!(!replica.stage_removal(why, &["k"], &item).unwrap().needs_lane());
+        assert!(!replica.core.has_row_to_store());
+    }
+    replica.step(Event::Transition(Transition::Dropped));
+    let staged = replica.stage_removal(Removal::Dropped, &["k"], &item).unwrap();
+    let bytes = staged.bytes();
+    replica.submit(staged);
+    assert!(
+        matches!(&replica.pending[0].1[0], removal @ Write::RemoveItem { .. } if removal.bytes() == bytes)
+    );
+}
+
+#[test]
+fn the_removal_of_no_rows_is_never_refused_and_waits_for_all_earlier_batches() {
+    let mut replica = Replica::new();
+    for request in 0..troupe_base::limits::SHARD_WRITES_IN_FLIGHT_MAX as u64 {
+        replica.step(Event::RowsMissing { request: RequestId(request), recounts: Vec::new() });
+    }
+    let refusal = replica.stage_removal(Removal::Dropped, &["k"], &Item::empty()).err();
+    assert_eq!(refusal, Some(WriteError::Overloaded));
+    let staged = replica.stage_removal(Removal::Dropped, &[], &Item::empty()).unwrap();
+    assert_eq!(replica.submit(staged), []);
+    assert_eq!(replica.commit().last(), Some(&ok(1)));
+}
+
+#[test]
+fn only_a_merge_that_removes_the_last_value_raises_the_collection_horizon() {
+    let mut replica = Replica::new();
+    let mut overwritten = Item::empty();
+    overwritten.fill(&context(&[(THEIRS, 5)]));
+    replica.merge(&states("never stored", &overwritten, Context::empty()));
+    replica.merge(&states("k", &value(THEIRS, 5, b"v"), Context::empty()));
+    replica.commit();
+    assert_eq!(replica.meta.as_ref().unwrap().collected_upto, Position(0));
+    replica.merge(&states("k", &Item::empty(), context(&[(THEIRS, 5)])));
+    replica.commit();
+    assert!(replica.meta.unwrap().collected_upto >= Position(NOW.0));
+}
