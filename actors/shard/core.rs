@@ -851,6 +851,8 @@ impl ShardCore {
             // A range poll that has seen a tombstone's row has seen the deletion.
             let deleted_at = if old.item.is_tombstone() { old.changed } else { Position(changed.time) };
             staged.collected_upto = staged.collected_upto.max(deleted_at);
+        }
+        if new.sibling_count() == 0 {
             staged.batch.emptied.insert(key.clone());
         }
         let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());

@@ -72,3 +72,23 @@ fn a_replica_that_received_its_shard_mints_under_a_new_writer() {
     );
     turn_on(None);
 }
+
+/// Regression: range polls were told of the item. They found no value, and took their markers for expired.
+#[test]
+fn a_late_value_that_is_dead_here_and_leaves_only_its_context_is_no_change_for_range_polls() {
+    let (partition, range) = (item_key("k").partition, troupe_store::range::KeyRange::all());
+    let mut replica = Replica::new();
+    replica.write("other", &Context::empty(), b"v");
+    replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));
+    replica.commit();
+    let marker = replica.core.changes(NOW, partition, &range, &Default::default()).unwrap().marker;
+    let late = states("k", &value(THEIRS, 5, b"collected"), context(&[(WriterId(78), 3)]));
+    let mut stripped = Item::empty();
+    stripped.fill(&context(&[(WriterId(78), 2)]));
+    let staged = replica.core.stage_merge(NOW, &late, &mut |_| found(&stripped)).unwrap();
+    replica.submit(staged);
+    replica.commit();
+    assert_eq!(replica.core.changes(NOW, partition, &range, &marker).unwrap().since, Since::Recent(vec![]));
+    replica.store_row();
+    assert_eq!(replica.meta.unwrap().collected_upto, Position(0));
+}
