@@ -880,11 +880,7 @@ impl ControlCore {
         };
         let is_late = self.uptime_ms.saturating_sub(*since_ms) >= CONTROL_CONFIRM_S * 1000;
         if proposer.stage() == ProposerPhase::Chosen {
-            // Queue the chosen decree again, as the disk may have been full.
-            let chosen = proposer.chosen().cloned().map(Box::new);
-            if self.in_flight.is_none() && self.waiting.is_empty() {
-                self.waiting.extend(chosen.map(|decree| Job::ApplyDecree { decree, sender: None }));
-            }
+            // The decree waits for the disk. The proposal ends when it is stored or refused.
             return effects;
         }
         if !is_late {
