@@ -166,3 +166,22 @@ fn a_replica_that_twice_does_not_return_what_it_logged_holds_no_watcher_up() {
     table.failed(id, LogId(3));
     assert_eq!(table.plan(id), WatchPlan::Read(vec![(node(1), at(1, 10)), (node(2), at(2, 10))]));
 }
+
+#[test]
+fn a_removed_watcher_is_not_woken_and_others_of_its_prefix_are() {
+    let mut table = table();
+    let [gone, stays] = [(); 2].map(|()| idle_watcher(&mut table, "u/"));
+    assert!(table.is_caught_up(gone));
+    table.remove(gone);
+    assert_eq!(table.advance_head(node(1), &page(at(1, 11), &["u/x"])), [stays]);
+}
+
+#[test]
+fn a_watcher_that_has_read_ahead_of_this_node_is_not_behind_when_the_head_reaches_it() {
+    let mut table = table();
+    let id = idle_watcher(&mut table, "");
+    table.advance_head(node(1), &page(at(1, 11), &["a"]));
+    table.delivered(id, node(1), at(1, 10), &page(at(1, 12), &["a", "b"]));
+    table.advance_head(node(1), &page(at(1, 12), &["b"]));
+    assert_eq!(table.plan(id), WatchPlan::Idle);
+}

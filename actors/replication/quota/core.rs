@@ -269,6 +269,7 @@ impl ScopeUsage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use troupe_base::ids::{Partition, PartitionKey, SortKey};
 
     fn bytes(bytes: i64) -> Growth {
         Growth { items: 0, bytes }
@@ -297,6 +298,35 @@ mod tests {
         assert_eq!(usage.estimate(), bytes(1015));
         usage.end_count(0, ScopeCount { is_partial: true, ..ScopeCount::default() });
         assert_eq!(usage.counted(), bytes(5));
+    }
+
+    #[test]
+    fn a_scope_has_changed_from_the_end_of_a_write_until_the_next_count_begins() {
+        let (mut usage, growth) = (counted(0, 0), Growth { items: 2, bytes: 10 });
+        let items = Some(QuotaLimit { max: 9, used: 1, owner: QuotaOwner::Bucket });
+        let room = |usage: &ScopeUsage| {
+            usage.with_writes_in_flight(Quota { items, ..Quota::default() }).items.unwrap().room()
+        };
+        usage.begin_write(growth);
+        assert_eq!((usage.has_changed(), room(&usage)), (false, 6));
+        usage.end_write(growth, true);
+        assert_eq!((usage.has_changed(), room(&usage), usage.counts_begun()), (true, 8, 0));
+        usage.begin_count();
+        assert_eq!((usage.has_changed(), usage.counts_begun()), (false, 1));
+    }
+
+    #[test]
+    fn a_job_reserves_room_for_its_key_but_no_more_than_there_is() {
+        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
+        let growth = Growth::of_new_item(&partition, 4 + QUOTA_JOB_KEY_BYTES, 1, false);
+        let action = Some(ItemAction::Enqueue { value: Value::Bytes(b"v"[..].into()), delay_ms: 0 });
+        let sort_key = SortKey::new("name").unwrap();
+        let job = ItemOperation { sort_key, condition: None, wants_values: false, action };
+        let body = TransactionBody::Operations(vec![job]);
+        let transaction = Transaction { partition, once: None, body, answer_bytes_max: 0, quota: None };
+        let demand = WriteDemand::of_transaction(&transaction);
+        assert_eq!(demand.within(Quota::default()), growth);
+        assert_eq!(demand.within(quota(10, 3)), Growth { bytes: 7, ..growth });
     }
 
     #[test]

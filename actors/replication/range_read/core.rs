@@ -200,3 +200,62 @@ impl ItemsReader {
         self.emitted
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::range_read::cursor::PageLimits;
+    use troupe_base::clock::WallMs;
+    use troupe_base::ids::WriterId;
+    use troupe_causality::{Context, Dot, Expiry, Value};
+    use troupe_store::range::KeyRange;
+
+    /// Items under the keys 0, 1, …, each with these concurrent values. They expire at 1,000.
+    fn page(items: &[&[&'static str]], upto: Option<&'static str>) -> SourcePage<'static> {
+        let entry = |(key, values): (u8, &&[&'static str])| {
+            let mut item = Item::empty();
+            for (time, text) in (1..).zip(*values) {
+                let value = Value::until(text.as_bytes().into(), Expiry::at_ms(1_000));
+                item.write(Dot { writer: WriterId(1), time }, &Context::empty(), value);
+            }
+            (key.to_string().into(), item)
+        };
+        SourcePage { items: (0..).zip(items).map(entry).collect(), upto: upto.map(Cow::from) }
+    }
+
+    fn reader(conflicts_only: bool, limit: u64) -> ItemsReader {
+        let filter = ItemFilter { with_tombstones: false, conflicts_only, unseen: None };
+        ItemsReader::new(Selection::Range(KeyRange::all()), filter, Some(limit))
+    }
+
+    #[test]
+    fn a_page_ends_before_an_item_that_is_too_large() {
+        let within = |bytes_max| {
+            let page = page(&[&["a"], &["bb"], &["c"]], None).within(bytes_max)?;
+            Ok((page.items.len(), page.upto))
+        };
+        assert_eq!([1, 2, 3].map(within), [Err(2), Ok((1, Some("0".into()))), Ok((3, None))]);
+    }
+
+    #[test]
+    fn equal_values_are_no_conflict_and_neither_they_nor_expired_ones_count_against_the_limit() {
+        for (now_ms, emitted) in [(0, 2), (2_000, 0)] {
+            let (mut reader, mut budget) = (reader(true, 2), PageBudget::new(PageLimits::default()));
+            reader.set_time(WallMs(now_ms).into());
+            let page = page(&[&["a"], &["a", "a"], &["a", "b"], &["a", "b", "c"]], None);
+            assert_eq!(reader.step(page, &mut budget, &mut |_, _| {}), ReadProgress::End);
+            assert_eq!(reader.emitted(), emitted);
+        }
+    }
+
+    #[test]
+    fn a_reader_asks_for_a_longer_page_only_if_that_may_finish_it() {
+        for (items, upto, items_max, widens) in
+            [(1, Some("1"), 9, true), (2, Some("1"), 9, false), (1, None, 9, false), (1, Some("1"), 2, false)]
+        {
+            let mut reader = reader(false, 1);
+            assert_eq!(reader.widen(&page(&vec![&["v"][..]; items], upto), items_max), widens);
+            assert_eq!(reader.query_within(9).items_max, if widens { 4 } else { 2 });
+        }
+    }
+}

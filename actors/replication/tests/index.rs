@@ -166,3 +166,30 @@ fn an_index_from_one_replica_is_found() {
     turn_on(None);
     assert_ne!(listed, Some(expected(&replicas, &range, None)));
 }
+
+#[test]
+fn a_listing_goes_on_at_the_replicas_of_a_newer_layout_and_ends_if_too_few_may_vote() {
+    let mut read = IndexRead::new(BUCKET, sets(1, 1), vec![node(0)], KeyRange::all(), None);
+    let newer = ReadSets { sets: vec![(vec![node(1)], 1)], ..sets(1, 1) };
+    read.move_to(newer, vec![node(1)]);
+    assert_eq!(read.proceed(), IndexStep::Ask(vec![(node(1), KeyRange::all())]));
+    read.page(
+        node(1),
+        PartitionsPage { rows: Vec::new(), upto: None, voteless: ShardIndex::all().collect() },
+    );
+    assert_eq!(read.proceed(), IndexStep::Unavailable);
+}
+
+#[test]
+fn a_partition_is_listed_if_more_replicas_than_a_quorum_vote_on_it() {
+    let mut read = IndexRead::new(BUCKET, sets(2, 1), vec![node(0), node(1)], KeyRange::all(), None);
+    let shard = PartitionHash::of(BUCKET, &troupe_base::ids::PartitionKey::new("p").unwrap()).shard();
+    let counters = PartitionCounters { entries: 1, ..PartitionCounters::default() };
+    for at in 0..2 {
+        assert_eq!(read.proceed(), IndexStep::Ask(vec![(node(at), KeyRange::all())]));
+        let voteless = ShardIndex::all().filter(|other| at == 0 && *other != shard).take(1).collect();
+        let rows = vec![CountedPartition { key: "p".to_owned(), counters, digest: 7 }];
+        read.page(node(at), PartitionsPage { rows, upto: None, voteless });
+    }
+    assert_eq!(read.proceed(), IndexStep::Emit("p".to_owned(), counters, Some(7)));
+}

@@ -337,3 +337,19 @@ fn an_item_read_from_one_replica_or_merged_without_the_clock_is_found() {
         turn_on(None);
     }
 }
+
+#[test]
+fn only_one_replica_is_added_for_lateness_and_the_readers_are_those_that_the_answer_includes() {
+    let (mut read, _) = ItemRead::start((1..=4).map(node).collect(), &set(&[1, 2, 3]), Vec::new());
+    assert_eq!([read.step(Event::Late), read.step(Event::Late)], [vec![Effect::AskHash(node(3))], vec![]]);
+    read.step(Event::State(node(1), state(1)));
+    assert_eq!(read.step(Event::Hash(node(3), written(1).state_hash())), [Effect::Answer(written(1))]);
+    assert_eq!(read.readers(), [node(1), node(3)]);
+}
+
+#[test]
+fn a_state_that_the_next_version_holds_already_is_answered_without_a_repair() {
+    let (mut read, _) = ItemRead::start(vec![node(1), node(2)], &set(&[1, 2, 3]), vec![set(&[1, 2, 4])]);
+    read.step(Event::State(node(1), state(1)));
+    assert_eq!(read.step(Event::Hash(node(2), written(1).state_hash())), [Effect::Answer(written(1))]);
+}

@@ -142,3 +142,99 @@ fn a_read_goes_on_at_the_replicas_of_a_newer_layout() {
     assert_eq!(effects, [Effect::Read(new[..2].to_vec(), vec![key()])]);
     assert_eq!(read.marker().seen, [(WriterId(1), 10)]);
 }
+
+fn quorums(others: &[[u8; 3]]) -> PollQuorums {
+    let set =
+        |nodes: &[u8; 3]| ReplicaSet::new(&nodes.map(|node| NodeId([node; 32])), Consistency::Consistent);
+    PollQuorums { read: set(&[1, 2, 3]), others: others.iter().map(set).collect() }
+}
+
+#[test]
+fn a_change_is_emitted_only_when_a_quorum_of_the_next_version_holds_it_too() {
+    let nodes = |numbers: &[u8]| numbers.iter().map(|node| NodeId([*node; 32])).collect::<BTreeSet<_>>();
+    for (next, targets, too_few, enough) in
+        [([3, 4, 5], &[2, 3, 4, 5][..], [2, 4], [3, 4]), ([2, 3, 4], &[2, 3], [2, 2], [2, 3])]
+    {
+        let repairing = || {
+            let mut read = read();
+            read.move_to(quorums(&[next]));
+            read.next_page();
+            let [Effect::Repair(repairs)] = &read.step(returned(&NODES[..1]))[..] else { panic!() };
+            assert_eq!(repairs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>(), nodes(targets));
+            read
+        };
+        for (stored, is_repaired, effect) in [(too_few, false, Effect::Unavailable), (enough, true, page())] {
+            assert_eq!(repairing().is_repaired(&nodes(&stored)), is_repaired);
+            assert_eq!(repairing().step(Event::Repaired(nodes(&stored))), [effect]);
+        }
+    }
+    let mut read = read();
+    read.move_to(quorums(&[[1, 4, 5]]));
+    read.next_page();
+    assert!(matches!(&read.step(returned(&NODES[..1]))[..], [Effect::Repair(repairs)] if repairs.len() == 4));
+}
+
+#[test]
+fn a_replica_that_was_not_read_stands_in_only_if_a_write_quorum_was_read() {
+    let four = [1, 2, 3, 4].map(|node| NodeId([node; 32]));
+    let stand_ins = |set: &[NodeId], readers: usize| {
+        let replica =
+            |node: &NodeId| ReplicaChanges { node: *node, reach: None, since: RowsSince::Everything };
+        let quorums = PollQuorums { read: ReplicaSet::new(set, Consistency::Consistent), others: Vec::new() };
+        let replicas = set[..readers].iter().map(replica).collect();
+        ChangesRead::new(KeyRange::all(), SeenMarker::default(), replicas, quorums).stand_ins()
+    };
+    assert_eq!([stand_ins(&four, 3), stand_ins(&four, 2)], [vec![four[3]], vec![]]);
+}
+
+#[test]
+fn an_item_counts_as_seen_only_if_the_second_list_reaches_its_key() {
+    let seen = Effect::Emit(ChangedPage { items: Vec::new(), is_last: true });
+    for (upto, effect) in [(None, &seen), (Some("k"), &seen), (Some("j"), &page())] {
+        let mut read = read();
+        read.next_page();
+        read.step(returned(&NODES));
+        let unchanged = ChangedKeys { keys: BTreeSet::new(), upto: upto.map(str::to_owned) };
+        assert_eq!(
+            read.step(Event::Listed(vec![Some(unchanged); 3])),
+            std::slice::from_ref(effect),
+            "{upto:?}"
+        );
+    }
+}
+
+/// A read whose first page ends at this key, and has no items.
+fn read_upto(upto: &str) -> (ChangesRead, Vec<Effect>) {
+    let mut read = read();
+    let none = |node: &NodeId| (*node, BTreeMap::new());
+    let (items, differing, upto) = (Vec::new(), Vec::new(), Some(upto.to_owned()));
+    read.next_page();
+    let items = ItemsRead {
+        items,
+        upto,
+        differing,
+        clock: Context::empty(),
+        hashes: NODES.iter().map(none).collect(),
+    };
+    let effects = read.step(Event::Read(Ok(items)));
+    (read, effects)
+}
+
+#[test]
+fn a_listed_key_is_missed_only_within_the_page() {
+    assert_eq!(read_upto("j").1, [Effect::Emit(ChangedPage { items: Vec::new(), is_last: false })]);
+    assert_eq!(read_upto("k").1, [Effect::Expired]);
+}
+
+#[test]
+fn after_the_first_page_only_a_replica_that_the_marker_does_not_cover_may_be_lost() {
+    let (mut read, _) = read_upto("j");
+    read.next_page();
+    assert_eq!(read.step(Event::Read(Err(NODES[2]))), [Effect::Unavailable]);
+
+    let (mut read, _) = read_upto("j");
+    let new = [NODES[0], NODES[1], NodeId([4; 32])];
+    read.move_to(PollQuorums { read: ReplicaSet::new(&new, Consistency::Consistent), others: Vec::new() });
+    read.next_page();
+    assert_eq!(read.step(Event::Listed(vec![None])), [Effect::Read(NODES[..2].to_vec(), vec![key()])]);
+}

@@ -78,3 +78,9 @@ fn without_candidates_the_answer_is_the_first_reason_that_one_gave() {
     assert!(WriteError::InsufficientStorage(None).is_certainly_not_stored());
     assert_eq!(Coordination::start(vec![], &[]).1, Effect::Answer(Err(WriteError::NoCoordinator)));
 }
+
+#[test]
+fn a_contended_transaction_is_not_retried_at_another_leader() {
+    let effects = effects([WriteAttempt::Remote(Err(WriteError::Contended))]);
+    assert_eq!(effects, [Effect::Ask(node(1)), Effect::Answer(Err(WriteError::Contended))]);
+}

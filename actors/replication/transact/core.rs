@@ -670,3 +670,6 @@ impl Decision {
 fn states_of(register: &Register) -> Arc<States> {
     register.open.as_ref().map(|open| Arc::clone(&open.states)).unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,5 +6,7 @@ mod messages;
 mod replica;
 mod rounds;
 mod running;
+mod scans;
+mod scripted;
 mod seeds;
 mod world;

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use troupe_base::ids::{BucketId, ItemKey, Partition, PartitionKey, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::SHARD_SEGMENTS;
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_shard::{Completeness, ItemState, ReplicaStatus, RoundEnd, ShardClock, States};
+use troupe_shard::{Completeness, ItemState, Register, ReplicaStatus, RoundEnd, ShardClock, States};
 use troupe_store::digest::item_digest;
 use troupe_store::outcomes::{OutcomeSpan, Outcomes};
 use troupe_store::segments::Segment;
@@ -41,6 +41,8 @@ pub(super) struct TestReplica {
     pub(super) clock: ShardClock,
     pub(super) completeness: Completeness,
     pub(super) pending: VecDeque<(u64, Change)>,
+    pub(super) register: Register,
+    pub(super) newest_outcome_ms: Option<u64>,
     /// The newest uncommitted state of each item.
     overlay: BTreeMap<ItemKey, Item<'static>>,
     minted: u64,
@@ -80,6 +82,8 @@ impl TestReplica {
             clock,
             completeness: Completeness::new(ShardState::Live),
             pending: VecDeque::new(),
+            register: Register::default(),
+            newest_outcome_ms: None,
             overlay: BTreeMap::new(),
             minted: 0,
             next_batch: 0,
@@ -219,12 +223,12 @@ impl LocalReplica for TestReplica {
         self.completeness.status()
     }
 
-    fn register(&self, _: ShardIndex) -> troupe_shard::Register {
-        Default::default()
+    fn register(&self, _: ShardIndex) -> Register {
+        self.register.clone()
     }
 
     fn newest_outcome_ms(&self, _: ShardIndex) -> Result<Option<u64>, StoreError> {
-        Ok(None)
+        Ok(self.newest_outcome_ms)
     }
 
     fn outcomes(

@@ -263,3 +263,22 @@ fn in_every_interleaving_a_shard_votes_only_after_comparisons_that_follow_its_la
     Race { shard, catch_up, in_flight, moment: 0, merged: BTreeSet::new(), is_accepted: false }
         .explore(6, &view);
 }
+
+#[test]
+fn a_replica_waits_only_for_its_sources_that_it_has_not_been_compared_with() {
+    let view = view(&[(1, &[2, 3]), (2, &[1, 2])]);
+    let mut catch_up = doing(ShardTask::NotHeld);
+    catch_up.layout_changed(ME, &view);
+    catch_up.compared(with(2, 1), ME, &view, Some(1));
+    assert_eq!([2, 3, 4].map(|peer| catch_up.waits_for(node(peer), ME, &view)), [false, true, false]);
+}
+
+/// Its row says that it is being received, and nothing else would correct that.
+#[test]
+fn a_removed_shard_that_comes_back_with_the_oldest_version_is_told_that_it_is_complete() {
+    let mut catch_up = doing(ShardTask::NotHeld);
+    assert_eq!(catch_up.layout_changed(ME, &view(&[(1, &[1, 2])])), None);
+    assert_eq!(catch_up.layout_changed(ME, &view(&[(2, &[2, 3])])), Some(Transition::Dropped));
+    catch_up.removed(Completeness::new(ShardState::Receiving).status());
+    assert_eq!(catch_up.layout_changed(ME, &view(&[(3, &[1, 2])])), CAUGHT_UP);
+}
