@@ -209,3 +209,159 @@ fn a_later_proposer_completes_the_accepted_decree_instead_of_its_own() {
     }
     assert_eq!((late.stage(), late.chosen()), (ProposerPhase::Chosen, Some(&first)));
 }
+
+fn ballot(round: u64) -> Ballot {
+    Ballot { round, node: node(1) }
+}
+
+fn prepare(number: u64, round: u64) -> DecreeMessage {
+    DecreeMessage::Prepare { number, ballot: ballot(round) }
+}
+
+fn accepted(round: u64, decree: Decree) -> Option<Accepted> {
+    Some(Accepted { ballot: ballot(round), decree: Box::new(decree) })
+}
+
+/// The ballot of the first of these requests, which asks for a promise.
+fn asked_under(requests: &[(NodeId, DecreeMessage)]) -> Ballot {
+    let [(_, DecreeMessage::Prepare { ballot, .. }), ..] = requests else { panic!("{requests:?}") };
+    *ballot
+}
+
+#[test]
+fn an_acceptor_refuses_lower_ballots_and_earlier_numbers() {
+    let mut acceptor = Acceptor::default();
+    acceptor.answer(prepare(5, 7));
+    for (number, round) in [(5, 6), (4, 8)] {
+        let accept =
+            DecreeMessage::Accept { ballot: ballot(round), decree: Box::new(decree(number, "a", &[])) };
+        let refusal = Some(DecreeMessage::Refused { number, ballot: ballot(round), promised: ballot(7) });
+        assert_eq!(
+            [prepare(number, round), accept].map(|request| acceptor.answer(request)),
+            [refusal.clone(), refusal]
+        );
+    }
+}
+
+#[test]
+fn a_restored_acceptor_votes_on_its_number_and_on_the_next_only_if_nothing_was_accepted() {
+    for (number, found, votes) in [
+        (4, None, [false; 3]),
+        (5, None, [true; 3]),
+        (5, accepted(3, decree(5, "a", &[])), [true, false, false]),
+        (6, accepted(3, decree(6, "a", &[])), [true, true, false]),
+    ] {
+        let mut acceptor = Acceptor::default();
+        acceptor.answer(prepare(5, 1));
+        acceptor.mark_lost();
+        assert_eq!(acceptor.answer(prepare(5, 9)), None);
+        acceptor.restore(RecoveredPromise { number, ballot: ballot(7), accepted: found.clone() });
+        assert_eq!([5, 6, 7].map(|number| acceptor.knows_promises(number)), votes, "{number}");
+        assert_eq!(acceptor.accepted(number), found.as_ref());
+    }
+}
+
+#[test]
+fn a_proposer_counts_only_replies_to_its_ballot_and_number_and_needs_more_than_half() {
+    let mut proposer = Proposer::new(node(1), voters(4), 5, 0);
+    let first = asked_under(&proposer.requests());
+    assert!(
+        proposer.on_reply(
+            node(2),
+            DecreeMessage::Refused { number: 5, ballot: first, promised: ballot(9 << 32) }
+        )
+    );
+    let current = asked_under(&proposer.requests());
+    assert!(current > ballot(9 << 32));
+    let replies: [fn(u64, Ballot) -> DecreeMessage; 2] = [
+        |number, ballot| DecreeMessage::Promise { number, ballot, accepted: None },
+        |number, ballot| DecreeMessage::Accepted { number, ballot },
+    ];
+    for reply in replies {
+        for (number, ballot) in [(5, first), (4, current)] {
+            assert!(
+                !proposer.on_reply(node(2), DecreeMessage::Refused { number, ballot, promised: current })
+            );
+            assert!((1..=4).all(|from| !proposer.on_reply(node(from), reply(number, ballot))));
+        }
+        assert_eq!(
+            [1, 2, 3, 4].map(|from| proposer.on_reply(node(from), reply(5, current))),
+            [false, false, true, false]
+        );
+        proposer.propose(decree(5, "mine", &[]));
+    }
+    assert_eq!(proposer.chosen(), Some(&decree(5, "mine", &[])));
+}
+
+#[test]
+fn an_accepted_decree_is_adopted_unless_it_is_a_first_one_that_a_founder_lacks() {
+    let (mine, theirs) = (decree(1, "mine", &[1, 2]), decree(1, "theirs", &[1, 2]));
+    for (is_founding, of_first, expected) in [
+        (false, None, &theirs),
+        (true, None, &mine),
+        (true, accepted(1, decree(1, "third", &[1, 2])), &mine),
+        (true, accepted(1, theirs.clone()), &theirs),
+    ] {
+        let mut proposer = if is_founding {
+            Proposer::founding(node(1), mine.clone(), 0)
+        } else {
+            Proposer::new(node(1), voters(2), 1, 0)
+        };
+        let ballot = asked_under(&proposer.requests());
+        for (from, accepted) in [(2, accepted(2, theirs.clone())), (1, of_first)] {
+            assert_eq!(
+                proposer.on_reply(node(from), DecreeMessage::Promise { number: 1, ballot, accepted }),
+                from == 1
+            );
+        }
+        assert_eq!(
+            proposer.requests()[0].1,
+            DecreeMessage::Accept { ballot, decree: Box::new(expected.clone()) }
+        );
+    }
+}
+
+/// The first ballot of an era, whose number is in the upper 16 bits.
+fn of_era(era: u64) -> Ballot {
+    ballot(era << 48)
+}
+
+#[test]
+fn a_recovery_finds_the_highest_promise_and_then_has_the_others_promise_the_next_era() {
+    let mut recovery = AcceptorRecovery::new(node(1), &voters(3), 5);
+    let promise = |number, ballot, accepted| DecreeMessage::Promise { number, ballot, accepted };
+    let refusal = |ballot, promised| DecreeMessage::Refused { number: 5, ballot, promised };
+    for (from, reply, has_progressed, next, silent) in [
+        (4, promise(5, Ballot::ZERO, None), false, Ballot::ZERO, 2),
+        (2, promise(4, Ballot::ZERO, None), false, Ballot::ZERO, 2),
+        (2, refusal(Ballot::ZERO, Ballot::ZERO), false, Ballot::ZERO, 2),
+        (2, refusal(Ballot::ZERO, ballot(7 << 32)), false, Ballot::ZERO, 1),
+        (3, promise(5, Ballot::ZERO, None), true, of_era(1), 2),
+        (3, promise(5, Ballot::ZERO, None), false, of_era(1), 2),
+        (3, refusal(Ballot::ZERO, of_era(9)), false, of_era(1), 2),
+        (2, promise(5, of_era(1), None), false, of_era(1), 1),
+        (3, refusal(of_era(1), of_era(3)), true, of_era(4), 2),
+        (2, promise(5, of_era(4), accepted(2, decree(5, "newer", &[]))), false, of_era(4), 1),
+    ] {
+        assert_eq!(recovery.on_reply(node(from), &reply), has_progressed, "{reply:?}");
+        let requests = recovery.requests();
+        assert_eq!(
+            (asked_under(&requests), requests.len(), recovery.recovered()),
+            (next, silent, None),
+            "{reply:?}"
+        );
+    }
+    assert!(recovery.on_reply(node(3), &promise(5, of_era(4), accepted(1, decree(5, "older", &[])))));
+    let accepted = accepted(2, decree(5, "newer", &[]));
+    assert_eq!(
+        recovery.recovered(),
+        Some(RecoveredPromise { number: recovery.number(), ballot: of_era(4), accepted })
+    );
+}
+
+#[test]
+fn accepting_the_losses_ends_a_recovery_in_the_next_era() {
+    let mut recovery = AcceptorRecovery::new(node(1), &voters(3), 5);
+    recovery.accept_losses();
+    assert_eq!(recovery.recovered(), Some(RecoveredPromise { number: 5, ballot: of_era(1), accepted: None }));
+}

@@ -363,3 +363,23 @@ impl Runtime<MemberId> for FocaRuntime<'_> {
         self.timers.insert(self.now.monotone.saturating_add(after), timer);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_takes_packets_only_from_its_members() {
+        let node = |number: usize| NodeId(std::array::from_fn(|at| number.to_le_bytes()[at % 4]));
+        let (state, since) = (MemberState::Up, Duration::ZERO);
+        let member =
+            Member { state, since, boot: 0, generation: 0, addr: None, clock_ahead_ms: None, about: None };
+        let members = Members((0..MEMBERS_MAX).map(|number| (node(number), member.clone())).collect());
+        let reason = |from| {
+            let (src, dst) = (MemberId::any(from), MemberId::any(node(1)));
+            let header = Header { src, src_incarnation: 0, dst, message: foca::Message::Gossip };
+            drop_reason(&members, from, &postcard::to_allocvec(&header).unwrap())
+        };
+        assert_eq!([0, MEMBERS_MAX].map(node).map(reason), [None, Some(Dropped::TooManyMembers)]);
+    }
+}

@@ -11,6 +11,7 @@ mod newcomers;
 mod ordering;
 mod prefixes;
 mod revocations;
+mod scripted;
 mod trust;
 mod upgrades;
 

@@ -4,7 +4,7 @@ use crate::incarnation::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::NodeId;
-use troupe_base::limits::ANSWERS_AWAITED_TICKS;
+use troupe_base::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_transport::Environment;
 
@@ -311,4 +311,55 @@ fn old_boots_are_not_mistaken_for_those_of_a_copy() {
     core.step(&stores(10), answer(B, Some(report(INCARNATION, 5))));
     core.step(&stores(10), answer(C, None));
     assert_eq!(core.data_state(), DataState::Intact);
+}
+
+fn heartbeat(from: NodeId, sequence: u64) -> Event {
+    Event::Received { from, message: Message::Heartbeat(report(INCARNATION, sequence)) }
+}
+
+#[test]
+fn a_verifying_node_repeats_its_query_to_linked_peers_that_have_not_replied_and_sends_no_heartbeat() {
+    let mut core = started(10);
+    for event in [Event::LinkUp(B), Event::LinkUp(C), answer(B, None)] {
+        core.step(&stores(10), event);
+    }
+    let effects = core.step(&stores(10), Event::Tick);
+    assert!(matches!(effects[..], [Effect::Send { to: C, message: Message::Query { .. } }]), "{effects:?}");
+    core.step(&stores(10), Event::LinkDown(C));
+    assert_eq!([B, C].map(|peer| core.is_linked(peer)), [true, false]);
+}
+
+#[test]
+fn the_reports_of_a_bounded_number_of_peers_are_saved_when_they_have_changed() {
+    let mut core = started(10);
+    let mut saves = |event| {
+        core.step(&stores(10), event);
+        let ticks = (0..PEER_COMMITS_SAVE_TICKS).flat_map(|_| core.step(&stores(10), Event::Tick));
+        let count = ticks.count();
+        core.step(&stores(10), Event::Saved);
+        count
+    };
+    assert_eq!([1, 1, 2].map(|sequence| saves(heartbeat(B, sequence))), [1, 0, 1]);
+    for number in 0..MEMBERS_MAX {
+        let mut peer = [9; 32];
+        peer[..8].copy_from_slice(&(number as u64).to_be_bytes());
+        core.step(&stores(10), heartbeat(NodeId(peer), 1));
+    }
+    assert_eq!(core.state().heard.len(), MEMBERS_MAX);
+}
+
+#[test]
+fn recovery_does_not_begin_before_the_loss_is_saved() {
+    let mut core = started(10);
+    core.step(&stores(10), answer(B, Some(report(INCARNATION, 11))));
+    assert_eq!(core.step(&stores(10), Event::Tick), []);
+    assert_eq!(core.step(&stores(10), Event::Saved), [Effect::Recover]);
+}
+
+#[test]
+fn a_store_that_is_replaced_during_verification_counts_as_wiped() {
+    let kept = started(10).state().clone();
+    let core = IncarnationCore::new(Some(kept), vec![Environment { id: 6, sequence: 3 }], 3, 1);
+    let since = vec![Environment { id: 6, sequence: 0 }];
+    assert_eq!(core.state().saved, SavedState::Verifying { since, is_new: true });
 }

@@ -1,5 +1,6 @@
 mod failures;
 mod messages;
+mod publishing;
 mod running;
 mod world;
 
