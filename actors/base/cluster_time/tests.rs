@@ -1,7 +1,10 @@
 use super::*;
 use crate::clock::WallMs;
 use crate::ids::NodeId;
-use crate::limits::{CLOCK_DISTRUST_MS, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_SETBACK_MS};
+use crate::limits::{
+    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_DELAY_MS_MAX,
+    PEER_CLOCK_SETBACK_MS,
+};
 use proptest::prelude::*;
 
 /// The true time when the monotonic clock shows zero.
@@ -264,4 +267,62 @@ proptest! {
         prop_assert!(deletes_upto <= now && now <= 0 && ttl_start >= 0);
         prop_assert!(peers == 1 || (now, ttl_start) == (0, 0));
     }
+}
+
+#[test]
+fn a_request_judges_values_by_the_times_of_the_cluster() {
+    let now = reading(0, 0);
+    let time = node(0, &[Some(DAY)]).estimate().at(now).for_values();
+    assert_eq!(time, ExpiryTime { latest: reading(0, DAY).wall, ..ExpiryTime::from(now.wall) });
+    assert_eq!([time.agreed, time.hides_upto], [now.wall; 2]);
+}
+
+#[test]
+fn clocks_jump_or_are_ahead_only_by_more_than_right_clocks_differ() {
+    for (ms, is_far) in [(CLOCK_JUMP_MS_MIN, false), (CLOCK_JUMP_MS_MIN + 1, true)] {
+        let saved = |jump_ms| SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms };
+        assert_eq!(saved(ms).has_jumped_since(&saved(0)), is_far);
+        assert_eq!(node(0, &[]).estimate().at(reading(0, ms.cast_signed())).jump_ms.is_some(), is_far);
+        let mut core = node(0, &[None]);
+        core.report(
+            reading(0, 0),
+            peer(0),
+            ClockReport { distrusted_ms: ms, ..trusted(0, ms.cast_signed()) },
+        );
+        assert_eq!(core.estimate().at(reading(0, 0)).ttl_start.distrusted_ms > 0, is_far);
+    }
+}
+
+#[test]
+fn a_report_that_is_hardly_behind_counts_at_once() {
+    let delay_ms = PEER_CLOCK_DELAY_MS_MAX.cast_signed();
+    for (behind_ms, ahead_ms) in [(delay_ms, DAY - delay_ms), (delay_ms + 1, DAY)] {
+        let mut core = node(0, &[Some(DAY)]);
+        core.report(reading(0, 0), peer(0), trusted(0, DAY - behind_ms));
+        assert_eq!(errors(&core, reading(0, 0))[1], ahead_ms);
+    }
+}
+
+#[test]
+fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_long() {
+    for (silent_ms, ahead_ms) in [(CLOCK_DISTRUST_MS - 1, DAY), (CLOCK_DISTRUST_MS, 0)] {
+        let (mut core, now) = (node(0, &[]), reading(silent_ms, 0));
+        core.report(reading(0, 0), peer(0), trusted(0, DAY));
+        core.tick(now);
+        core.set_peers([peer(0)]);
+        assert_eq!(errors(&core, now)[1], ahead_ms);
+    }
+}
+
+#[test]
+fn the_doubt_after_a_long_stop_ends_when_a_majority_confirms_the_time_or_the_clock_is_back() {
+    let doubts = |peers: &[Option<i64>], ahead_ms| {
+        let mut core = node(DAY, peers);
+        core.resume(reading(0, DAY), SavedTime { trusted: WallMs(START), doubted_ms: 0, jump_ms: 0 });
+        core.tick(reading(0, DAY));
+        core.estimate().at(reading(0, ahead_ms)).start_gap_ms.is_some()
+    };
+    assert!(doubts(&[Some(DAY), Some(DAY), None], DAY));
+    assert!(!doubts(&[Some(DAY); 3], DAY));
+    assert!(!doubts(&[], 0));
 }

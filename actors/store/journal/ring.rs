@@ -76,6 +76,15 @@ mod tests {
         assert_eq!(ring.place(6), None);
     }
 
+    #[test]
+    fn a_reopened_ring_goes_on_at_its_offset_and_is_full_if_it_ends_where_it_begins() {
+        let mut ring = Ring::empty(10, HEADER_BYTES + 4);
+        assert_eq!((ring.head(), ring.used_bytes()), (4, 0));
+        ring.advance(7);
+        assert_eq!((ring.head(), ring.used_bytes()), (7, 3));
+        assert_eq!(Ring::holding(10, HEADER_BYTES + 4, HEADER_BYTES + 4).used_bytes(), 10);
+    }
+
     proptest! {
         #[test]
         fn records_never_overwrite_unreleased_ones(

@@ -319,3 +319,29 @@ proptest! {
         }
     }
 }
+
+/// An intact record of no rows, whose offset is unique.
+fn intact(opening: u64, sequence: u64, durable: u64) -> IntactRecord {
+    let head = RecordHead { environment: 0, stamp: stamp(opening, sequence), durable, rows_bytes: 0 };
+    IntactRecord { head, offset: (opening * 10 + sequence) * SECTOR_BYTES as u64 }
+}
+
+#[test]
+fn of_two_records_with_one_sequence_the_later_opening_counts_unless_the_tree_has_applied_the_other() {
+    let chain = |found: &[(u64, u64)], applied| {
+        let found = found.iter().map(|(opening, sequence)| intact(*opening, *sequence, 0)).collect();
+        let chain = follow(found, applied, 0).unwrap();
+        chain.iter().map(|record| (record.head.stamp.opening, record.head.stamp.sequence)).collect::<Vec<_>>()
+    };
+    assert_eq!(chain(&[(1, 1), (1, 2), (2, 2), (1, 3)], stamp(0, 0)), [(1, 1), (2, 2)]);
+    assert_eq!(chain(&[(1, 1), (2, 1), (1, 2)], stamp(1, 1)), [(1, 2)]);
+}
+
+#[test]
+fn a_gap_right_after_the_applied_record_is_reported_at_its_end() {
+    let (applied, later) = (intact(1, 1, 0), intact(1, 3, 2));
+    let gap = follow(vec![applied, later], applied.head.stamp, 1).unwrap_err();
+    assert!(
+        matches!(gap, JournalGap::Damaged { missing: 2, expected_at, .. } if expected_at == applied.end())
+    );
+}

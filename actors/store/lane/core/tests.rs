@@ -212,3 +212,20 @@ fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
     check(&mut core, 0, Event::Flush, &[Effect::Commit(vec![fresh.clone()])]);
     check(&mut core, 0, done(vec![fresh.clone()]), &[kept(fresh), Effect::EndEpoch, fenced(late)]);
 }
+
+#[test]
+fn the_first_refusal_of_the_newest_fence_decides_which_batches_are_fenced_off() {
+    let mut core = LaneCore::default();
+    // Each line: the order and fence of a refused batch, and the batches on either side of the limit after it.
+    for ((order, fence), admitted, fenced) in [
+        ((5, 0), (4, 0), (6, 0)),
+        ((3, 0), (2, 0), (4, 0)),
+        ((8, 1), (7, 1), (1, 0)),
+        ((2, 0), (7, 1), (1, 0)),
+        ((9, 1), (7, 1), (9, 1)),
+    ] {
+        core.refuse(put(order, "refused", 1, fence), PersistError::Fenced);
+        let is_fenced = |(order, fence)| core.is_fenced(&put(order, "other", 1, fence));
+        assert_eq!([admitted, fenced].map(is_fenced), [false, true], "after {order} under {fence}");
+    }
+}

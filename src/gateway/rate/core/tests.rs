@@ -129,3 +129,43 @@ fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
     }
     assert!((40..=46).contains(&slices), "{slices}");
 }
+
+#[test]
+fn only_a_usage_that_some_rate_counts_is_restricted() {
+    let usages = [Usage::Request(None), Usage::Response(0), Usage::Response(1), Usage::Revocation];
+    for (rates, expected) in [
+        ((0, 0), [false, false, false, true]),
+        ((5, 0), [true, false, false, true]),
+        ((0, 5), [true, false, true, true]),
+    ] {
+        assert_eq!(usages.map(|usage| caller(0, rates, (0, 0)).restricts(usage)), expected, "{rates:?}");
+    }
+}
+
+#[test]
+fn a_small_request_of_a_debtor_is_told_to_wait_only_for_the_reserve() {
+    let (core, debtor) = (&mut RateCore::default(), caller(0, (0, 1000), (0, 0)));
+    assert_eq!(send(core, 0, &debtor, 60_000), Ok(()));
+    assert_eq!(core.buckets.len(), 1, "the reserve has no bucket until it is used");
+    assert_eq!(send(core, 0, &debtor, 250), Ok(()));
+    assert_eq!(
+        core.admit(Duration::ZERO, &debtor, Usage::Request(Some(250))).unwrap_err().to_string(),
+        "the limit of 1000 bytes a second for this access key is reached: nothing was done, try again in 1 s"
+    );
+}
+
+#[test]
+fn a_sweep_drops_paid_buckets_and_forgives_only_the_debts_of_users() {
+    let (core, user) = (&mut RateCore::default(), |user| caller(user, (0, 0), (0, 1000)));
+    send(core, 0, &caller(0, (0, 1000), (0, 0)), 1).unwrap();
+    (1..=40).for_each(|number| send(core, 0, &user(number), 500).unwrap());
+    core.sweep(Duration::ZERO);
+    assert_eq!((core.buckets.len(), core.sweep_at), (1 + DEBTORS_MAX / 2, 1 + DEBTORS_MAX));
+    assert!(core.buckets.contains_key(&(KEY, Measure::Bytes)));
+
+    core.sweep_at = 0;
+    send(core, 9_000, &caller(0, (0, 1000), (0, 0)), 0).unwrap();
+    assert_eq!(core.buckets.len(), 1 + DEBTORS_MAX / 2, "only a new bucket starts a sweep");
+    send(core, 9_000, &user(99), 0).unwrap();
+    assert_eq!((core.buckets.len(), core.sweep_at), (1, DEBTORS_MAX / 64));
+}
