@@ -258,7 +258,8 @@ fn an_item_is_not_pushed_to_a_peer_that_has_overwritten_it_during_the_pause() {
 
 #[test]
 fn a_round_that_fails_hangs_or_is_restarted_is_counted_and_tried_again() {
-    let ends: [(fn(&mut Scene) -> String, &str); 4] = [
+    type End = fn(&mut Scene) -> String;
+    let ends: [(End, &str); 4] = [
         (|scene| scene.answer_with(None, 0), "150 Compare"),
         (|_| String::new(), "1150 Compare"),
         (|scene| scene.step(Event::CompareNow(CompareNow::All)), "1150 Compare"),
@@ -292,9 +293,9 @@ fn an_answer_with_no_rows_or_more_than_were_asked_for_ends_the_round() {
     for (is_fetch, count) in [(false, 0), (false, 2), (true, 0), (true, 3)] {
         let mut scene = Scene::in_a_round();
         if is_fetch {
-            scene.until_the_fetch()
+            scene.until_the_fetch();
         } else {
-            _ = scene.answer()
+            scene.answer();
         }
         let mut answer = scene.true_answer();
         match &mut answer {

@@ -4,7 +4,9 @@ use super::*;
 
 #[test]
 fn each_change_of_the_shards_row_is_stored_and_again_after_a_refusal() {
-    let changes: [(fn(&mut Replica) -> Event, fn(&ShardMeta) -> bool); 4] = [
+    type Change = fn(&mut Replica) -> Event;
+    type IsStored = fn(&ShardMeta) -> bool;
+    let changes: [(Change, IsStored); 4] = [
         (
             |replica| round(side(B, THEIRS, 9), replica.core.clock().moment()),
             |meta| meta.clock.time_of(THEIRS) == 9,
