@@ -1,7 +1,7 @@
 //! Splits the texts of a request's head at an ASCII separator.
 //!
 //! The methods of `str` search for any character, and confirm each match with a call of `memcmp`. A head has some twenty
-//! separators, which made that the second largest cost of a read.
+//! separators, and each took about 200 instructions that way.
 
 use memchr::{memchr, memrchr};
 
