@@ -48,8 +48,10 @@ pub(crate) fn serve_frames(frames: &[u8]) -> Vec<u8> {
             writer.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat()).await?;
             writer.shutdown().await
         };
-        let served =
-            tokio::time::timeout(CLIENT_SILENCE, serve(Stream::new(server, link), Rc::new(services)));
+        let served = tokio::time::timeout(
+            CLIENT_SILENCE,
+            serve(Stream::new(server, link, services.stopping.clone()), Rc::new(services)),
+        );
         let mut received = Vec::new();
         let (served, ..) = tokio::join!(served, send, reader.read_to_end(&mut received));
         assert!(served.is_ok(), "the connection outlives its client");
