@@ -33,9 +33,11 @@ const NODES: [usize; 6] = [3, 10, 30, 100, 300, 1000];
 /// The names of some rows, and their cells for one size of the cluster.
 type Figures = Vec<(&'static str, String)>;
 
+type Measurement = fn(usize) -> Figures;
+
 /// Each measurement, and the largest cluster for which it fits into one process. Membership comes first: the measurement of its
 /// memory needs a heap that nothing else has used.
-const PARTS: [(fn(usize) -> Figures, usize); 4] = [
+const PARTS: [(Measurement, usize); 4] = [
     (membership::measure, usize::MAX),
     (assignment::measure, usize::MAX),
     (layout::measure, 100),
