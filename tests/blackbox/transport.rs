@@ -105,6 +105,22 @@ fn connection_close_ends_the_connection_after_the_response() {
 }
 
 #[test]
+fn an_http_1_0_client_closes_no_connection_of_others() {
+    let node = troupe_harness::Node::dev();
+    let client = node.client();
+    let signed = client.credentials.sign(client.request("GET", None, &[]));
+    let old = String::from_utf8(signed.head()).unwrap().replacen("HTTP/1.1", "HTTP/1.0", 1);
+    let mut other = Connection::open(node.addr).unwrap();
+    // Connections go to the workers in turn.
+    for _ in 0..2 * std::thread::available_parallelism().unwrap().get() {
+        let mut connection = Connection::open(node.addr).unwrap();
+        connection.send(old.as_bytes()).unwrap();
+        connection.read_to_end(&mut Vec::new()).unwrap();
+        assert!(!other.call(&signed).unwrap().expect(200).is_closing());
+    }
+}
+
+#[test]
 fn an_http_1_0_client_is_answered_and_disconnected() {
     let node = shared_node();
     let client = node.client();

@@ -4,10 +4,10 @@ use super::outgoing::SendQuota;
 use crate::edge::PROBES;
 use crate::edge::limits::{CLIENT_SILENCE, PIECE_BYTES_MAX};
 use crate::edge::registry::Registry;
-use crate::edge::request::{InProgress, ResponseBody};
+use crate::edge::request::{InProgress, ResponseBody, asks_to_close};
 use actix_http::error::PayloadError;
 use actix_http::header::HttpDate;
-use actix_http::{BoxedPayloadStream, ConnectionType, HttpMessage, Payload, Request, Response, ResponseHead};
+use actix_http::{BoxedPayloadStream, HttpMessage, Payload, Request, Response, ResponseHead};
 use actix_server::GracefulShutdownSignal;
 use actix_service::Service;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
@@ -61,7 +61,7 @@ where
     let is_head = request.method() == Method::HEAD;
     let has_to_wait = request.headers().contains_key(EXPECT);
     let refusal = if has_to_wait { (services.check_expect)(&request).err() } else { None };
-    let answer = match refusal {
+    let mut answer = match refusal {
         Some(refusal) => refusal,
         None => {
             if has_to_wait {
@@ -77,7 +77,7 @@ where
             }
         }
     };
-    let asks_to_leave = answer.head().connection_type() == ConnectionType::Close;
+    let asks_to_leave = asks_to_close(&mut answer);
     let delivery = match in_progress.account() {
         _ if is_head => Delivery::HeadOnly,
         Some(PROBES) => Delivery::BodyIfItFits,
