@@ -116,13 +116,13 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
 #[test]
 fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     let mut cluster = Cluster::start(3);
-    let (meta, image) = (cluster.home(0).path().join("meta"), cluster.home(0).path().join("image"));
     let write = |cluster: &Cluster, value| {
         cluster.wait_until_served(0);
         cluster.client(0).put("pk", "sk", None, value).expect(204);
     };
     write(&cluster, "before");
     cluster.stop(0);
+    let (meta, image) = (cluster.home(0).path().join("meta"), cluster.home(0).path().join("image"));
     copy_dir(&meta, &image);
     cluster.start_node(0);
     write(&cluster, "forgotten");
