@@ -79,7 +79,7 @@ pub(crate) fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<
             [ANSWER | REFUSED, id, ..] => return Some(vec![format!("subsystem {id} took a request")]),
             [PING, ref rest @ ..] => {
                 let number = rest.split_inclusive(|byte| *byte < 0x80).next()?;
-                member.say(&[&[PONG], number].concat());
+                member.say(&[&[PONG], number, &[0]].concat());
             }
             _ => {}
         }

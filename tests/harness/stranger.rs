@@ -94,11 +94,12 @@ impl Stranger {
             Some(cluster) => hello.extend([&[1][..], &cluster].concat()),
             None => hello.push(0),
         }
-        // First start, new process, a link for requests, its address, no stores, no duplicate reported, one secret, no format version.
+        // First start, new process, a link for requests, its address, no stores, no duplicate reported, one secret, no format version,
+        // no counts of pings.
         let addr = free_address().to_string();
         hello.extend([1, 9, 0, 0, 1, u8::try_from(addr.len()).expect("it is short")]);
         hello.extend_from_slice(addr.as_bytes());
-        hello.extend([0, 0, 0, 0]);
+        hello.extend([0, 0, 0, 0, 0]);
         self.say(&hello);
     }
 
