@@ -85,10 +85,10 @@ before=$(epoch)
 inside systemctl restart troupe
 [ "$(epoch)" = "$before" ] || fail "a restart began another epoch"
 
-# Root makes a new cluster from a snapshot that it has copied.
+# Root makes a new cluster from a snapshot. The command continues as the node's user.
 wait_for "the node serves" troupe healthcheck
 snapshot=$(inside troupe meta snapshot -q) || fail "there is no snapshot in another folder"
-inside sh -euc "systemctl stop troupe; rm -r /var/lib/troupe/store; cp -r $snapshot/store /var/lib/troupe/
+inside sh -euc "systemctl stop troupe; rm -r /var/lib/troupe/store; runuser -u troupe -- cp -r $snapshot/store /var/lib/troupe/
     troupe meta new-cluster --yes; systemctl reset-failed troupe; systemctl start troupe" >/dev/null || fail "the new cluster does not start"
 wait_for "the new cluster serves" troupe healthcheck
 inside troupe bucket list | grep -q data || fail "the new cluster lacks the bucket"
