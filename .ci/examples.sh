@@ -56,7 +56,7 @@ run_rust() { # PAGE FILE
     cp "$root/Cargo.lock" "$package"
     {
         printf '[package]\nname = "example"\nedition = "2024"\n[workspace]\n'
-        blocks "$1" toml | sed "s|path = \"[^\"]*\"|path = \"$root/client\"|"
+        blocks "$1" toml | sed "s|path = \"[^\"]*\"|path = \"$root/client/rust\"|"
     } >"$package/Cargo.toml"
-    cargo run --release --quiet --manifest-path "$package/Cargo.toml"
+    cargo run --quiet --manifest-path "$package/Cargo.toml"
 }

@@ -13,15 +13,15 @@ trap 'rm -rf "$scratch"' EXIT
 
 # pip and npm take the licence only from the package's own folder.
 cp -r python javascript "$scratch"
-cp LICENSE "$scratch/python"
-cp LICENSE "$scratch/javascript"
+cp rust/LICENSE "$scratch/python"
+cp rust/LICENSE "$scratch/javascript"
 
 for language; do
     case $language in
         python) "${PYTHON:-python3}" -m pip wheel --quiet --no-deps --wheel-dir "$out" "$scratch/python" ;;
         javascript) (cd "$scratch/javascript" && npm pack --silent --offline --pack-destination "$out") ;;
         rust)
-            cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$scratch"
+            cargo package --package troupe-k2v --quiet --locked --allow-dirty --no-verify --target-dir "$scratch"
             cp "$scratch"/package/*.crate "$out"
             ;;
         *) echo "there is no client for \`$language\`: use python, javascript or rust" >&2 && exit 2 ;;

@@ -218,7 +218,7 @@ write_share() { # FOLDER ZSH-FOLDER
     local name program file
     install -D -m 644 -t "$1/doc/troupe" LICENSE "$out/NOTICES.txt"
     # They keep the paths that the guides name. The compose files lose their `build`, which needs the source.
-    for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} client/examples/*.sh; do
+    for file in deploy/{docker-compose*.yml,garage.toml,prometheus/*,grafana/*} examples/shell/*.sh; do
         install -D -m 644 "$file" "$1/troupe/$file"
     done
     sed -i -e '/^ *build:$/,/^ *dockerfile:/d' -e 's/ up --build / up /' "$1"/troupe/deploy/*.yml

@@ -16,7 +16,7 @@ SOURCE = os.environ.get("TROUPE_SOURCE_URL", ROOT.as_uri()).rstrip("/")
 PAGE_OF_GUIDE = {
     "client/python/README.md": "docs/how-to/python-client.md",
     "client/javascript/README.md": "docs/how-to/javascript-client.md",
-    "client/README.md": "docs/how-to/rust-client.md",
+    "client/rust/README.md": "docs/how-to/rust-client.md",
 }
 GUIDE_OF_PAGE = {page: guide for guide, page in PAGE_OF_GUIDE.items()}
 

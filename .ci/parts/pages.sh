@@ -18,21 +18,21 @@ book() {
 
 # The README's first command as a newcomer runs it, in an empty folder; then what the README says to do with it.
 first_command() {
-    local command="cargo run --release -- dev" folder=$scratch/folder
+    local command="cargo run -- dev" folder=$scratch/folder
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
-    release_build
+    plain_build
     # `cargo run` becomes the node it runs, so that the id is the node's.
     start_node "$folder" ${command/ -- / --quiet --manifest-path "$root/Cargo.toml" -- }
     cat "$node_output"
     (
-        cd "$folder"
         eval "$(grep '^export ' "$node_output")"
-        PATH=$built/release:$PATH
         try_examples README.md
+        cd "$folder"
+        PATH=$built/debug:$PATH
         # Profiles are kept there.
         export XDG_CONFIG_HOME=$folder/config
-        try_examples client/README.md
-        try_examples client/README.md rust run_rust client/README.md
+        try_examples client/rust/README.md
+        try_examples client/rust/README.md rust run_rust client/rust/README.md
         try_examples docs/reference/k2v-api.md
         export TROUPE_METADATA_DIR=$folder/troupe-dev
         try_examples docs/reference/admin-api.md

@@ -48,15 +48,15 @@ tests() {
 }
 
 # Both programs, with the features that users get and none of the tests.
-release_build() {
+plain_build() {
     cargo tree --edges normal,build,features >"$scratch/features"
     ! grep mutations "$scratch/features" || fail "the program is built with the simulator's feature \`mutations\`"
     ! cargo tree --edges normal --format '{f}' | grep next-version || fail "the program is built with the tests' feature \`next-version\`"
     reuse_allocator
-    cargo build --release
+    cargo build
 }
 
-# Makes release builds link the jemalloc of the test build, if there is one, instead of compiling it again. No test
+# Makes other builds link the jemalloc of the test build, if there is one, instead of compiling it again. No test
 # build may follow in the same part: it would see the variable, and start again from the allocator.
 reuse_allocator() {
     local library

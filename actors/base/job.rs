@@ -152,8 +152,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_job_pauses_as_long_as_each_pass_asks_and_ends_when_one_asks_for_nothing() {
-        let (began, mut pauses_s, mut ran_at_s) =
-            (tokio::time::Instant::now(), [5, 2].into_iter(), Vec::new());
+        let began = tokio::time::Instant::now();
+        let mut pauses_s = [5, 2].into_iter();
+        let mut ran_at_s = Vec::new();
         repeat(async || {
             ran_at_s.push(began.elapsed().as_secs());
             pauses_s.next().map(Duration::from_secs)

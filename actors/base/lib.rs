@@ -21,7 +21,6 @@ pub mod account;
 pub mod blocking;
 pub mod clock;
 pub mod cluster_time;
-pub mod correlation;
 pub mod coverage;
 pub mod format;
 pub mod ids;

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_wake_waits_for_the_batching_task_and_is_not_lost_with_it() {
-        let (target, count) = (Arc::new(AtomicWaker::new()), Arc::new(WakeCount::default()));
+        let target = Arc::new(AtomicWaker::new());
+        let count = Arc::new(WakeCount::default());
         let wakes = || count.0.load(Ordering::Relaxed);
         let wake = || {
             target.register(&Waker::from(Arc::clone(&count)));

@@ -17,7 +17,8 @@ use std::path::Path;
 /// # Errors
 /// An I/O error. The file then has its old or its new content.
 pub fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let (path, new) = (folder.join(name), folder.join(format!("{name}.new")));
+    let path = folder.join(name);
+    let new = folder.join(format!("{name}.new"));
     let folder = File::open(folder)?;
     // If the last call did not get its swap to the disk, a crash would make the file that is overwritten now the current one.
     folder.sync_all()?;

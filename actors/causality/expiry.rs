@@ -100,7 +100,8 @@ impl Item<'_> {
     /// condition must not be stored or sent as a repair: deletion goes by a more careful time
     /// ([`troupe_base::cluster_time::ClusterTime`]).
     pub fn expire(&mut self, now: impl Into<ExpiryTime>) -> bool {
-        let (now, mut has_changed) = (now.into(), false);
+        let now = now.into();
+        let mut has_changed = false;
         for (_, value) in self.siblings_mut() {
             if let Some(expiry) = value.expiry().filter(|expiry| expiry.left_ms(now) == 0) {
                 *value = Value::Expired(expiry);
@@ -258,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_token_tells_a_poll_of_each_expiry_once_and_overwrites_as_before() {
-        let (tokens, partition) = (TokenKey::new(&[1; 32]), PartitionHash([3; 16]));
+        let tokens = TokenKey::new(&[1; 32]);
+        let partition = PartitionHash([3; 16]);
         let states = [0, 7000, 9000]
             .map(|now_ms| at(item(&[("a", Some(9000)), ("b", Some(7000)), ("c", None)]), now_ms));
         for (read_at, read) in states.iter().enumerate() {

@@ -13,10 +13,8 @@
 
 mod context;
 mod encoding;
-mod etag;
 mod expiry;
 mod item;
-mod join;
 mod marker;
 mod seal;
 mod state_hash;
@@ -25,11 +23,11 @@ mod tests;
 mod token;
 
 pub use context::{CLOSED, Context};
-pub use etag::{ETag, MalformedETag};
 pub use expiry::Expiry;
 pub use item::{Branch, Item, Sibling, Value};
 pub use marker::{MarkerError, SeenMarker};
 pub use seal::TokenKey;
+pub use state_hash::{ETag, MalformedETag};
 pub use token::{SeenItem, TokenError};
 
 use troupe_base::ids::WriterId;

@@ -165,7 +165,8 @@ impl fmt::Debug for TokenKey {
 }
 
 fn read_pair(pair: &[u8; PAIR_BYTES]) -> (WriterId, u64) {
-    let (mut writer, mut time) = ([0; 8], [0; 8]);
+    let mut writer = [0; 8];
+    let mut time = [0; 8];
     writer.copy_from_slice(&pair[..8]);
     time.copy_from_slice(&pair[8..]);
     (WriterId(u64::from_be_bytes(writer)), u64::from_be_bytes(time))

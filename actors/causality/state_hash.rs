@@ -2,6 +2,9 @@
 
 use super::Dot;
 use super::item::{Item, Value};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
 use troupe_base::mutation::{Mutation, is_on};
 
 impl Item<'_> {
@@ -18,7 +21,7 @@ impl Item<'_> {
     }
 
     /// Like [`Item::state_hash`], of the siblings that a reader is shown.
-    pub(super) fn shown_hash(&self) -> u64 {
+    fn shown_hash(&self) -> u64 {
         self.hash_with(self.shown_siblings(), is_deleted)
     }
 
@@ -64,4 +67,80 @@ fn mixed(hash: u64, word: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
+}
+
+/// Identifies a version of an item, the same at every replica. Its text is 16 hexadecimal digits in double quotes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct ETag(#[serde(with = "postcard::fixint::le")] pub u64);
+
+/// The text is not an [`ETag`] that this store issues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("an ETag is 16 lower-case hexadecimal digits in double quotes")]
+pub struct MalformedETag;
+
+impl ETag {
+    /// The tag of every item without a value. Deleted items share it with items that were never written, so collecting
+    /// a tombstone changes no tag.
+    pub const ABSENT: ETag = ETag(0);
+
+    /// The tag of no item. It stands for a tag that this store cannot have issued.
+    pub const UNMATCHED: ETag = ETag(u64::MAX);
+
+    /// Parses the digits without their quotes.
+    ///
+    /// # Errors
+    /// [`MalformedETag`].
+    pub fn from_digits(digits: &str) -> Result<ETag, MalformedETag> {
+        let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        if digits.len() != 16 || !digits.bytes().all(is_digit) {
+            return Err(MalformedETag);
+        }
+        u64::from_str_radix(digits, 16).map(ETag).map_err(|_| MalformedETag)
+    }
+
+    /// The text, with its quotes. Every read needs it, so it does not allocate.
+    pub fn to_ascii(self) -> [u8; 18] {
+        let mut text = [b'"'; 18];
+        hex::encode_to_slice(self.0.to_be_bytes(), &mut text[1..17]).expect("8 bytes are 16 digits");
+        text
+    }
+}
+
+impl fmt::Display for ETag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(&self.to_ascii()))
+    }
+}
+
+impl FromStr for ETag {
+    type Err = MalformedETag;
+
+    fn from_str(text: &str) -> Result<ETag, MalformedETag> {
+        let digits = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        ETag::from_digits(digits.ok_or(MalformedETag)?)
+    }
+}
+
+impl Item<'_> {
+    /// [`ETag::ABSENT`] if the item holds nothing but tombstones, and otherwise a hash of the dots that a reader is shown.
+    /// Dots are never reused, so writing the same bytes again gives another tag.
+    pub fn etag(&self) -> ETag {
+        if self.is_tombstone() { ETag::ABSENT } else { ETag(self.shown_hash().clamp(1, u64::MAX - 1)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tag_has_exactly_one_text() {
+        assert_eq!(ETag(0xab).to_string(), r#""00000000000000ab""#);
+        assert_eq!(r#""00000000000000ab""#.parse(), Ok(ETag(0xab)));
+        for text in
+            ["00000000000000ab", r#""00000000000000AB""#, r#""+0000000000000ab""#, r#""ab""#, "\"", ""]
+        {
+            assert_eq!(text.parse::<ETag>(), Err(MalformedETag), "{text}");
+        }
+    }
 }

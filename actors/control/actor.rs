@@ -1,10 +1,9 @@
 use super::command::{Command, ControlError};
 use super::core::ControlCore;
 use super::event::{Effect, Event, RequestId};
+use super::layout::{Incarnation, Layout, LayoutParameters, LayoutUse, LayoutsInUse};
 use super::message::Envelope;
-use super::options::{ControlOptions, StartError};
-use super::published_layouts::PublishedLayouts;
-use super::rows::Row;
+use super::rows::{Row, RowError};
 use super::snapshot::ControlSnapshot;
 use super::status::{ControlStatus, Readiness};
 use crate::layout::ShardSet;
@@ -381,4 +380,73 @@ impl ControlActor {
         // The caller that started the node may have given up waiting.
         let _ = self.starter.take().map(|starter| starter.send(result));
     }
+}
+
+/// The published layout, and the earlier ones that requests still hold.
+#[derive(Debug, Default)]
+pub struct PublishedLayouts {
+    /// The newest last.
+    layouts: Vec<LayoutUse>,
+    /// The last report to the core. `None` after a new layout was published.
+    reported: Option<LayoutsInUse>,
+}
+
+impl PublishedLayouts {
+    /// Records that a snapshot with this layout is published. Returns `false` if the layout is unchanged.
+    pub fn publish(&mut self, layout: &Layout) -> bool {
+        let layout = layout.watch();
+        let is_new = self.newest().is_none_or(|newest| !newest.is_same(&layout));
+        if is_new {
+            self.layouts.push(layout);
+            self.reported = None;
+        }
+        is_new
+    }
+
+    /// The published layout.
+    pub fn newest(&self) -> Option<&LayoutUse> {
+        self.layouts.last()
+    }
+
+    /// The earlier layouts that requests hold, if that changed since the last call. Until then the core assumes that
+    /// the previous layout is in use.
+    pub fn in_use_update(&mut self) -> Option<LayoutsInUse> {
+        let newest = self.layouts.pop();
+        self.layouts.retain(LayoutUse::is_held);
+        let in_use =
+            self.layouts.iter().fold(LayoutsInUse::NONE, |in_use, old| in_use.with(old.newest, old.reads_by));
+        self.layouts.extend(newest);
+        (self.reported.replace(in_use) != Some(in_use)).then_some(in_use)
+    }
+}
+
+/// The node that the control plane runs on.
+#[derive(Clone, Copy)]
+pub struct ControlOptions {
+    /// This node.
+    pub node: NodeId,
+    /// The secret key to its id, which signs the layout versions that are applied here.
+    pub node_key: [u8; 32],
+    /// The configured parameters of the first layout version. Each later version inherits those of its parent.
+    pub first_parameters: LayoutParameters,
+    /// A new random key, which becomes the cluster's token key if there is none yet.
+    pub token_key: [u8; 32],
+    /// The node's incarnation.
+    pub incarnation: Incarnation,
+    /// Whether a new node must ask peers before it may assume that there is no cluster yet.
+    pub has_peers: bool,
+}
+
+/// The control plane cannot start. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// A row cannot be decoded.
+    #[error(transparent)]
+    Row(#[from] RowError),
+    /// The cluster's secret could not be made durable.
+    #[error("the cluster's secret could not be made durable: {0}")]
+    Persist(#[from] PersistError),
+    /// The system is stopping.
+    #[error("the node is stopping")]
+    Stopped,
 }

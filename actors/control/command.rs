@@ -2,10 +2,9 @@
 
 use super::cors::{CorsError, CorsRule};
 use super::entities::{LimitChanges, Limits, Quotas};
-use super::key_id::KeyId;
 use super::limits::TOKEN_CREATORS_MAX;
 use super::merge::Stamp;
-use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::revocation::Revocation;
 use super::snapshot::Permissions;
 use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};

@@ -15,34 +15,29 @@
 //! 10. Readiness to serve.
 
 use super::change;
-use super::cluster_format::ClusterFormat;
 use super::command::{Command, ControlError};
 use super::decree::{Acceptor, AcceptorRecovery, Decree, DecreeMessage, Proposer, ProposerPhase};
-use super::digests::{BUCKETS, RowDigests};
 use super::entities::{ClusterSecret, Secrets};
 use super::event::{Effect, Event, RequestId};
-use super::exchange::{ExchangeSchedule, in_messages};
-use super::layout_signature::LayoutSignature;
+use super::exchange::{BUCKETS, ExchangeSchedule, RecentDecrees, RowDigests, in_messages};
 use super::merge::{Latest, Merge};
 use super::message::{ControlMessage, Envelope};
 use super::newcomers::{self, Absences};
-use super::position::DecreePosition;
-use super::recent_decrees::RecentDecrees;
 use super::rows::{
-    Row, RowError, acceptor_row, is_decreed, is_kept_before_layout, is_local, is_public, position_row,
-    read_acceptor, read_position,
+    DecreePosition, Row, RowError, acceptor_row, is_decreed, is_kept_before_layout, is_local, is_public,
+    position_row, read_acceptor, read_position,
 };
-use super::snapshot::ControlSnapshot;
+use super::snapshot::{ControlSnapshot, Trusted};
 use super::stamps::HybridClock;
-use super::state::ControlState;
-use super::status::{Readiness, StatusTracker};
-use super::trusted::Trusted;
+use super::state::{ControlState, LayoutSignature};
+use super::status::{ClusterFormat, Readiness, StatusTracker};
 use crate::layout::{Incarnation, Layout, LayoutParameters, LayoutsInUse, ShardSet, Tracker};
 use ed25519_dalek::SigningKey;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use troupe_base::clock::WallMs;
-use troupe_base::coverage::{self, Situation};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{
@@ -613,7 +608,8 @@ impl ControlCore {
         first.founders = layouts.values().flat_map(|version| version.storage_nodes()).collect();
         let format = ClusterFormat::founded_by(self.program);
         first.rows = ControlState { layouts, electorate, format, ..ControlState::default() }.to_rows();
-        let (founders, since_ms) = (first.founders.clone(), pending.since_ms);
+        let founders = first.founders.clone();
+        let since_ms = pending.since_ms;
         let attempt = self.clock.next_attempt(now, &self.state);
         let is_alone = founders == BTreeSet::from([self.node]) && self.acceptor.accepted(1).is_none();
         let proposer = (!is_alone).then(|| Proposer::founding(self.node, first.clone(), attempt));
@@ -903,7 +899,8 @@ impl ControlCore {
 
     /// Fails the commands that timed out in the queue.
     fn refuse_late_commands(&mut self) -> Vec<Effect> {
-        let (uptime_ms, missing) = (self.uptime_ms, self.state.voters());
+        let uptime_ms = self.uptime_ms;
+        let missing = self.state.voters();
         let missing: Vec<NodeId> =
             missing.difference(&self.linked).copied().filter(|node| *node != self.node).collect();
         let is_late = |pending: &mut PendingCommand| {
@@ -951,7 +948,8 @@ impl ControlCore {
     /// Makes the storage nodes of the oldest live layout version the voters, once all older versions have retired. The
     /// first reachable voter proposes the change.
     fn move_electorate(&mut self) {
-        let (version, voters) = (self.layout.oldest_live(), self.state.voters());
+        let version = self.layout.oldest_live();
+        let voters = self.state.voters();
         let is_first = voters.iter().find(|voter| **voter == self.node || self.linked.contains(voter))
             == Some(&self.node);
         let is_idle = self.commands.is_empty() && self.proposal.is_none();
@@ -965,7 +963,8 @@ impl ControlCore {
     fn give_up_absent_newcomers(&mut self, now: WallMs) -> Vec<Effect> {
         let is_unlinked = |node: &NodeId| *node != self.node && !self.linked.contains(node);
         let nodes = self.absences.tick(self.uptime_ms, self.layout.nodes().into_iter().filter(is_unlinked));
-        let (voters, version) = (self.state.voters(), self.layout.version().number);
+        let voters = self.state.voters();
+        let version = self.layout.version().number;
         if !voters.contains(&self.node) || newcomers::next_step(&self.layout, &voters, &nodes).is_none() {
             return Vec::new();
         }
@@ -1108,7 +1107,8 @@ impl ControlCore {
 
     /// Starts or continues the acceptor's recovery while it may not vote on the next decree.
     fn retry_recovery(&mut self, now: WallMs) -> Vec<Effect> {
-        let (next, voters) = (self.position.decided + 1, self.state.voters());
+        let next = self.position.decided + 1;
+        let voters = self.state.voters();
         if next == 1 || self.acceptor.knows_promises(next) || !voters.contains(&self.node) {
             self.status.mark_stale_if(self.recovery.take().is_some());
             return Vec::new();
@@ -1186,8 +1186,8 @@ impl ControlCore {
     fn on_message(&mut self, now: WallMs, from: NodeId, envelope: Envelope) -> Vec<Effect> {
         match envelope.message {
             ControlMessage::Rows { is_broadcast, rows } => {
-                let (state, sender) =
-                    (Box::new(ControlState::from_peer(&rows)), (!is_broadcast).then_some(from));
+                let state = Box::new(ControlState::from_peer(&rows));
+                let sender = (!is_broadcast).then_some(from);
                 if self.may_merge(now, &state) {
                     self.queue_peer_job(Job::MergeRows { sender, state, cluster: envelope.cluster });
                 }
@@ -1315,7 +1315,8 @@ impl ControlCore {
         if !self.trusted.contains(self.node) {
             return self.send(now, to, self.layout_wanted());
         }
-        let (digest, asked_ms) = (self.digests.summary(), self.uptime_ms);
+        let digest = self.digests.summary();
+        let asked_ms = self.uptime_ms;
         self.send(now, to, ControlMessage::Summary { digest, asked_ms, is_intact: self.is_intact })
     }
 
@@ -1656,7 +1657,7 @@ impl ControlCore {
         let is_under_way = proposed
             .chain(&self.commands)
             .any(|pending| matches!(pending.command, Command::ActivateFormat { .. }));
-        if !is_under_way && change::upgrade::are_all(&self.state, &self.layout, &raised) {
+        if !is_under_way && change::are_all(&self.state, &self.layout, &raised) {
             let command = Command::ActivateFormat { version, raised };
             self.commands.push_back(PendingCommand { request: None, command, since_ms: self.uptime_ms });
         }

@@ -3,9 +3,8 @@
 //! They are encoded with postcard, fields in declaration order.
 
 use super::cors::CorsRule;
-use super::key_id::KeyId;
 use super::merge::{Latest, Merge, Stamp};
-use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;

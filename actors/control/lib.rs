@@ -14,38 +14,27 @@
 //! Invariants: merging is commutative, associative and idempotent; a deleted entity never comes back; a snapshot
 //! contains only durable state; a command is applied atomically.
 //!
-//! The control plane builds on [`layout`], which says which node holds which shard. Two more actors watch the cluster:
-//! [`membership`] knows which nodes are up, and [`incarnation`] detects that this node lost data.
+//! The control plane builds on [`layout`], which says which node holds which shard.
 
 #[cfg(test)]
 extern crate self as troupe_control;
 
 mod actor;
 mod change;
-mod cluster_format;
 mod command;
 mod core;
 mod cors;
 pub mod decree;
-mod digests;
 mod entities;
 mod event;
 mod exchange;
-pub mod incarnation;
-mod key_id;
 pub mod layout;
-mod layout_signature;
 mod limits;
-pub mod membership;
 mod merge;
 mod message;
 mod names;
 mod new_cluster;
 mod newcomers;
-mod options;
-mod position;
-mod published_layouts;
-mod recent_decrees;
 mod revocation;
 mod rows;
 mod snapshot;
@@ -54,10 +43,8 @@ mod state;
 mod status;
 #[cfg(test)]
 mod tests;
-mod trusted;
 
-pub use actor::{Control, OnCluster};
-pub use cluster_format::ClusterFormat;
+pub use actor::{Control, ControlOptions, OnCluster, PublishedLayouts, StartError};
 pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
@@ -66,17 +53,14 @@ pub use entities::{
     LimitChanges, Limits, PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
-pub use key_id::KeyId;
-pub use layout_signature::LayoutSignature;
 pub use merge::{Latest, Lifetime, Merge, Stamp};
 pub use message::{ControlMessage, Envelope};
-pub use names::{AdminTokenId, Alias, FreeText, NameError, SecretKey};
+pub use names::{AdminTokenId, Alias, FreeText, KeyId, NameError, SecretKey};
 pub use new_cluster::{NewCluster, NewClusterError};
-pub use options::{ControlOptions, StartError};
-pub use published_layouts::PublishedLayouts;
 pub use revocation::{Revocation, Revocations};
 pub use rows::{Row, RowError};
-pub use snapshot::{AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes};
-pub use state::ControlState;
-pub use status::{ControlStatus, Readiness};
-pub use trusted::Trusted;
+pub use snapshot::{
+    AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes, Trusted,
+};
+pub use state::{ControlState, LayoutSignature};
+pub use status::{ClusterFormat, ControlStatus, Readiness};

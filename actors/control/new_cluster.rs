@@ -1,11 +1,9 @@
 //! Turns one node's data into a cluster of its own, after the permanent loss of a majority or to experiment on a copy.
 
-use super::actor::write_rows;
+use super::actor::{StartError, write_rows};
 use super::decree::Acceptor;
 use super::merge::Stamp;
-use super::options::StartError;
-use super::position::DecreePosition;
-use super::rows::{Row, acceptor_row, is_local, position_row, read_position};
+use super::rows::{DecreePosition, Row, acceptor_row, is_local, position_row, read_position};
 use super::state::ControlState;
 use crate::layout::{AssignmentError, LayoutId, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
 use sha2::{Digest, Sha256};

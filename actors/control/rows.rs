@@ -32,20 +32,18 @@
 //!
 //! `key_id.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
-use super::cluster_format::ClusterFormat;
 use super::decree::Acceptor;
 use super::entities::{ClusterSecret, Secrets};
-use super::key_id::KeyId;
 use super::merge::Merge;
-use super::names::{AdminTokenId, Alias};
-use super::position::DecreePosition;
+use super::names::{AdminTokenId, Alias, KeyId};
 use super::state::ControlState;
+use super::status::ClusterFormat;
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
-use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::ids::{BucketId, ClusterId, NodeId};
 
 /// A row's key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -402,4 +400,30 @@ fn slot(id: &[u8]) -> Option<(KeyId, u16)> {
 
 fn alias(id: &[u8]) -> Option<Alias> {
     std::str::from_utf8(id).ok()?.parse().ok()
+}
+
+/// A node's cluster and last decree. Persisted in the same transaction as the decree's rows.
+///
+/// ```text
+/// cluster id[32], zeros for none ‖ decided u64 BE        always 40 bytes: fits in a full store
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct DecreePosition {
+    /// The cluster that the node belongs to.
+    pub(super) cluster: Option<ClusterId>,
+    /// The node holds the rows of all decrees up to this number.
+    pub(super) decided: u64,
+}
+
+impl DecreePosition {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let cluster = self.cluster.map_or([0; 32], |cluster| cluster.0);
+        [&cluster[..], &self.decided.to_be_bytes()].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<DecreePosition> {
+        let (cluster, decided) = bytes.split_first_chunk::<32>()?;
+        let cluster = (*cluster != [0; 32]).then_some(ClusterId(*cluster));
+        Some(DecreePosition { cluster, decided: u64::from_be_bytes(decided.try_into().ok()?) })
+    }
 }

@@ -2,15 +2,13 @@
 //!
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
-use super::cluster_format::ClusterFormat;
 use super::cors::CorsRule;
 use super::entities::{BucketNames, Imported, Limits, Quotas};
-use super::key_id::KeyId;
 use super::merge::{Lifetime, Stamp};
-use super::names::{AdminTokenId, Alias, FreeText, SecretKey};
+use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::revocation::{Revocation, Revocations};
 use super::state::ControlState;
-use super::trusted::Trusted;
+use super::status::ClusterFormat;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};
@@ -354,7 +352,8 @@ impl ControlSnapshot {
     fn link_permissions(&mut self, state: &ControlState) {
         for ((key, bucket), permission) in &state.permissions {
             let permissions = permission.get();
-            let (bucket, key) = (self.buckets.get_mut(bucket), self.keys.get_mut(key));
+            let bucket = self.buckets.get_mut(bucket);
+            let key = self.keys.get_mut(key);
             if let (Some(bucket), Some(key), true) = (bucket, key, permissions.any()) {
                 key.permissions.insert(bucket.id, (permissions, permission.prefixes()));
                 bucket.keys.push(key.id);
@@ -366,8 +365,11 @@ impl ControlSnapshot {
 fn live_buckets(state: &ControlState) -> HashMap<BucketId, Bucket> {
     let live = state.buckets.keys().filter_map(|id| Some((*id, state.live_bucket(*id).ok()?)));
     live.map(|(id, bucket)| {
-        let (created_ms, cors_rules) = (bucket.created_ms, bucket.cors_rules.get().clone());
-        let (global_aliases, local_aliases, keys) = (Vec::new(), Vec::new(), Vec::new());
+        let created_ms = bucket.created_ms;
+        let cors_rules = bucket.cors_rules.get().clone();
+        let global_aliases = Vec::new();
+        let local_aliases = Vec::new();
+        let keys = Vec::new();
         let closed = state.closed_at(id);
         let quotas = state.quotas.get(&id).map(|quotas| *quotas.get()).unwrap_or_default();
         (id, Bucket { id, created_ms, global_aliases, local_aliases, keys, cors_rules, quotas, closed })
@@ -410,4 +412,32 @@ fn live_admin_tokens(state: &ControlState) -> BTreeMap<AdminTokenId, AdminToken>
         (id, token)
     })
     .collect()
+}
+
+/// The nodes that one node trusts, by its own copy of the layout. Cheap to clone.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Trusted {
+    /// There is no cluster yet, and so there are no keys or items to protect.
+    Anyone,
+    /// The nodes with a role in a layout version that is still in use.
+    Nodes(Arc<BTreeSet<NodeId>>),
+}
+
+impl Trusted {
+    /// Whether `node` is trusted.
+    pub fn contains(&self, node: NodeId) -> bool {
+        match self {
+            Trusted::Anyone => true,
+            Trusted::Nodes(nodes) => nodes.contains(&node),
+        }
+    }
+
+    /// The nodes with a role in version `oldest` or a later one.
+    pub(super) fn of(state: &ControlState, cluster: Option<ClusterId>, oldest: u64) -> Trusted {
+        if cluster.is_none() && state.layouts.is_empty() {
+            return Trusted::Anyone;
+        }
+        let nodes = state.layouts.range(oldest..).flat_map(|(_, version)| version.roles.keys().copied());
+        Trusted::Nodes(Arc::new(nodes.collect()))
+    }
 }

@@ -63,7 +63,9 @@ impl PartitionAudit {
             damaged: Vec::new(),
         });
         self.has_changed |= audit.stored.state != state;
-        let (mut bytes, mut last, mut unreadable) = (0, None, None);
+        let mut bytes = 0;
+        let mut last = None;
+        let mut unreadable = None;
         snapshot.scan_items(self.partition, &self.range, &mut |sort_key, scanned| {
             if bytes >= bytes_max {
                 return ControlFlow::Break(());
@@ -114,7 +116,8 @@ impl AuditReport {
     /// # Errors
     /// [`StoreError`] if one of these items cannot be read.
     pub fn lacks_rows(&self, snapshot: &impl Snapshot, replaced: &[SortKey]) -> Result<bool, StoreError> {
-        let (partition, mut explained) = (self.stored.partition.hash, self.counted);
+        let partition = self.stored.partition.hash;
+        let mut explained = self.counted;
         for sort_key in replaced {
             if let Some(stored) = snapshot.stored_item(&ItemKey { partition, sort_key: sort_key.clone() })? {
                 explained = explained.and(PartitionState::of(partition, sort_key.as_str(), &stored.item));
@@ -127,7 +130,8 @@ impl AuditReport {
 
     /// The write that sets the stored state to the counted one.
     fn recount(&self) -> Write {
-        let (partition, delta) = (self.stored.partition.clone(), self.stored.state.to(self.counted));
+        let partition = self.stored.partition.clone();
+        let delta = self.stored.state.to(self.counted);
         Write::Recount { partition, delta }
     }
 

@@ -14,7 +14,8 @@ const STORE: &str = "store";
 /// Records the checksums of all files of the snapshot in `home`.
 pub fn write(home: &Path) -> io::Result<()> {
     for folder in [home.to_owned(), home.join(STORE)] {
-        let (mut lines, mut unvisited) = (String::new(), vec![PathBuf::new()]);
+        let mut lines = String::new();
+        let mut unvisited = vec![PathBuf::new()];
         while let Some(name) = unvisited.pop() {
             let path = folder.join(&name);
             if !path.is_dir() {
@@ -59,7 +60,8 @@ fn check(folder: &Path) -> io::Result<()> {
 }
 
 fn checksum(path: &Path) -> io::Result<String> {
-    let (mut file, mut hasher) = (BufReader::with_capacity(1 << 20, File::open(path)?), Sha256::new());
+    let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
+    let mut hasher = Sha256::new();
     while let bytes @ [_, ..] = file.fill_buf()? {
         hasher.update(bytes);
         let length = bytes.len();

@@ -1,16 +1,21 @@
-//! Connects data loss detection ([`troupe_control::incarnation`]) to this node's shards and control plane.
+//! Connects data loss detection ([`troupe_membership::incarnation`]) to this node's shards and control plane.
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
+use troupe_base::clock::wall_now;
 use troupe_base::ids::{NodeId, ShardIndex};
-use troupe_control::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
-use troupe_control::incarnation::{DataState, IncarnationHandle, LocalShards};
+use troupe_base::whole_file;
+use troupe_control as control;
 use troupe_control::layout::Layout;
-use troupe_control::membership::Message;
-use troupe_control::{self as control, Control, ControlSnapshot};
+use troupe_control::{Control, ControlSnapshot};
+use troupe_membership::Message;
+use troupe_membership::incarnation::actor::{CommitPositions, IncarnationParts, OpenedIncarnation};
+use troupe_membership::incarnation::{DataState, IncarnationHandle, LocalShards};
 use troupe_shard::{PollError, Shards, Transition, Votes};
 use troupe_transport::Peers;
 
@@ -93,7 +98,8 @@ impl DataLossStatus {
 
     /// Forwards layout changes to the incarnation actor, and its verdict to the control plane.
     async fn forward_changes(self, mut forwarded: Forwarded) {
-        let (mut layouts, mut statuses) = (self.control.layout_changes(), self.incarnation.status_changes());
+        let mut layouts = self.control.layout_changes();
+        let mut statuses = self.incarnation.status_changes();
         loop {
             let now = Forwarded::of(&self, Some(&forwarded));
             if now.held != forwarded.held {
@@ -177,7 +183,8 @@ fn notify_each<T: Future<Output = Result<(), PollError>> + Send + 'static>(
 
 impl LocalShards for DataLossStatus {
     fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()> {
-        let (all, layout) = (self.shards.clone(), self.control.snapshot().layout.clone());
+        let all = self.shards.clone();
+        let layout = self.control.snapshot().layout.clone();
         let shared = held(self.node, &layout).filter(|(_, others)| others.contains(&peer));
         notify_each(shared.map(|(shard, _)| shard).collect(), move |shard| {
             let all = all.clone();
@@ -204,4 +211,40 @@ impl LocalShards for DataLossStatus {
     fn accept_loss(&self) -> BoxFuture<'static, ()> {
         self.transition(ShardIndex::all().collect(), Transition::LossAccepted)
     }
+}
+
+// The file `last-restore` in `metadata_dir`. With it, a node tells a restore from a crash, which the store's content
+// cannot: followers carry on after a crash, and must start over after a restore.
+//
+// ```text
+// 1798761600123456789 0     which folder `store` is, and when it replaced another one, in milliseconds (0: never)
+// ```
+
+const FILE: &str = "last-restore";
+
+/// Whether a store exists. Call it before the store is opened.
+pub fn has_store(metadata_dir: &Path) -> bool {
+    folder_identity(metadata_dir).is_some()
+}
+
+/// When the node first started on this copy of its store; 0 if it created the store itself. In doubt that is now.
+pub fn last_restore_ms(metadata_dir: &Path, had_store: bool) -> u64 {
+    let folder = folder_identity(metadata_dir).unwrap_or_default().to_string();
+    let saved = std::fs::read_to_string(metadata_dir.join(FILE)).unwrap_or_default();
+    let saved = saved.trim().split_once(' ').filter(|(saved, _)| *saved == folder);
+    if let Some(time) = saved.and_then(|(_, time)| time.parse().ok()) {
+        return time;
+    }
+    let time = if had_store { wall_now().0 } else { 0 };
+    if let Err(error) = whole_file::replace(metadata_dir, FILE, format!("{folder} {time}\n").as_bytes()) {
+        log::warn!("cannot write the file `{FILE}`: {error}. Followers will start over after the next start");
+    }
+    time
+}
+
+/// What no copy of the folder has: its time of creation, or its inode if the file system keeps none.
+fn folder_identity(metadata_dir: &Path) -> Option<u128> {
+    let metadata = std::fs::metadata(metadata_dir.join("store")).ok()?;
+    let created = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    Some(created.map_or(u128::from(metadata.ino()), |time| time.as_nanos()))
 }

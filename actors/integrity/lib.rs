@@ -11,11 +11,10 @@
 //!
 //! Two parts lie in lower crates, because those cannot work without them. The store verifies its own files and rows
 //! ([`troupe_store::integrity`]). Membership carries the protocol in which peers remember each other's commits
-//! ([`troupe_control::incarnation`]).
+//! ([`troupe_membership::incarnation`]).
 
 pub mod audit;
 pub mod checksums;
 pub mod data_loss;
 pub mod repair;
-pub mod restores;
 pub mod row_check;

@@ -7,23 +7,20 @@
 //! Both correct the counters and digests of partitions. A scrub also replaces damaged rows with those of the other
 //! replicas.
 
-mod damaged_rows;
-mod progress;
-
-pub use progress::{RepairKind, RepairProgress, RepairState};
-
 use crate::audit::{AuditReport, AuditStep, PartitionAudit};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
-use troupe_base::job::{self, Pace, Progress, Stop};
-use troupe_base::limits::{AUDIT_STEP_BYTES, REPAIR_BYTES_PER_S, SHARD_COUNT};
-use troupe_base::{blocking, whole_file};
+use troupe_base::job::{Pace, Progress, Stop};
+use troupe_base::limits::{AUDIT_STEP_BYTES, DAMAGED_ITEMS_MAX, REPAIR_BYTES_PER_S, SHARD_COUNT};
+use troupe_base::{blocking, job, whole_file};
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_shard::Shards;
@@ -105,7 +102,7 @@ impl Repairs {
                 repairs.spawn();
             }
         }
-        tokio::task::spawn_local(damaged_rows::keep_replacing(repairs.clone()));
+        tokio::task::spawn_local(keep_replacing(repairs.clone()));
         repairs
     }
 
@@ -139,7 +136,8 @@ impl Repairs {
             RepairCommand::Resume => progress.state = RepairState::Running,
             RepairCommand::Cancel => progress.state = RepairState::Idle,
         }
-        let (text, is_running) = (progress.to_text(), progress.state == RepairState::Running);
+        let text = progress.to_text();
+        let is_running = progress.state == RepairState::Running;
         // Reports read the progress, and the rest waits for the disk.
         drop(progress);
         if (kind, command) == (RepairKind::Compact, RepairCommand::Cancel) {
@@ -180,7 +178,8 @@ impl Repairs {
                 Err(error) => {
                     let mut progress = shared.progress.lock();
                     if progress.run == run && progress.state == RepairState::Running {
-                        (progress.state, progress.failure) = (RepairState::Paused, Some(error.to_string()));
+                        progress.state = RepairState::Paused;
+                        progress.failure = Some(error.to_string());
                     }
                     return None;
                 }
@@ -241,7 +240,8 @@ impl RepairRun<'_> {
                 Some(Ok(ControlFlow::Break(()))) => return None,
                 Some(Err(error)) => {
                     log::error!("the {kind} ended early: {error}");
-                    (progress.state, progress.failure) = (RepairState::Idle, Some(error));
+                    progress.state = RepairState::Idle;
+                    progress.failure = Some(error);
                 }
                 None if kind == RepairKind::Compact => {
                     log::info!("the store is compacted: the node uses the shorter file after its next stop");
@@ -420,7 +420,8 @@ impl RepairRun<'_> {
 
 /// The partitions of a shard that have rows.
 fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>, StoreError> {
-    let (snapshot, mut found) = (store.snapshot()?, Vec::new());
+    let snapshot = store.snapshot()?;
+    let mut found = Vec::new();
     for segment in Segment::all_of(shard) {
         snapshot.scan_segment_partitions(segment, None, &mut |stored| {
             found.push(stored.partition.hash);
@@ -428,4 +429,153 @@ fn partitions(store: &NodeStore, shard: ShardIndex) -> Result<Vec<PartitionHash>
         })?;
     }
     Ok(found)
+}
+
+/// How often the reported damage is collected.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between two attempts on the same partition doubles up to this. It begins short, because the first attempt
+/// often comes right after a start, when the other replicas cannot answer yet.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Runs until the runtime ends.
+async fn keep_replacing(repairs: Repairs) {
+    let mut tried: BTreeMap<PartitionHash, (Instant, Duration)> = BTreeMap::new();
+    job::every(INTERVAL, async move || {
+        tried.retain(|_, (at, pause)| at.elapsed() < *pause + PAUSE_MAX);
+        let found = repairs.0.parts.store.tree().damage().take().into_iter();
+        let partitions: BTreeSet<PartitionHash> = found.map(|key| key.partition).collect();
+        for partition in partitions {
+            let pause = match tried.get(&partition) {
+                Some((at, pause)) if at.elapsed() >= *pause => PAUSE_MAX.min(*pause * 2),
+                None if tried.len() < DAMAGED_ITEMS_MAX => INTERVAL,
+                Some(_) | None => continue,
+            };
+            let repairs = repairs.clone();
+            // The outcome for each item is logged there.
+            if let Ok(Err(error)) = blocking::run(move || repairs.repair_partition(partition)).await {
+                log::error!("a partition with damaged items cannot be read: {error}");
+            }
+            tried.insert(partition, (monotonic_now(), pause));
+        }
+    })
+    .await;
+}
+
+/// The kind of a repair.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RepairKind {
+    /// Replaces damaged rows, and corrects counters and digests.
+    Scrub,
+    /// Corrects counters and digests.
+    Recount,
+    /// Reclaims the free space in the store's file.
+    Compact,
+}
+
+/// Whether a repair is running.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RepairState {
+    /// None has begun, or the last one has ended.
+    Idle,
+    /// It is at work, and continues after a restart.
+    Running,
+    /// It keeps its place until it is resumed.
+    Paused,
+}
+
+/// The progress of the current repair, or the result of the last one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RepairProgress {
+    /// What it does.
+    pub kind: RepairKind,
+    /// Whether it is running.
+    pub state: RepairState,
+    /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
+    pub shards: usize,
+    /// Items whose rows were damaged.
+    pub damaged: u64,
+    /// Damaged items that were replaced.
+    pub replaced: u64,
+    /// Partitions whose counters or digest did not match their rows.
+    pub corrected: u64,
+    /// Some of the items that remain damaged, with the reasons.
+    pub left: Vec<String>,
+    /// Why the last repair ended early.
+    pub failure: Option<String>,
+    /// Identifies the thread that runs the repair.
+    run: u64,
+}
+
+impl RepairProgress {
+    pub(super) fn new(kind: RepairKind, state: RepairState, run: u64) -> RepairProgress {
+        let left = Vec::new();
+        let failure = None;
+        RepairProgress { kind, state, shards: 0, damaged: 0, replaced: 0, corrected: 0, left, failure, run }
+    }
+
+    /// The text that is saved; empty for a finished repair.
+    fn to_text(&self) -> String {
+        let RepairProgress { kind, state, shards, damaged, replaced, corrected, .. } = self;
+        match state {
+            RepairState::Idle => String::new(),
+            RepairState::Running => format!("{kind} running {shards} {damaged} {replaced} {corrected}\n"),
+            RepairState::Paused => format!("{kind} paused {shards} {damaged} {replaced} {corrected}\n"),
+        }
+    }
+
+    fn of_text(text: &str) -> Option<RepairProgress> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let [kind, state, numbers @ ..] = words.as_slice() else { return None };
+        let numbers: Vec<u64> = numbers.iter().map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [shards, damaged, replaced, corrected] = *numbers else { return None };
+        let kind = [RepairKind::Scrub, RepairKind::Recount, RepairKind::Compact]
+            .into_iter()
+            .find(|known| known.to_string() == *kind)?;
+        let state = match *state {
+            "running" => RepairState::Running,
+            "paused" => RepairState::Paused,
+            _ => return None,
+        };
+        let shards = usize::try_from(shards).ok().filter(|shards| *shards <= SHARD_COUNT)?;
+        Some(RepairProgress { shards, damaged, replaced, corrected, ..RepairProgress::new(kind, state, 0) })
+    }
+}
+
+impl fmt::Display for RepairKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            RepairKind::Scrub => "scrub",
+            RepairKind::Recount => "recount",
+            RepairKind::Compact => "compact",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saved_progress_survives_a_round_trip() {
+        for (kind, state) in
+            [(RepairKind::Scrub, RepairState::Running), (RepairKind::Recount, RepairState::Paused)]
+        {
+            let progress = RepairProgress {
+                shards: 1000,
+                damaged: 3,
+                replaced: 2,
+                corrected: 1,
+                ..RepairProgress::new(kind, state, 0)
+            };
+            assert_eq!(RepairProgress::of_text(&progress.to_text()), Some(progress));
+        }
+        let over = RepairProgress::new(RepairKind::Scrub, RepairState::Idle, 0);
+        assert_eq!(RepairProgress::of_text(&over.to_text()), None);
+        for text in
+            ["scrub running 1025 0 0 0", "scrub running 1 0 0", "wash running 1 0 0 0", "scrub idle 1 0 0 0"]
+        {
+            assert_eq!(RepairProgress::of_text(text), None, "{text}");
+        }
+    }
 }

@@ -39,7 +39,8 @@ pub(crate) struct NotAdmitted;
 
 impl Default for WriteAdmission {
     fn default() -> WriteAdmission {
-        let (medium, large) = (FairSemaphore::new(ADMITTED_COST_MAX), FairSemaphore::new(1));
+        let medium = FairSemaphore::new(ADMITTED_COST_MAX);
+        let large = FairSemaphore::new(1);
         WriteAdmission { medium, large, next_large: Arc::default() }
     }
 }
@@ -80,7 +81,8 @@ impl WriteAdmission {
     /// Leaves the shards to small requests between two large writes. A fair order is not enough: a client that sends one
     /// request after the other would find a large write running each time.
     async fn pace(&self, requests: impl Fn() -> u64) {
-        let (until, mut seen) = (*self.next_large.lock().unwrap_or_else(PoisonError::into_inner), None);
+        let until = *self.next_large.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = None;
         while let Some(until) = until.filter(|until| now() < *until)
             && seen.replace(requests()) != seen
         {
@@ -119,7 +121,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_write_of_a_user_holds_up_only_large_writes_of_users() {
-        let (admission, user) = (WriteAdmission::default(), KEY.user("app", "eve"));
+        let admission = WriteAdmission::default();
+        let user = KEY.user("app", "eve");
         let enter = |account, cost: usize| admission.enter(Some(account), move || cost, || 0);
         let _running = enter(user, SECOND).await.unwrap();
         for (account, cost) in [(KEY, SECOND), (user, 1), (user, LARGE_WRITE_COST_MIN - 1)] {
@@ -133,7 +136,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_writes_are_paced_only_while_other_requests_arrive() {
         simulate_clocks(WallMs(0));
-        let (admission, requests) = (WriteAdmission::default(), Cell::new(0));
+        let admission = WriteAdmission::default();
+        let requests = Cell::new(0);
         let is_admitted = async |arrivals: u64| {
             let count = || requests.replace(requests.get() + arrivals);
             let turn = admission.enter(Some(KEY.user("app", "eve")), || SECOND, count);

@@ -52,7 +52,8 @@ pub struct RunningBatch {
 impl BatchGate {
     /// Waits until the bucket has no hold, but at most for [`BATCH_HOLD`]: it then breaks the holds that have followed.
     pub(crate) async fn enter(self: &Arc<BatchGate>, bucket: BucketId) -> RunningBatch {
-        let (of_bucket, deadline) = ((bucket, 0)..=(bucket, u64::MAX), now() + BATCH_HOLD);
+        let of_bucket = (bucket, 0)..=(bucket, u64::MAX);
+        let deadline = now() + BATCH_HOLD;
         loop {
             let changed = self.changed.notified();
             let expires = {
@@ -61,7 +62,8 @@ impl BatchGate {
                     Some((_, expires)) if now() < deadline => deadline.min(*expires),
                     Some(_) | None => {
                         state.holds.retain(|hold, _| !of_bucket.contains(hold));
-                        let (number, had_links) = (state.next_number(), !state.links.is_empty());
+                        let number = state.next_number();
+                        let had_links = !state.links.is_empty();
                         state.running.insert((bucket, number), now());
                         return RunningBatch { gate: Arc::clone(self), bucket, number, had_links };
                     }
@@ -183,7 +185,8 @@ mod tests {
     async fn a_hold_waits_for_running_batches_and_new_ones_of_its_bucket_wait_for_its_release() {
         let gate = gate();
         let running = [gate.enter(HELD).await, gate.enter(HELD).await];
-        let (mut hold, mut later) = (pin!(gate.set(HELD, 7, true)), pin!(gate.enter(HELD)));
+        let mut hold = pin!(gate.set(HELD, 7, true));
+        let mut later = pin!(gate.enter(HELD));
         for batch in running {
             assert_eq!(hold.as_mut().now_or_never(), None);
             drop(batch);

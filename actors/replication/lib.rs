@@ -14,7 +14,6 @@
 //! | [`range_poll`] | reads what changed in a range since a seen marker |
 //! | `bucket_watch` | names the items that change in a whole bucket |
 //! | [`feed`] | turns the changes of a bucket or of some partitions into the events of a watch |
-//! | [`anti_entropy`] | makes replicas equal again in the background |
 //! | `batch_gate` | holds back the batches of a bucket while a backup reads its last changes |
 //! | `totals` | sums what a bucket holds, at one replica of each shard |
 //! | `repair` | sends a merged state to a stale replica, or replaces a damaged row |
@@ -24,18 +23,14 @@
 //! there is nothing to merge, so it passes borrowed items from a snapshot straight to the caller.
 
 mod admission;
-pub mod anti_entropy;
 mod batch_gate;
 mod bucket_watch;
-mod calls;
 mod error;
 pub mod feed;
 pub mod index;
 pub mod item_read;
 pub mod local_replica;
 pub mod message;
-pub mod nearest;
-mod operations;
 pub mod poll;
 pub mod quota;
 pub mod range_poll;
@@ -44,7 +39,6 @@ mod repair;
 mod replicas;
 mod router;
 mod service;
-mod stats;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -53,10 +47,9 @@ pub mod write;
 
 pub use admission::AdmittedWrite;
 pub use batch_gate::{BATCH_HOLD, RunningBatch};
-pub use bucket_watch::shell::LoggedChanges;
+pub use bucket_watch::LoggedChanges;
 pub use error::ReadError;
-pub use repair::damaged_row::ReplaceRowError;
-pub use replicas::Replicas;
+pub use replicas::{ReplaceRowError, Replicas};
+pub use router::{ReplicaCounts, nearest_first};
 pub use service::ReplicaService;
-pub use stats::ReplicaCounts;
 pub use totals::{CollectedTotals, RangeTotals};

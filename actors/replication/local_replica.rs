@@ -5,8 +5,7 @@
 
 use super::error::ReadError;
 use super::index::core::{CountedPartition, PartitionsPage};
-use super::index::local::{IndexPage, LocalIndexReader, LocalIndexStep};
-use super::index::outline::outline;
+use super::index::local::{IndexPage, LocalIndexReader, LocalIndexStep, outline};
 use super::message::PageForm;
 use super::range_poll::marker::ChangedKeys;
 use super::range_read::core::{ItemEntry, ItemsReader, PageQuery, ReadProgress, SourcePage};
@@ -190,7 +189,8 @@ pub(super) async fn pages<T>(
     let mut budget = PageBudget::new(PageLimits { items_max: PAGE_ITEMS_MAX, ..limits });
     fetch_pages(shards, partition, queries, &budget).done().await?;
     let View { snapshot, clock, .. } = shards.view(partition.shard(), SegmentSet::of([partition]))?;
-    let (mut pages, mut omitted) = (Vec::new(), 0_u64);
+    let mut pages = Vec::new();
+    let mut omitted = 0_u64;
     for query in queries {
         let mut on_omitted = |item: &Item<'_>| omitted = omitted.wrapping_add(item.state_hash());
         let page = scan_page(&snapshot, partition, *query, &mut budget, &mut on_omitted)?;
@@ -281,7 +281,8 @@ pub(super) async fn fetch_index_page(
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<IndexPage, StoreError> {
-    let (store, now) = (shards.store(), shards.time().now().hides_upto);
+    let store = shards.store();
+    let now = shards.time().now().hides_upto;
     let read = move |snapshot: &StoreSnapshot<'_>, range: &KeyRange, due_rows_max| {
         let budget = &mut PageBudget::new(PageLimits::default());
         index_page(snapshot, bucket, range, rows_max, budget)?.expire(snapshot, bucket, now, due_rows_max)
@@ -296,7 +297,8 @@ pub(super) async fn fetch_index_page(
         return Ok(page);
     }
     // The counters and the backlog must come from one snapshot, so this read cannot be cut into slices.
-    let (store, range) = (Arc::clone(store), range.clone());
+    let store = Arc::clone(store);
+    let range = range.clone();
     let whole = move || read(&store.snapshot()?, &range, usize::MAX);
     Ok(Box::pin(shards.readers().run_long(whole)).await??.expect("no store has that many rows"))
 }

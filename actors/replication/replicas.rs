@@ -2,25 +2,25 @@
 
 use super::admission::{AdmittedWrite, NotAdmitted, cost_of};
 use super::batch_gate::RunningBatch;
-use super::bucket_watch::shell::{BucketWatch, LoggedChanges};
+use super::bucket_watch::{BucketWatch, LoggedChanges};
 use super::error::ReadError;
-use super::index::shell::IndexPages;
-use super::operations::Operations;
-use super::poll::shell::QuorumSubscription;
+use super::index::IndexPages;
+use super::item_read::core::ReplicaItem;
+use super::item_read::{self, remote_state};
+use super::poll::QuorumSubscription;
 use super::quota::{CallerQuotas, QuotaReservation, QuotaScope, WriteDemand};
-use super::range_poll::shell::RangeChanges;
+use super::range_poll::RangeChanges;
+use super::range_read;
 use super::range_read::core::{ItemsReader, ReadProgress};
 use super::range_read::cursor::{PageBudget, PageLimits};
-use super::repair::damaged_row::{self, ReplaceRowError};
-use super::repair::read_repair::RepairTime;
-use super::router::Router;
-use super::service::ReplicaService;
-use super::stats::ReplicaCounts;
+use super::repair::{RepairTime, encode};
+use super::router::{ReplicaCounts, Router};
+use super::service::{Operations, ReplicaService};
 use super::totals::{self, CollectedTotals, RangeTotals};
 use super::transact::shell::finish_idle_proposals;
 use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
-use super::write::shell::Writer;
-use super::{item_read, range_read};
+use super::write::Writer;
+use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::cluster_time::ClusterClock;
@@ -54,7 +54,8 @@ impl Replicas {
     ) -> (Replicas, ReplicaService) {
         let router = Arc::new(Router::new(node, shards, peers, layouts));
         let operations = Arc::new(Operations::new(Arc::clone(&router)));
-        let (queues, accepted) = (operations.leader_queues.clone(), router.shards().proposal_accepted());
+        let queues = operations.leader_queues.clone();
+        let accepted = router.shards().proposal_accepted();
         router.spawn(finish_idle_proposals(Arc::downgrade(&router), queues, accepted));
         let service = ReplicaService::new(Arc::clone(&operations));
         (Replicas { operations, repair_time: RepairTime::BeforeAnswer, quota: None }, service)
@@ -176,7 +177,7 @@ impl Replicas {
         bytes_max: usize,
         render: impl FnOnce(&Item<'_>) -> T,
     ) -> Result<(T, Vec<NodeId>), ReadError> {
-        item_read::shell::read(self.router(), partition, key, bytes_max, self.repair_time, render).await
+        item_read::read(self.router(), partition, key, bytes_max, self.repair_time, render).await
     }
 
     /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.
@@ -191,8 +192,9 @@ impl Replicas {
         budget: &mut PageBudget,
         emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
     ) -> Result<ReadProgress, ReadError> {
-        let (router, repair_time) = (self.router(), self.repair_time);
-        range_read::shell::read_one(router, partition, reader, limits, repair_time, budget, emit).await
+        let router = self.router();
+        let repair_time = self.repair_time;
+        range_read::read_one(router, partition, reader, limits, repair_time, budget, emit).await
     }
 
     /// Advances `readers` one after the other as [`Replicas::read_range`] does, and passes each item to `emit` with its
@@ -211,8 +213,7 @@ impl Replicas {
         budget: &mut PageBudget,
         emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
     ) -> Result<Vec<ReadProgress>, ReadError> {
-        range_read::shell::read(self.router(), partition, readers, limits, self.repair_time, budget, emit)
-            .await
+        range_read::read(self.router(), partition, readers, limits, self.repair_time, budget, emit).await
     }
 
     /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget. A loop over it yields
@@ -323,7 +324,7 @@ impl Replicas {
         unread: &mut BTreeSet<NodeId>,
         emit: &mut (dyn FnMut(&str, &Item<'_>) + Send),
     ) -> Result<ReadProgress, ReadError> {
-        range_read::shell::read_logged(self.router(), partition, reader, limits, unread, emit).await
+        range_read::read_logged(self.router(), partition, reader, limits, unread, emit).await
     }
 
     /// Waits for the turn of a batch without conditions. Keep the result until the batch is written.
@@ -367,7 +368,7 @@ impl Replicas {
         partition: &Partition,
         sort_key: &SortKey,
     ) -> Result<(), ReplaceRowError> {
-        damaged_row::replace(self.router(), partition, sort_key).await
+        replace(self.router(), partition, sort_key).await
     }
 
     /// Sends other nodes' writes and transactions to other replicas from now on, and waits for those that have begun here. A
@@ -388,4 +389,49 @@ impl Replicas {
     fn router(&self) -> &Arc<Router> {
         &self.operations.router
     }
+}
+
+/// A damaged row was not replaced.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReplaceRowError {
+    /// This node is the only replica.
+    #[error("no other node holds a copy of it")]
+    Sole,
+    /// A replica did not answer. It may hold a write that only it and this node acknowledged.
+    #[error("not every other replica answers")]
+    Unavailable,
+    /// No other replica is complete, so all of them may lack the write that this node lost.
+    #[error("every other replica lacks something itself")]
+    Incomplete,
+    /// This node's shard refused the replacement.
+    #[error("{}", .0.with_source())]
+    Write(#[from] WriteError),
+}
+
+/// See [`super::Replicas::replace_damaged_row`].
+pub(crate) async fn replace(
+    router: &Router,
+    partition: &Partition,
+    sort_key: &SortKey,
+) -> Result<(), ReplaceRowError> {
+    // Held until the row is stored.
+    let layout = router.layout();
+    let mut others = layout.holders(partition.shard());
+    others.remove(&router.node());
+    if others.is_empty() {
+        return Err(ReplaceRowError::Sole);
+    }
+    let key = ItemKey { partition: partition.hash, sort_key: sort_key.clone() };
+    let votes = join_all(others.into_iter().map(|node| remote_state(router, node, &key, usize::MAX))).await;
+    let votes: Vec<_> = votes.into_iter().collect::<Option<_>>().ok_or(ReplaceRowError::Unavailable)?;
+    // An incomplete replica may be waiting for this very item, so its state is merged, too. One replica must be complete.
+    if !votes.iter().any(|vote| vote.counts) {
+        return Err(ReplaceRowError::Incomplete);
+    }
+    let states: Option<Vec<ReplicaItem>> = votes.into_iter().map(|vote| vote.reply.ok()).collect();
+    let merged = states.as_ref().and_then(ReplicaItem::merge_all).ok_or(ReplaceRowError::Unavailable)?;
+    Ok(router
+        .shards()
+        .replace_damaged_rows(partition.shard(), encode(partition, [(sort_key, &merged)]))
+        .await?)
 }

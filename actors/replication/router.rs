@@ -1,24 +1,24 @@
 //! How this node reaches the replicas of a shard: which ones, in which order, and with which deadline.
 
-use super::calls::Calls;
 use super::message::Message;
-use super::nearest::nearest_first;
 use super::poll::remote::RemoteSubscriptions;
-use super::stats::Counts;
 use super::transact::core::leaders;
 use super::write::core::reaches_write_quorum;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::{RwLock, oneshot};
 use tokio::task::JoinHandle;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
-use troupe_base::limits::{HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
+use troupe_base::limits::{DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
 use troupe_control::layout::{CurrentLayout, Layout};
-use troupe_shard::Shards;
+use troupe_shard::{Shards, UnknownCause, WriteError};
 use troupe_store::segments::SegmentSet;
-use troupe_transport::{Link, Peers, RequestError, Subsystem};
+use troupe_transport::{Link, LinkState, Peers, Refusal, RequestError, Subsystem};
 
 /// What the shells of all operations share.
 pub(crate) struct Router {
@@ -140,5 +140,230 @@ impl Router {
         let body = Bytes::from(message.encode());
         let deadline = Duration::from_secs(REPLICA_READ_TIMEOUT_S);
         self.peers.request(node, Link::Request, Subsystem::Replication, body, deadline)
+    }
+}
+
+// Requests that one node serves for another node's client: they are withdrawn when the client has gone, and a node that
+// stops finishes them first.
+
+/// The calls of one node, in both directions.
+#[derive(Default)]
+pub(crate) struct Calls {
+    made: AtomicU64,
+    /// The calls that are being served. Dropping a sender withdraws its call.
+    served: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<()>>>,
+    /// Each served call holds it for reading. A node that stops takes it for writing, for good.
+    admission: RwLock<()>,
+}
+
+/// A call that another node serves. It is withdrawn if this is dropped before [`OutgoingCall::answered`].
+pub(crate) struct OutgoingCall<'p> {
+    peers: &'p Peers,
+    to: Option<NodeId>,
+    pub(crate) number: u64,
+}
+
+/// Removes a served call from the table, also if its future is dropped.
+struct ServedCall<'c>(&'c Calls, (NodeId, u64));
+
+impl Calls {
+    /// Numbers a call to the node `to`.
+    pub(crate) fn begin<'p>(&self, peers: &'p Peers, to: NodeId) -> OutgoingCall<'p> {
+        OutgoingCall { peers, to: Some(to), number: self.made.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    /// Runs `work`, unless this node is stopping.
+    pub(crate) async fn serve<T>(&self, work: impl Future<Output = T>) -> Result<T, Refusal> {
+        let _admitted = self.admission.try_read().map_err(|_| Refusal::Stopping)?;
+        Ok(work.await)
+    }
+
+    /// Like [`Calls::serve`]. If `call` is withdrawn first, `work` is dropped and `None` returned.
+    pub(crate) async fn serve_unless_withdrawn<T>(
+        &self,
+        call: (NodeId, u64),
+        work: impl Future<Output = T>,
+    ) -> Result<Option<T>, Refusal> {
+        let (sender, is_withdrawn) = oneshot::channel();
+        self.served().insert(call, sender);
+        let _served = ServedCall(self, call);
+        tokio::select! {
+            biased;
+            _ = is_withdrawn => Ok(None),
+            outcome = self.serve(work) => outcome.map(Some),
+        }
+    }
+
+    pub(crate) fn withdraw(&self, from: NodeId, call: u64) {
+        self.served().remove(&(from, call));
+    }
+
+    /// Withdraws all calls of a node that can no longer receive the answers.
+    pub(crate) fn link_lost(&self, peer: NodeId) {
+        self.served().retain(|(from, _), _| *from != peer);
+    }
+
+    /// Refuses new calls from now on, and waits for those that are being served, at most [`DRAIN_TIMEOUT_S`].
+    pub(crate) async fn drain(&self) {
+        match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), self.admission.write()).await {
+            Ok(exclusive) => std::mem::forget(exclusive),
+            Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
+        }
+    }
+
+    fn served(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<()>>> {
+        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl OutgoingCall<'_> {
+    pub(crate) fn answered(mut self) {
+        self.to = None;
+    }
+}
+
+impl Drop for OutgoingCall<'_> {
+    fn drop(&mut self) {
+        if let Some(to) = self.to {
+            // Without a link, the other node has withdrawn the call itself.
+            let _ = self.peers.tell(
+                to,
+                Subsystem::Replication,
+                Message::Withdraw { call: self.number }.encode().into(),
+            );
+        }
+    }
+}
+
+impl Drop for ServedCall<'_> {
+    fn drop(&mut self) {
+        self.0.served().remove(&self.1);
+    }
+}
+
+/// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One
+/// that was never timed comes after the others, and one that has stopped answering pings comes last.
+pub fn nearest_first(own: NodeId, nodes: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Vec<NodeId> {
+    let distance = |node: &NodeId| match links.get(node) {
+        _ if *node == own => Some(0),
+        Some(link) if link.is_up && link.is_suspected => Some(u64::MAX),
+        Some(link) if link.is_up => Some(link.round_trip_us.map_or(u64::MAX - 1, |time| time.max(1))),
+        Some(_) | None => None,
+    };
+    let mut reachable: Vec<(u64, NodeId)> =
+        nodes.iter().filter_map(|node| Some((distance(node)?, *node))).collect();
+    // Ties are broken by id, in an order that differs per node, so that the load spreads over the replicas.
+    reachable.sort_by_key(|(distance, node)| (*distance, node.0.map(|byte| byte ^ own.0[0])));
+    reachable.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Counts since the start. Shared, without a lock.
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    hedges: AtomicU64,
+    repairs: AtomicU64,
+    quorum_failures: AtomicU64,
+    conditional_writes: AtomicU64,
+    conditions_failed: AtomicU64,
+}
+
+/// The counters at one moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaCounts {
+    /// Item reads that asked one more replica after the hedge delay.
+    pub hedges: u64,
+    /// Read repairs that item reads sent, one for each stale replica.
+    pub repairs: u64,
+    /// Reads and writes of items that too few replicas answered.
+    pub quorum_failures: u64,
+    /// Requests with a condition that this node's clients sent. Takes are not included.
+    pub conditional_writes: u64,
+    /// Those of them that were refused because a condition did not hold.
+    pub conditions_failed: u64,
+}
+
+impl Counts {
+    pub(super) fn hedged(&self) {
+        self.hedges.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn repaired(&self, replicas: usize) {
+        self.repairs.fetch_add(replicas as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn no_quorum(&self) {
+        self.quorum_failures.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn written(&self, outcome: &Result<(), WriteError>) {
+        if let Err(
+            WriteError::NoCoordinator | WriteError::Unknown(UnknownCause::Replicas | UnknownCause::Remote),
+        ) = outcome
+        {
+            self.no_quorum();
+        }
+    }
+
+    pub(super) fn written_conditionally(&self, error: Option<&WriteError>) {
+        self.conditional_writes.fetch_add(1, Ordering::Relaxed);
+        if let Some(WriteError::ConditionFailed(_)) = error {
+            self.conditions_failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn now(&self) -> ReplicaCounts {
+        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        ReplicaCounts {
+            hedges: of(&self.hedges),
+            repairs: of(&self.repairs),
+            quorum_failures: of(&self.quorum_failures),
+            conditional_writes: of(&self.conditional_writes),
+            conditions_failed: of(&self.conditions_failed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_node_is_asked_first_a_suspected_one_last_and_a_replica_without_a_link_not_at_all() {
+        let node = |number| NodeId([number; 32]);
+        let link = |is_up, round_trip_us| LinkState { is_up, round_trip_us, ..LinkState::default() };
+        let links = BTreeMap::from([
+            (node(1), link(true, Some(900))),
+            (node(2), link(true, Some(200))),
+            (node(3), link(false, Some(10))),
+            (node(4), link(true, None)),
+            (node(6), LinkState { is_suspected: true, ..link(true, Some(10)) }),
+        ]);
+        let all = [node(1), node(2), node(3), node(4), node(5), node(6), node(9)];
+        assert_eq!(nearest_first(node(9), &all, &links), [node(9), node(2), node(1), node(4), node(6)]);
+        assert_eq!(nearest_first(node(8), &all[..3], &links), [node(2), node(1)]);
+    }
+
+    #[test]
+    fn a_refusal_of_one_replica_is_no_failure_of_the_quorum() {
+        let counts = Counts::default();
+        counts.written(&Ok(()));
+        counts.written(&Err(WriteError::InsufficientStorage(None)));
+        counts.written(&Err(WriteError::NoCoordinator));
+        counts.written(&Err(WriteError::Unknown(UnknownCause::Replicas)));
+        counts.hedged();
+        counts.repaired(2);
+        counts.written_conditionally(None);
+        counts.written_conditionally(Some(&WriteError::NoCoordinator));
+        counts.written_conditionally(Some(&WriteError::ConditionFailed(Vec::new())));
+        assert_eq!(
+            counts.now(),
+            ReplicaCounts {
+                hedges: 1,
+                repairs: 2,
+                quorum_failures: 2,
+                conditional_writes: 3,
+                conditions_failed: 1
+            }
+        );
     }
 }

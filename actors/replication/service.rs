@@ -1,6 +1,8 @@
 //! Answers the requests of other nodes: reads through [`local_replica`], writes and subscriptions through the shards.
 
-use super::bucket_watch::shell::subscribe_to_log;
+use super::admission::WriteAdmission;
+use super::batch_gate::BatchGate;
+use super::bucket_watch::{WatchedBuckets, subscribe_to_log};
 use super::error::ReadError;
 use super::index::core::PartitionsPage;
 use super::local_replica::{self, PageReply, PageRequest, Pages, Vote};
@@ -9,13 +11,15 @@ use super::message::{
     PartitionRow, PartitionsAnswer, RegisterAnswer, StateAnswer, SubscribeAnswer, WireClock, WireHash,
     WireItem, WireQuery, WireSince, WireState, WireWatched, WireWrite, WriteAnswer, encode,
 };
-use super::operations::Operations;
+use super::quota::QuotaScopes;
 use super::range_read::core::PageQuery;
 use super::range_read::cursor::PageLimits;
 use super::router::Router;
-use super::totals;
-use super::transact;
-use super::write::shell::WriteMode;
+use super::transact::route::TransactionRouter;
+use super::transact::shell::LeaderQueues;
+use super::transact::take::{TakeQueues, WaiterLines};
+use super::write::{WriteMode, Writer};
+use super::{totals, transact};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::borrow::Cow;
@@ -138,20 +142,23 @@ impl Inner {
             Message::ItemState { partition, sort_key, bytes_max } => {
                 let key = item_key(partition, sort_key).map_err(malformed)?;
                 let answer = local_replica::item_state(shards, &key, saturated(bytes_max), |vote| {
-                    let (item, clock) = (WireState::of(&vote.reply.0), WireClock::of(&vote.reply.1));
+                    let item = WireState::of(&vote.reply.0);
+                    let clock = WireClock::of(&vote.reply.1);
                     StateAnswer { may_vote: vote.counts, clock, item }.encode()
                 });
                 in_turns(pin!(answer)).await.map_err(failed)
             }
             Message::ItemsPage { partition, queries, bytes_max, item_bytes_max, form } => {
-                let (bytes_max, item_bytes_max) = (bytes_max as usize, saturated(item_bytes_max));
+                let bytes_max = bytes_max as usize;
+                let item_bytes_max = saturated(item_bytes_max);
                 let limits = PageLimits { bytes_max, item_bytes_max, ..PageLimits::default() };
                 let open = |query: &WireQuery<'_>| query.selection.clone().open().map_err(malformed);
                 let selections = queries.iter().map(open).collect::<Result<Vec<_>, _>>()?;
                 let queries = queries.iter().zip(&selections).map(|(query, selection)| {
                     PageQuery::new(selection, query.items_max as usize, query.with_tombstones)
                 });
-                let (partition, queries) = (PartitionHash(partition), &queries.collect::<Vec<_>>());
+                let partition = PartitionHash(partition);
+                let queries = &queries.collect::<Vec<_>>();
                 let request = PageRequest { partition, queries, limits };
                 let pages = local_replica::pages(shards, request, form, |vote| encode_pages(&vote));
                 in_turns(pin!(pages)).await.map_err(failed)
@@ -196,8 +203,8 @@ impl Inner {
                 &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
             )),
             Message::Transact { version, call, waits_for_disk, transaction } => {
-                let (transaction, layout) =
-                    (Arc::new(transaction.open().map_err(malformed)?), self.router.layout());
+                let transaction = Arc::new(transaction.open().map_err(malformed)?);
+                let layout = self.router.layout();
                 if layout.version().number < version {
                     return Err(Refusal::NotServed);
                 }
@@ -274,7 +281,8 @@ impl Inner {
 
     /// A change log has every commit since it began, so it counts even if a replica has lost earlier data.
     fn subscribe_to_bucket(&self, from: NodeId, poll: u64, bucket: BucketId) -> SubscribeAnswer {
-        let (router, appended) = (Arc::clone(&self.router), subscribe_to_log(&self.router, bucket));
+        let router = Arc::clone(&self.router);
+        let appended = subscribe_to_log(&self.router, bucket);
         self.keep_signalling(from, poll, async move {
             loop {
                 appended.notified().await;
@@ -291,7 +299,8 @@ impl Inner {
     }
 
     async fn subscribe_at_shard(&self, from: NodeId, poll: u64, watched: Watched) -> SubscribeAnswer {
-        let (shards, shard) = (self.router.shards(), watched.shard());
+        let shards = self.router.shards();
+        let shard = watched.shard();
         match shards.subscribe(watched).await {
             Ok(subscription) => {
                 let router = Arc::clone(&self.router);
@@ -374,4 +383,47 @@ fn malformed(from: NodeId, error: MessageError) -> Refusal {
 fn failed(from: NodeId, error: &StoreError) -> Refusal {
     log::error!("cannot serve a read of {from}: {error}");
     Refusal::Failed
+}
+
+/// The state of the operations at one node. Its own requests and those of other nodes share it.
+pub(super) struct Operations {
+    pub(super) router: Arc<Router>,
+    pub(super) leader_queues: LeaderQueues,
+    take_queues: TakeQueues,
+    pub(super) waiter_lines: WaiterLines,
+    pub(super) watched_buckets: WatchedBuckets,
+    pub(super) batch_gate: Arc<BatchGate>,
+    pub(super) quotas: QuotaScopes,
+    pub(super) admission: WriteAdmission,
+}
+
+impl Operations {
+    pub(super) fn new(router: Arc<Router>) -> Operations {
+        let (leader_queues, take_queues, waiter_lines, watched_buckets, batch_gate, quotas, admission) =
+            Default::default();
+        Operations {
+            router,
+            leader_queues,
+            take_queues,
+            waiter_lines,
+            watched_buckets,
+            batch_gate,
+            quotas,
+            admission,
+        }
+    }
+
+    pub(super) fn writer(&self, quota: Option<Quota>) -> Writer<'_> {
+        Writer::new(&self.router, quota)
+    }
+
+    pub(super) fn transactions(&self) -> TransactionRouter<'_> {
+        TransactionRouter {
+            router: &self.router,
+            leaders: &self.leader_queues,
+            takes: &self.take_queues,
+            admission: &self.admission,
+            batch_gate: &self.batch_gate,
+        }
+    }
 }

@@ -67,7 +67,8 @@ impl RangeTotals {
 
 /// The totals of buckets in the whole cluster.
 pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedTotals {
-    let (mut found, mut tried) = (own(router, buckets, &ShardIndex::all().collect()), vec![router.node()]);
+    let mut found = own(router, buckets, &ShardIndex::all().collect());
+    let mut tried = vec![router.node()];
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
         let answers = asked.into_iter().map(|(node, shards)| {
             let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
@@ -99,7 +100,8 @@ pub(super) async fn of_prefix(router: &Router, bucket: BucketId, prefix: &str, r
 
 /// This node's totals in those of the requested shards for which its replica is complete.
 pub(super) fn own(router: &Router, buckets: &[BucketId], asked: &ShardSet) -> CollectedTotals {
-    let (totals, shards) = (router.shards().store().digests().buckets(), complete_shards(router, asked));
+    let totals = router.shards().store().digests().buckets();
+    let shards = complete_shards(router, asked);
     let total = |bucket| (bucket, totals.of_shards(bucket, |shard| shards.contains(shard)));
     CollectedTotals { held: buckets.iter().copied().map(total).collect(), shards }
 }
@@ -112,7 +114,8 @@ pub(super) async fn own_page(
     asked: &ShardSet,
     rows_max: usize,
 ) -> Option<RangeTotals> {
-    let (store, shards) = (Arc::clone(router.shards().store()), complete_shards(router, asked));
+    let store = Arc::clone(router.shards().store());
+    let shards = complete_shards(router, asked);
     let count = move || {
         let mut page = StoredPartition::page(&store.snapshot().ok()?, bucket, &range, rows_max + 1).ok()?;
         let mut found = RangeTotals { shards, ..RangeTotals::default() };
@@ -124,7 +127,8 @@ pub(super) async fn own_page(
             page.iter().filter(|one| shards.contains(one.partition.shard()))
         {
             let charged = Growth::of(partition, PartitionState::default().to(*state));
-            (found.stored, found.partitions) = (found.stored.and(charged), found.partitions + 1);
+            found.stored = found.stored.and(charged);
+            found.partitions = found.partitions + 1;
             found.largest.push((charged.bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
         }
         found.keep_largest();
@@ -148,14 +152,16 @@ async fn count_at(
         let page = if node == router.node() {
             own_page(router, bucket, range.clone(), &shards, rows_max as usize).await?
         } else {
-            let (range, shards) = (WireRange::owned(&range), Box::new(shards));
+            let range = WireRange::owned(&range);
+            let shards = Box::new(shards);
             ask(router, node, Message::RangeTotals { bucket, range, shards, rows_max }).await?
         };
         // A replica that became incomplete between two pages would be counted in part.
         if found.upto.take().is_some() && page.shards != shards {
             return None;
         }
-        (shards, rows_left) = (page.shards, rows_left - u64::from(rows_max));
+        shards = page.shards;
+        rows_left = rows_left - u64::from(rows_max);
         found.add(page);
         match &found.upto {
             Some(key) if rows_left > 0 => range.pass(key),
@@ -183,7 +189,8 @@ fn next_replicas(
 ) -> Option<BTreeMap<NodeId, ShardSet>> {
     let layout = router.layout();
     let untried: Vec<NodeId> = layout.nodes().into_iter().filter(|node| !tried.contains(node)).collect();
-    let (nearest, mut asked) = (router.nearest(&untried), BTreeMap::<NodeId, ShardSet>::new());
+    let nearest = router.nearest(&untried);
+    let mut asked = BTreeMap::<NodeId, ShardSet>::new();
     for shard in ShardIndex::all().filter(|shard| !counted.contains(*shard)) {
         if let Some(node) = nearest.iter().find(|node| layout.read_set(shard).nodes.contains(node)) {
             asked.entry(*node).or_default().insert(shard);

@@ -137,7 +137,8 @@ fn first_within<T>(
     bytes_max: usize,
     size: fn(&T) -> usize,
 ) -> Result<Vec<T>, StoreError> {
-    let (mut first, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+    let mut first = Vec::with_capacity(rows.len());
+    let mut bytes = 0;
     for row in rows {
         let row = row?;
         bytes += size(&row);
@@ -290,7 +291,8 @@ impl ShardAcceptor {
         }
         let (_, stored) = self.pending.remove(0);
         self.kept.join(&stored);
-        (self.stored_promise, self.revision) = (stored.promised, self.revision + 1);
+        self.stored_promise = stored.promised;
+        self.revision = self.revision + 1;
         true
     }
 

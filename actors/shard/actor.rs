@@ -8,11 +8,8 @@
 use super::batch_sender::{BatchSender, PeerAnswered};
 use super::change_log::ChangeLogs;
 use super::in_flight::free_if_empty;
-use super::inbox::Inbox;
-use super::lookup::BatchLookup;
 use super::published::Publisher;
-use super::reply::ReplyTo;
-use super::request::ShardRequest;
+use super::request::{ReplyTo, ShardRequest};
 use super::row_check::RowChecker;
 use super::{
     BatchId, Effect, Event, Fence, PollError, PollId, ReadRow, Receipt, RegisterReply, RegisterRequest,
@@ -21,29 +18,31 @@ use super::{
 use actix::dev::channel::channel;
 use actix::prelude::*;
 use std::collections::BTreeMap;
-use std::fmt;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{self, Poll, ready};
+use std::task::{Poll, ready};
 use std::time::Duration;
+use std::{fmt, task};
 use tokio::sync::{Notify, mpsc, oneshot};
-use troupe_base::account::Account;
+use troupe_base::account::{Account, FairQueue};
 use troupe_base::clock::{WallMs, wall_now};
-use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::{
-    LANE_BYTES_MAX, PEER_TICK_MS, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
-    SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
+    ITEM_COST, LANE_BYTES_MAX, PEER_TICK_MS, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX,
+    SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
 use troupe_store::integrity::row_check::Repair;
 use troupe_store::lane::{
     Batch, Completion, LaneHandle, LanePermit, OnPersisted, Owner, PersistError, Persisted,
 };
+use troupe_store::range::KeyRange;
 use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
-use troupe_store::{Snapshot, Store, Write, outcomes};
+use troupe_store::{Snapshot, Store, StoreError, StoredItem, Write, outcomes};
 
 /// The actor of one shard.
 pub(super) struct ShardActor {
@@ -175,7 +174,8 @@ impl ActorFuture<ShardActor> for RequestTurns {
                 return Poll::Pending;
             }
             let Some(request) = ready!(self.0.poll_next(task)) else { return Poll::Ready(()) };
-            let (account, before) = (request.account(), shard.turn_bytes);
+            let account = request.account();
+            let before = shard.turn_bytes;
             shard.handle(request, ctx);
             self.0.charge(account, shard.turn_bytes - before);
             if shard.turn_bytes >= SHARD_YIELD_BYTES {
@@ -267,7 +267,8 @@ impl ShardActor {
         let start = move |sender| {
             // A capacity of 0 is no limit: an outcome must never be refused.
             let (actor, mailbox) = channel(0);
-            let (actor, change_logs) = (Addr::new(actor), Arc::clone(&services.change_logs));
+            let actor = Addr::new(actor);
+            let change_logs = Arc::clone(&services.change_logs);
             let mut ctx = Context::with_receiver(mailbox);
             ctx.spawn(RequestTurns(Inbox::new(requests, sorted)));
             let actor = ShardActor {
@@ -296,8 +297,8 @@ impl ShardActor {
                 let staged = self.with_rows(writes.len(), |core, read| {
                     core.stage(wall_now(), &writes, plan, &mut |key| Ok(read(key)?.map(|row| row.item)))
                 });
-                let (account, bytes) =
-                    (timing.as_ref().and_then(TimedWrite::account), staged.as_ref().map_or(0, Staged::bytes));
+                let account = timing.as_ref().and_then(TimedWrite::account);
+                let bytes = staged.as_ref().map_or(0, Staged::bytes);
                 if bytes > SMALL_WRITE_COST_MAX
                     && account.is_some_and(Account::is_user)
                     && self.is_half_full()
@@ -377,7 +378,8 @@ impl ShardActor {
         request: &RegisterRequest,
         is_sole: bool,
     ) -> Result<(Staged, RegisterReply), WriteError> {
-        let (snapshot, shard) = (self.services.store.snapshot()?, self.shard);
+        let snapshot = self.services.store.snapshot()?;
+        let shard = self.shard;
         let outcome = &|id| outcomes::lookup(&snapshot, shard, id);
         self.core.stage_register(wall_now(), request, is_sole, &mut |key| snapshot.stored_item(key), outcome)
     }
@@ -490,7 +492,8 @@ impl ShardActor {
     /// checked if `segments` is `None` or has a fault.
     fn verify_rows_first(&mut self, request: Box<ShardRequest>, segments: Option<SegmentSet>) {
         self.paused = Some(request);
-        let (ShardServices { store, lane, row_checker, .. }, shard) = (self.services.clone(), self.shard);
+        let ShardServices { store, lane, row_checker, .. } = self.services.clone();
+        let shard = self.shard;
         self.send_to_self(async move {
             if let Some(segments) = segments
                 && row_checker.verify(Arc::clone(&store), shard, segments).await
@@ -515,7 +518,8 @@ impl ShardActor {
         let request =
             self.register(PendingReply { answer: answer.into(), timing: None, receipts: Vec::new() });
         self.step(Event::RowsMissing { request, recounts });
-        let (row_checker, shard) = (Arc::clone(&self.services.row_checker), self.shard);
+        let row_checker = Arc::clone(&self.services.row_checker);
+        let shard = self.shard;
         self.send_to_self(async move {
             RowCheckResult::after_repair(&row_checker, shard, matches!(stored.await, Ok(Ok(_))))
         });
@@ -549,4 +553,184 @@ impl ShardActor {
 /// The caller may have hung up, which changes nothing for the shard.
 fn send<T>(answer: oneshot::Sender<T>, outcome: T) {
     let _ = answer.send(outcome);
+}
+
+// The order in which a shard takes its requests: as they arrive, unless a user's write has others behind it.
+//
+// Only writes of clients change their places, which is the same as if they had arrived at another time.
+
+/// The receiving end of a shard's queue.
+pub(super) struct Inbox {
+    channel: mpsc::Receiver<Box<ShardRequest>>,
+    /// Requests that have left the channel. `None` while they are taken as they arrive.
+    sorted: Option<Box<FairQueue<Box<ShardRequest>>>>,
+    /// Their number, for the metrics.
+    gauge: Arc<AtomicUsize>,
+}
+
+impl Inbox {
+    pub(super) fn new(channel: mpsc::Receiver<Box<ShardRequest>>, gauge: Arc<AtomicUsize>) -> Inbox {
+        Inbox { channel, sorted: None, gauge }
+    }
+
+    /// The next request; `None` once the node has stopped.
+    pub(super) fn poll_next(&mut self, task: &mut task::Context<'_>) -> Poll<Option<Box<ShardRequest>>> {
+        self.sorted.take_if(|sorted| sorted.is_empty());
+        let sorted = match &mut self.sorted {
+            Some(sorted) => sorted,
+            None => match ready!(self.channel.poll_recv(task)) {
+                Some(first) if first.account().is_some_and(Account::is_user) && !self.channel.is_empty() => {
+                    let sorted = self.sorted.insert(Box::default());
+                    sorted.push(first.account(), first);
+                    sorted
+                }
+                first => return Poll::Ready(first),
+            },
+        };
+        // Requests without an account cannot be refused here, so they stay in the channel when there are too many.
+        for _ in 0..self.channel.len().min((SHARD_REQUESTS_MAX / 2).saturating_sub(sorted.len_of(None))) {
+            let Ok(request) = self.channel.try_recv() else { break };
+            sorted.push(request.account(), request);
+            if sorted.len() > SHARD_REQUESTS_MAX && !refuse_heaviest(sorted) {
+                break;
+            }
+        }
+        let next = sorted.pop().map(|(_, request)| request);
+        self.gauge.store(sorted.len(), Ordering::Relaxed);
+        Poll::Ready(next)
+    }
+
+    /// Charges the bytes of new states that the last request has made. A small write to a large item makes many.
+    fn charge(&mut self, account: Option<Account>, bytes: usize) {
+        if let Some(sorted) = &mut self.sorted {
+            sorted.charge(account, (ITEM_COST + bytes) as u64);
+        }
+    }
+}
+
+/// Returns whether it has made room.
+fn refuse_heaviest(sorted: &mut FairQueue<Box<ShardRequest>>) -> bool {
+    let Some((account, request)) = sorted.pop_heaviest() else { return false };
+    if let ShardRequest::Write { answer, .. } = *request {
+        answer.send(Err(WriteError::Overloaded));
+        return true;
+    }
+    sorted.push(account, request);
+    false
+}
+
+// Reading the items of a batch from a snapshot.
+//
+// The new items of a batch are mostly adjacent, in a range that has no rows yet. So after a miss the lookup searches
+// once for the next row. The items of the batch before that row are misses too, and need no search of their own.
+
+/// Batches of fewer items are read one by one.
+const ITEMS_MIN: usize = 8;
+
+/// Reads items in key order.
+struct BatchLookup<'s, V> {
+    snapshot: &'s V,
+    gap: Option<Gap>,
+    /// Turned off once a gap contained no other item: the keys are then scattered, and each gap costs a search.
+    searches_gaps: bool,
+}
+
+/// A part of a partition without rows.
+struct Gap {
+    partition: PartitionHash,
+    /// An item without a row.
+    first: SortKey,
+    /// The next row; `None` if there is none in the partition.
+    end: Option<String>,
+    has_helped: bool,
+}
+
+impl Gap {
+    fn holds(&self, key: &ItemKey) -> bool {
+        self.partition == key.partition
+            && self.first <= key.sort_key
+            && self.end.as_deref().is_none_or(|end| key.sort_key.as_str() < end)
+    }
+}
+
+impl<'s, V: Snapshot> BatchLookup<'s, V> {
+    /// For a batch of `items` items.
+    fn new(snapshot: &'s V, items: usize) -> BatchLookup<'s, V> {
+        BatchLookup { snapshot, gap: None, searches_gaps: items >= ITEMS_MIN }
+    }
+
+    /// Reads an item with the position of its last change.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    fn row(&mut self, key: &ItemKey) -> Result<Option<StoredItem<'s>>, StoreError> {
+        if let Some(gap) = self.gap.as_mut().filter(|gap| gap.holds(key)) {
+            gap.has_helped = true;
+            return Ok(None);
+        }
+        let row = self.snapshot.stored_item(key)?;
+        if row.is_none() && self.searches_gaps {
+            self.searches_gaps = self.gap.as_ref().is_none_or(|gap| gap.has_helped);
+            self.gap = if self.searches_gaps { self.gap_from(key) } else { None };
+        }
+        Ok(row)
+    }
+
+    /// `None` if the rows after the item cannot be read. That does not fail this batch.
+    fn gap_from(&self, key: &ItemKey) -> Option<Gap> {
+        let mut behind = KeyRange::all();
+        behind.pass(key.sort_key.as_str());
+        let mut end = None;
+        let scanned = self.snapshot.scan_items(key.partition, &behind, &mut |next, _| {
+            end = Some(next.to_owned());
+            ControlFlow::Break(())
+        });
+        scanned.ok()?;
+        Some(Gap { partition: key.partition, first: key.sort_key.clone(), end, has_helped: false })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, WriterId};
+    use troupe_causality::{Context, Dot, Item, Value};
+    use troupe_store::{Epoch, Position, Store, Write};
+    use troupe_test_kit::store::memory_store;
+
+    fn partition(name: u8) -> Partition {
+        Partition::new(BucketId([1; 32]), PartitionKey::new(&name.to_string()).unwrap())
+    }
+
+    fn put((of, name): (u8, u8)) -> Write {
+        let mut item = Item::empty();
+        let dot = Dot { writer: WriterId(1), time: 1 + u64::from(name) };
+        item.write(dot, &Context::empty(), Value::Bytes(vec![name].into()));
+        let sort_key = SortKey::new(&name.to_string()).unwrap();
+        Write::put_item(partition(of), sort_key, Position(dot.time), &Item::empty(), &item)
+    }
+
+    proptest! {
+        #[test]
+        fn a_lookup_returns_the_same_items_as_the_snapshot(
+            stored in prop::collection::btree_set((0..3u8, any::<u8>()), 0..20),
+            asked in prop::collection::btree_set((0..3u8, any::<u8>()), 0..60),
+        ) {
+            let store = memory_store(Epoch(1));
+            let writes: Vec<Write> = stored.into_iter().map(put).collect();
+            store.commit(&mut writes.iter()).unwrap();
+            let snapshot = store.snapshot().unwrap();
+            let key = |(of, name): (u8, u8)| ItemKey {
+                partition: partition(of).hash,
+                sort_key: SortKey::new(&name.to_string()).unwrap(),
+            };
+            let keys: BTreeSet<ItemKey> = asked.into_iter().map(key).collect();
+            let mut lookup = BatchLookup::new(&snapshot, keys.len());
+            for key in &keys {
+                prop_assert_eq!(lookup.row(key), snapshot.stored_item(key));
+            }
+        }
+    }
 }

@@ -4,10 +4,9 @@
 //! at about the same time share one message, and merges also share one answer. That spreads the cost of a message over
 //! all of them, at both ends.
 
-use super::message::{MergeAnswer, MergeRequest};
-use super::reply::{ReplyTo, WriteOutcome};
-use super::short_clock::Omitted;
-use super::{BatchId, States, short_clock};
+use super::message::{self, MergeAnswer, MergeRequest, Omitted};
+use super::request::{ReplyTo, WriteOutcome};
+use super::{BatchId, States};
 use actix::{Message, Recipient};
 use bytes::Bytes;
 use std::cell::{Cell, RefCell};
@@ -16,12 +15,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use troupe_base::correlation::CorrelationIds;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::{
     MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
     WRITE_TIMEOUT_S,
 };
+use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
 use troupe_store::lane::{Batch, LaneHandle};
@@ -143,7 +142,8 @@ impl BatchSender {
         self.schedule_flush();
         let states = Arc::new(states);
         // Peers that get the same clock share the bytes.
-        let (mut body, mut encoded) = (Bytes::new(), None);
+        let mut body = Bytes::new();
+        let mut encoded = None;
         for peer in to {
             let short = self.sender.shorten(peer, shard, &states.clock);
             let whole = short.is_some().then(|| (shard, Arc::clone(&states)));
@@ -211,9 +211,9 @@ impl MergeSender {
     fn shorten(&self, peer: NodeId, shard: ShardIndex, clock: &Context) -> Option<(Context, Omitted)> {
         let mut all = self.unshared.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(unshared) = all.get_mut(&(peer, shard)) else {
-            return short_clock::shorten(clock, &BTreeSet::new());
+            return message::shorten(clock, &BTreeSet::new());
         };
-        let short = short_clock::shorten(clock, &unshared.writers);
+        let short = message::shorten(clock, &unshared.writers);
         unshared.merges_left -= 1;
         if unshared.merges_left == 0 {
             all.remove(&(peer, shard));
@@ -224,7 +224,8 @@ impl MergeSender {
     fn send(self: &Arc<Self>, peer: NodeId, body: Bytes, merges: Vec<PendingMerge>) {
         let link = if body.len() < MERGE_BULK_BYTES_MIN { Link::Request } else { Link::Bulk };
         let deadline = Duration::from_secs(WRITE_TIMEOUT_S);
-        let (sender, runtime) = (Arc::clone(self), Handle::current());
+        let sender = Arc::clone(self);
+        let runtime = Handle::current();
         let ids: CorrelationIds = merges.iter().flat_map(|merge| merge.ids.iter()).collect();
         let on_outcome: OnOutcome = Box::new(move |outcome| {
             let answers = outcome.ok().and_then(|body| MergeAnswer::decode_all(&body, merges.len()).ok());
@@ -244,7 +245,7 @@ impl MergeSender {
     /// Sends a merge once more, with the whole clock, to a peer that has closed `theirs`.
     fn repeat(self: &Arc<Self>, mut merge: PendingMerge, theirs: Vec<WriterId>) {
         let Some((shard, states)) = merge.whole.take() else { return };
-        let writers = short_clock::unshared(&states.clock, theirs);
+        let writers = message::unshared(&states.clock, theirs);
         let unshared = UnsharedWriters { writers, merges_left: UNSHARED_WRITERS_MERGES_MAX };
         self.unshared.lock().unwrap_or_else(PoisonError::into_inner).insert((merge.peer, shard), unshared);
         self.send(merge.peer, MergeRequest::encode(shard, &states).into(), vec![merge]);

@@ -77,7 +77,8 @@ impl OpenWriter {
 
     fn end(&mut self, now: Moment) {
         if self.ended.is_none() {
-            (self.ended, self.replicas) = (Some(now), Vec::new());
+            self.ended = Some(now);
+            self.replicas = Vec::new();
         }
     }
 }
@@ -191,7 +192,8 @@ impl ShardClock {
     pub fn writer_begins(&mut self, writer: WriterId) {
         self.is_dirty |= self.taken_in.raise(self.writer, self.committed);
         self.has_ended(self.writer);
-        (self.writer, self.committed) = (writer, 0);
+        self.writer = writer;
+        self.committed = 0;
     }
 
     /// Records a writer id that a state or another node's clock named. Only rounds can establish that it has ended. At

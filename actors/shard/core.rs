@@ -14,22 +14,20 @@ use super::acceptor::{ReadOutcome, ShardAcceptor, read_for_leader, unless_expect
 use super::changes::{Changes, RecentChanges};
 use super::completeness::{Completeness, ReplicaStatus, Transition};
 use super::dots::Dots;
-use super::in_flight::{InFlightBatch, InFlightBatches};
-use super::overlay::Overlay;
-use super::pollers::Pollers;
-use super::quorum::{Quorum, QuorumStatus};
+use super::in_flight::{InFlightBatch, InFlightBatches, Quorum, QuorumStatus, free_if_empty};
 use super::tombstones::{CollectionHorizon, may_collect};
 use super::write::quota_charge;
 use super::{
-    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, Quota, Receipt, Register,
-    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, WriteError,
-    WritePlan,
+    BatchId, Effect, Event, Fence, ItemState, ItemWrite, PollError, PollId, Quota, Receipt, Register,
+    RegisterPromise, RegisterReply, RegisterRequest, RequestId, ShardClock, States, UnknownCause, Watched,
+    WriteError, WritePlan,
 };
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
-use troupe_base::coverage::{self, Situation};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::ids::{ItemKey, NodeId, Partition, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{
     BATCH_BYTES_MAX, CONCURRENT_VALUES_MAX_DEFAULT, ITEM_BYTES_MAX_DEFAULT, PROPOSAL_BYTES_MAX,
@@ -500,7 +498,8 @@ impl ShardCore {
         read_outcome: ReadOutcome<'_>,
     ) -> Result<(Staged, RegisterReply), WriteError> {
         self.admit_batch()?;
-        let (status, is_trusted) = (self.status(), is_sole || is_on(Mutation::RecoveringReplicaAccepts));
+        let status = self.status();
+        let is_trusted = is_sole || is_on(Mutation::RecoveringReplicaAccepts);
         if self.completeness.is_dropping() || (status.is_recovering() && !is_trusted) {
             return Err(WriteError::NoCoordinator);
         }
@@ -514,7 +513,8 @@ impl ShardCore {
         let reply = match request {
             RegisterRequest::Accept { id, proposal, .. } if is_sole && register.accepted == *id => {
                 let merged = self.merge_states(now, &proposal.states, false, None, read)?;
-                (staged, register.open) = (Staged { after: merged.after.max(staged.after), ..merged }, None);
+                staged = Staged { after: merged.after.max(staged.after), ..merged };
+                register.open = None;
                 RegisterReply::Finished
             }
             RegisterRequest::Accept { .. } => RegisterReply::Accepted { is_complete },
@@ -528,7 +528,8 @@ impl ShardCore {
                         None => unless_expected(&read(key)?.unwrap_or_default().item, expected),
                     })
                 })?;
-                let (clock, finished_time) = (self.clock.advertised(), self.clock.finished());
+                let clock = self.clock.advertised();
+                let finished_time = self.clock.finished();
                 let promise = RegisterPromise::new(register.clone(), *finished, finished_time, rows, clock);
                 RegisterReply::Promised(Box::new(RegisterPromise { is_complete, ..promise }))
             }
@@ -578,7 +579,8 @@ impl ShardCore {
                 continue;
             }
             let changed = self.dots.mint_position(now);
-            let (partition, sort_key) = (partition.clone(), sort_key.clone());
+            let partition = partition.clone();
+            let sort_key = sort_key.clone();
             let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, &Item::empty());
             staged.batch.bytes += put.bytes();
             staged.writes.push(put);
@@ -688,15 +690,18 @@ impl ShardCore {
             .sort_by(|(_, a), (_, b)| (a.partition.hash, &a.sort_key).cmp(&(b.partition.hash, &b.sort_key)));
         let items = sorted
             .chunk_by(|(_, a), (_, b)| a.partition.hash == b.partition.hash && a.sort_key == b.sort_key);
-        let (mut bytes, mut growth) = (0, Growth::default());
+        let mut bytes = 0;
+        let mut growth = Growth::default();
         for (index, item_writes) in items.enumerate() {
-            let (first, key) = (item_writes[0].1, item_writes[0].1.key());
+            let first = item_writes[0].1;
+            let key = item_writes[0].1.key();
             let uncommitted = self.uncommitted(&key);
             let old = match &uncommitted {
                 Some(encoded) => decode_uncommitted(encoded),
                 None => read(&key)?.unwrap_or_default(),
             };
-            let (mut new, mut changed) = (old.clone(), Position::default());
+            let mut new = old.clone();
+            let mut changed = Position::default();
             for &(at, write) in item_writes {
                 let dot = self.apply_write(now, expiry_time, &mut new, write)?;
                 changed = Position(dot.time);
@@ -797,7 +802,8 @@ impl ShardCore {
                 self.merge_item(&mut new, more, &ours, &states.clock);
             }
             if staged.batch.quorum.has_peers() {
-                let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+                let partition = state.partition.clone();
+                let sort_key = state.sort_key.clone();
                 staged.states.items.push(ItemState::own(partition, sort_key, new.encode().into()));
             }
             if new == old.item {
@@ -820,7 +826,8 @@ impl ShardCore {
         if staged.batch.quorum.has_peers() {
             staged.states.outcomes = states.outcomes.clone();
         }
-        let (added, grows) = (states.outcomes.clone(), states.are_only_outcomes());
+        let added = states.outcomes.clone();
+        let grows = states.are_only_outcomes();
         staged.writes.push(Write::Outcomes { shard: self.shard, added, purged: Vec::new(), grows });
         Ok(())
     }
@@ -855,7 +862,8 @@ impl ShardCore {
         if new.sibling_count() == 0 {
             staged.batch.emptied.insert(key.clone());
         }
-        let (partition, sort_key) = (state.partition.clone(), state.sort_key.clone());
+        let partition = state.partition.clone();
+        let sort_key = state.sort_key.clone();
         let put = Write::put_item(partition, sort_key, Position(changed.time), &old.item, new);
         staged.writes.push(put);
         staged.batch.dots.push((changed, key));
@@ -964,7 +972,8 @@ impl ShardCore {
             writes.push(self.put_register(id, self.acceptor.current(), false));
         }
         if self.is_row_dirty() {
-            let (clock, state) = (self.clock.for_row(), self.completeness.for_row());
+            let clock = self.clock.for_row();
+            let state = self.completeness.for_row();
             let meta = self.dots.for_row(clock, state, self.horizon.for_row());
             writes.push(Write::PutShardMeta { shard: self.shard, meta });
         }
@@ -984,7 +993,8 @@ impl ShardCore {
             self.clock.finished_up_to(self.acceptor.kept().finished_time());
         }
         let Some(batch) = self.in_flight.stored(id) else { return };
-        let (dots, emptied) = (std::mem::take(&mut batch.dots), std::mem::take(&mut batch.emptied));
+        let dots = std::mem::take(&mut batch.dots);
+        let emptied = std::mem::take(&mut batch.emptied);
         if let Some((last, _)) = dots.last().filter(|(last, _)| last.writer == self.clock.writer()) {
             self.clock.committed_up_to(last.time);
         }
@@ -1095,7 +1105,8 @@ fn row_bytes(partition: &Partition, sort_key: &SortKey, item: &Item<'_>) -> usiz
 /// value that was never read.
 fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemState> {
     let Write::PutItem { partition, sort_key, row, .. } = put else { return None };
-    let (partition, sort_key) = (partition.clone(), sort_key.clone());
+    let partition = partition.clone();
+    let sort_key = sort_key.clone();
     if is_on(Mutation::MergeSentAsDelta) {
         let mut delta = Item::empty();
         let (dot, value) = new.siblings().find(|(dot, _)| dot.time == row.changed().0)?;
@@ -1103,4 +1114,102 @@ fn state_to_send(put: &Write, new: &Item<'_>, context: &Context) -> Option<ItemS
         return Some(ItemState::own(partition, sort_key, delta.encode().into()));
     }
     Some(ItemState::own(partition, sort_key, row.item()))
+}
+
+/// Uncommitted items by key, encoded. They share their bytes with the lane.
+#[derive(Clone, Debug, Default)]
+struct Overlay {
+    items: BTreeMap<ItemKey, (BatchId, Bytes)>,
+}
+
+impl Overlay {
+    fn get(&self, key: &ItemKey) -> Option<&Bytes> {
+        self.items.get(key).map(|(_, item)| item)
+    }
+
+    /// The batch that carries the item's newest state.
+    fn batch_of(&self, key: &ItemKey) -> Option<BatchId> {
+        self.items.get(key).map(|(batch, _)| *batch)
+    }
+
+    fn put(&mut self, batch: BatchId, key: ItemKey, item: Bytes) {
+        self.items.insert(key, (batch, item));
+    }
+
+    /// The batch is stored, so snapshots return the item now. It stays in the overlay if a later batch has changed it
+    /// again.
+    fn committed(&mut self, batch: BatchId, key: &ItemKey) {
+        if self.items.get(key).is_some_and(|(newest, _)| *newest == batch) {
+            self.items.remove(key);
+        }
+        free_if_empty(&mut self.items);
+    }
+
+    /// Called when a batch is refused. Every later batch will be refused too, so only the stored state remains.
+    fn clear(&mut self) {
+        self.items.clear();
+    }
+}
+
+/// The pollers of one shard.
+#[derive(Clone, Debug, Default)]
+struct Pollers {
+    watched: BTreeMap<PollId, Watched>,
+    by_item: BTreeMap<ItemKey, BTreeSet<PollId>>,
+    by_partition: BTreeMap<PartitionHash, BTreeMap<PollId, KeyRange>>,
+}
+
+impl Pollers {
+    fn add(&mut self, poll: PollId, watched: Watched) {
+        match &watched {
+            Watched::Item(key) => {
+                self.by_item.entry(key.clone()).or_default().insert(poll);
+            }
+            Watched::Range(partition, range) => {
+                self.by_partition.entry(*partition).or_default().insert(poll, range.clone());
+            }
+        }
+        self.watched.insert(poll, watched);
+    }
+
+    fn remove(&mut self, poll: PollId) {
+        match self.watched.remove(&poll) {
+            Some(Watched::Item(key)) => {
+                if let Some(polls) = self.by_item.get_mut(&key) {
+                    polls.remove(&poll);
+                    if polls.is_empty() {
+                        self.by_item.remove(&key);
+                    }
+                }
+            }
+            Some(Watched::Range(partition, _)) => {
+                if let Some(polls) = self.by_partition.get_mut(&partition) {
+                    polls.remove(&poll);
+                    if polls.is_empty() {
+                        self.by_partition.remove(&partition);
+                    }
+                }
+            }
+            None => {}
+        }
+    }
+
+    /// Adds every poller that watches `key` to `woken`.
+    fn collect(&self, key: &ItemKey, woken: &mut BTreeSet<PollId>) {
+        if let Some(polls) = self.by_item.get(key) {
+            woken.extend(polls);
+        }
+        if let Some(polls) = self.by_partition.get(&key.partition) {
+            let hit = polls.iter().filter(|(_, range)| range.contains(key.sort_key.as_str()));
+            woken.extend(hit.map(|(poll, _)| *poll));
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.watched.len()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.watched.is_empty()
+    }
 }

@@ -4,14 +4,16 @@ use super::acceptor::{read_for_leader, unless_expected};
 use super::actor::{RequestSender, ShardActor, ShardServices};
 use super::batch_sender::BatchSender;
 use super::change_log::ChangeLogs;
-use super::published::{PublishedShard, Publisher};
-use super::reply::{ReplyTo, Tally, WriteOutcome};
-use super::request::ShardRequest;
+use super::clock::Moment;
+use super::completeness::ReplicaStatus;
+use super::published::{PublishedShard, Publisher, View};
+use super::register::Register;
+use super::request::{ReplyTo, ShardRequest, Tally, WriteOutcome};
 use super::row_check::{HasPeers, RowChecker};
 use super::{
-    BatchPart, Changes, Event, ItemState, ItemWrite, Moment, PollError, PollId, Quota, QuotaLookup, Receipt,
-    Register, RegisterPromise, RegisterReply, RegisterRequest, Removal, ReplicaStatus, RoundEnd, ShardCore,
-    ShardLimits, States, Transition, UnknownCause, View, Watched, WriteError, WritePlan,
+    BatchPart, Changes, Event, ItemState, ItemWrite, PollError, PollId, Quota, QuotaLookup, Receipt,
+    RegisterPromise, RegisterReply, RegisterRequest, Removal, RoundEnd, ShardCore, ShardLimits, States,
+    Transition, UnknownCause, Watched, WriteError, WritePlan,
 };
 use actix::ArbiterHandle;
 use rand::Rng;
@@ -146,7 +148,8 @@ impl Shards {
         };
         let mut by_arbiter: Vec<Vec<_>> = threads.iter().map(|_| Vec::new()).collect();
         for shard in ShardIndex::all() {
-            let (store, lane) = (Arc::clone(&store), lane.clone());
+            let store = Arc::clone(&store);
+            let lane = lane.clone();
             let (meta, is_damaged) = match store.snapshot()?.shard_meta(shard) {
                 Err(error @ StoreError::Corrupt { .. }) => {
                     log::error!("{error}: the shard is compared with its other replicas");
@@ -171,7 +174,8 @@ impl Shards {
                 inner.row_checker.set_verified(shard, SegmentSet::ALL);
             }
             inner.published.push(Arc::clone(publisher.shared()));
-            let (poller_gauge, row_checker) = (Arc::clone(&inner.pollers), Arc::clone(&inner.row_checker));
+            let poller_gauge = Arc::clone(&inner.pollers);
+            let row_checker = Arc::clone(&inner.row_checker);
             let change_logs = Arc::clone(&inner.change_logs);
             let services = ShardServices { store, lane, poller_gauge, row_checker, change_logs };
             let sorted = Arc::clone(&inner.sorted[shard.index()]);
@@ -181,7 +185,8 @@ impl Shards {
         }
         inner.change_logs.seed(rng.next_u64());
         for (arbiter, starts) in threads.iter().zip(by_arbiter) {
-            let (peers, lane) = (Arc::clone(&peers), lane.clone());
+            let peers = Arc::clone(&peers);
+            let lane = lane.clone();
             arbiter.spawn_fn(move || {
                 let sender = Rc::new(BatchSender::new(peers, lane));
                 starts.into_iter().for_each(|start| start(Rc::clone(&sender)));
@@ -235,7 +240,9 @@ impl Shards {
         let (tally, answers) = Tally::new(parts.len());
         let timing = TimedWrite::begin();
         for (BatchPart { shard, writes }, answer) in parts.iter().zip(answers) {
-            let (writes, plan, timing) = (Arc::clone(writes), plan.clone(), timing.clone());
+            let writes = Arc::clone(writes);
+            let plan = plan.clone();
+            let timing = timing.clone();
             self.send_or_refuse(*shard, answer, |answer| ShardRequest::Write {
                 writes,
                 plan,
@@ -912,5 +919,87 @@ impl Drop for Subscription {
                 runtime.spawn(async move { queue.send(request).await.ok() });
             }
         }
+    }
+}
+
+/// A node's shards and their stores.
+pub trait StoredShards {
+    /// The store of the node.
+    fn store(&self) -> &dyn Store;
+
+    /// A snapshot of a shard with the clock that belongs to it.
+    ///
+    /// # Errors
+    /// [`StoreError`] if no snapshot can be taken, or the row check finds a fault. After a start, that check reads the
+    /// whole shard first.
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError>;
+
+    /// Like [`StoredShards::view`], for a caller that relies on the absence of rows only in some segments.
+    ///
+    /// # Errors
+    /// As [`StoredShards::view`].
+    fn view_of(&self, shard: ShardIndex, _: SegmentSet) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.view(shard)
+    }
+
+    /// The logical time of the shard clock.
+    fn moment(&self, shard: ShardIndex) -> Moment;
+
+    /// Whether the shard's answers count towards a read's quorum.
+    fn may_vote(&self, shard: ShardIndex) -> bool;
+
+    /// The status that the shard has published.
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus;
+
+    /// The writer ids with values in flight to or from this replica.
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId>;
+
+    /// The shard's register, with everything that it has promised or accepted.
+    fn register(&self, shard: ShardIndex) -> Register;
+
+    /// A time up to which all conditional writes are known to be finished.
+    fn finished(&self, shard: ShardIndex) -> u64;
+}
+
+impl StoredShards for Shards {
+    fn store(&self) -> &dyn Store {
+        &**Shards::store(self)
+    }
+
+    fn view(&self, shard: ShardIndex) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.view_of(shard, SegmentSet::ALL)
+    }
+
+    fn view_of(
+        &self,
+        shard: ShardIndex,
+        segments: SegmentSet,
+    ) -> Result<View<StoreSnapshot<'_>>, StoreError> {
+        self.verify_rows_here(shard, segments);
+        Shards::view(self, shard, segments)
+    }
+
+    fn moment(&self, shard: ShardIndex) -> Moment {
+        Shards::moment(self, shard)
+    }
+
+    fn may_vote(&self, shard: ShardIndex) -> bool {
+        Shards::may_vote(self, shard)
+    }
+
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        Shards::status(self, shard)
+    }
+
+    fn under_way(&self, shard: ShardIndex) -> BTreeSet<WriterId> {
+        Shards::under_way(self, shard)
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        Shards::register(self, shard)
+    }
+
+    fn finished(&self, shard: ShardIndex) -> u64 {
+        Shards::finished(self, shard)
     }
 }

@@ -84,8 +84,9 @@ impl Publisher {
         status_changed: watch::Sender<()>,
         proposal_accepted: Arc<Notify>,
     ) -> Publisher {
-        let (clock, moment, status) =
-            (Arc::new(PublishedClock::of(core.clock())), core.clock().moment(), core.status());
+        let clock = Arc::new(PublishedClock::of(core.clock()));
+        let moment = core.clock().moment();
+        let status = core.status();
         let shared = Arc::new(PublishedShard {
             clock: ArcSwap::new(Arc::clone(&clock)),
             moment: AtomicU64::new(moment.0),
@@ -121,7 +122,8 @@ impl Publisher {
         if self.moment == clock.moment() && self.clock.writer == clock.writer() {
             self.clock.committed.store(clock.committed(), Ordering::Release);
         } else {
-            (self.clock, self.moment) = (Arc::new(PublishedClock::of(clock)), clock.moment());
+            self.clock = Arc::new(PublishedClock::of(clock));
+            self.moment = clock.moment();
             self.shared.clock.store(Arc::clone(&self.clock));
             self.shared.moment.store(self.moment.0, Ordering::Release);
         }

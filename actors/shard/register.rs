@@ -118,7 +118,9 @@ impl Register {
     pub fn join(&mut self, other: &Register) {
         self.promised = self.promised.max(other.promised);
         if (other.accepted, other.open.is_none()) > (self.accepted, self.open.is_none()) {
-            (self.accepted, self.open, self.lineage) = (other.accepted, other.open.clone(), other.lineage);
+            self.accepted = other.accepted;
+            self.open = other.open.clone();
+            self.lineage = other.lineage;
         }
     }
 

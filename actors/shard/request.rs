@@ -1,15 +1,20 @@
 //! The requests that wait in a shard's queue.
 
-use super::reply::ReplyTo;
 use super::{
-    Changes, Event, ItemWrite, PollError, PollId, RegisterReply, RegisterRequest, Removal, States, Watched,
-    WriteError, WritePlan,
+    Changes, Event, ItemWrite, PollError, PollId, Receipt, RegisterReply, RegisterRequest, Removal, States,
+    UnknownCause, Watched, WriteError, WritePlan,
 };
-use std::sync::Arc;
+use futures_util::task::AtomicWaker;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
+use troupe_base::limits::WRITE_TIMEOUT_S;
 use troupe_base::request_context::TimedWrite;
 use troupe_causality::SeenMarker;
 use troupe_control::layout::Layout;
@@ -95,5 +100,156 @@ impl ShardRequest {
             | ShardRequest::Subscribe { .. }
             | ShardRequest::Unsubscribe(_) => SegmentSet::NONE,
         }
+    }
+}
+
+/// Only a client's write that asked for receipts has any.
+pub(super) type WriteOutcome = Result<Vec<Receipt>, WriteError>;
+
+/// Where a shard sends the outcome of a request.
+#[derive(Debug)]
+pub(super) enum ReplyTo {
+    /// The caller waits for this shard alone.
+    One(oneshot::Sender<WriteOutcome>),
+    /// The caller waits for several shards.
+    Part(TallySlot),
+}
+
+impl ReplyTo {
+    /// The caller may have hung up. What was stored stays stored.
+    pub(super) fn send(self, outcome: WriteOutcome) {
+        match self {
+            ReplyTo::One(sender) => _ = sender.send(outcome),
+            ReplyTo::Part(part) => part.send(outcome),
+        }
+    }
+}
+
+impl From<oneshot::Sender<WriteOutcome>> for ReplyTo {
+    fn from(sender: oneshot::Sender<WriteOutcome>) -> ReplyTo {
+        ReplyTo::One(sender)
+    }
+}
+
+/// Collects the answers of several shards, and wakes the caller only with the last one. Otherwise a batch over a
+/// hundred partitions would wake its request a hundred times.
+#[derive(Debug)]
+pub(super) struct Tally(Arc<TallyShared>);
+
+#[derive(Debug)]
+struct TallyShared {
+    parts: Mutex<TallyState>,
+    task: AtomicWaker,
+}
+
+#[derive(Debug)]
+struct TallyState {
+    outcomes: Vec<Option<WriteOutcome>>,
+    open: usize,
+}
+
+/// The slot for one shard's answer. If it is dropped unanswered, the shard has stopped.
+#[derive(Debug)]
+pub(super) struct TallySlot {
+    tally: Arc<TallyShared>,
+    at: usize,
+    is_answered: bool,
+}
+
+impl Tally {
+    /// A tally with one reply channel for each of `parts`.
+    pub(super) fn new(parts: usize) -> (Tally, impl Iterator<Item = ReplyTo>) {
+        let state = TallyState { outcomes: vec![None; parts], open: parts };
+        let tally = Arc::new(TallyShared { parts: Mutex::new(state), task: AtomicWaker::new() });
+        let shared = Arc::clone(&tally);
+        let part = move |at| ReplyTo::Part(TallySlot { tally: Arc::clone(&shared), at, is_answered: false });
+        (Tally(tally), (0..parts).map(part))
+    }
+
+    /// The outcome of each part, in order. Waits for at most the write timeout.
+    pub(super) async fn outcomes(mut self) -> Vec<WriteOutcome> {
+        // Only the parts that time out have an unknown outcome.
+        let _ = timeout(Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
+        let outcomes = std::mem::take(&mut self.0.parts().outcomes);
+        let late = || Err(WriteError::Unknown(UnknownCause::Timeout));
+        outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(late)).collect()
+    }
+}
+
+impl Future for Tally {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.task.register(cx.waker());
+        if self.0.parts().open == 0 { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+impl TallyShared {
+    fn parts(&self) -> MutexGuard<'_, TallyState> {
+        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self, at: usize, outcome: WriteOutcome) {
+        let mut parts = self.parts();
+        parts.open -= 1;
+        let is_last = parts.open == 0;
+        // The slots are gone if the caller has timed out.
+        if let Some(slot) = parts.outcomes.get_mut(at) {
+            *slot = Some(outcome);
+        }
+        drop(parts);
+        if is_last {
+            self.task.wake();
+        }
+    }
+}
+
+impl TallySlot {
+    fn send(mut self, outcome: WriteOutcome) {
+        self.is_answered = true;
+        self.tally.record(self.at, outcome);
+    }
+}
+
+impl Drop for TallySlot {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            self.tally.record(self.at, Err(WriteError::Unknown(UnknownCause::Stopping)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_part_has_its_own_outcome_and_the_last_one_ends_the_wait() {
+        let (tally, answers) = Tally::new(3);
+        let mut answers: Vec<ReplyTo> = answers.collect();
+        let mut outcomes = Box::pin(tally.outcomes());
+        answers.remove(1).send(Err(WriteError::Overloaded));
+        answers.remove(0).send(Ok(vec![]));
+        assert!(outcomes.as_mut().now_or_never().is_none(), "one is open");
+        drop(answers);
+        let stopped = Err(WriteError::Unknown(UnknownCause::Stopping));
+        assert_eq!(outcomes.await, [Ok(vec![]), Err(WriteError::Overloaded), stopped]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_part_that_times_out_does_not_affect_the_others() {
+        let (tally, answers) = Tally::new(2);
+        let mut answers: Vec<ReplyTo> = answers.collect();
+        answers.remove(0).send(Ok(vec![]));
+        let late = Err(WriteError::Unknown(UnknownCause::Timeout));
+        assert_eq!(tally.outcomes().await, [Ok(vec![]), late]);
+        answers.remove(0).send(Ok(vec![]));
+    }
+
+    #[tokio::test]
+    async fn a_tally_without_parts_is_ready_at_once() {
+        assert_eq!(Tally::new(0).0.outcomes().await, []);
     }
 }

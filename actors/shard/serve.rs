@@ -1,7 +1,7 @@
 //! The receiving side of a merge.
 
-use super::message::{MergeAnswer, MergeRequest};
-use super::{Shards, States, WriteError, short_clock};
+use super::message::{self, MergeAnswer, MergeRequest};
+use super::{Shards, States, WriteError};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -27,10 +27,12 @@ impl MergeServer {
 
 impl PeerService for MergeServer {
     fn serve(&self, _: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let (shards, holds) = (self.shards.clone(), Arc::clone(&self.holds));
+        let shards = self.shards.clone();
+        let holds = Arc::clone(&self.holds);
         async move {
             let merges = MergeRequest::decode(&body).map_err(|_| Refusal::Malformed)?;
-            let (mut taken, mut refusals) = (Vec::new(), Vec::new());
+            let mut taken = Vec::new();
+            let mut refusals = Vec::new();
             for merge in merges {
                 let shard = merge.shard;
                 let states = match holds(shard) {
@@ -63,8 +65,8 @@ fn with_whole_clock(shards: &Shards, merge: MergeRequest) -> Result<States, Merg
     let MergeRequest { shard, states, omitted } = merge;
     let Some(omitted) = omitted else { return Ok(states) };
     let own = shards.clock(shard);
-    match short_clock::restore(&states.clock, omitted, &own) {
+    match message::restore(&states.clock, omitted, &own) {
         Some(clock) => Ok(States { clock, ..states }),
-        None => Err(MergeAnswer::OtherClosedWriters(short_clock::closed(&own).collect())),
+        None => Err(MergeAnswer::OtherClosedWriters(message::closed(&own).collect())),
     }
 }

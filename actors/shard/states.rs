@@ -95,7 +95,8 @@ impl<'de> Deserialize<'de> for ItemState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ItemState, D::Error> {
         let (bucket, key, sort_key, encoded) =
             <(BucketId, PartitionKey, SortKey, &serde_bytes::Bytes)>::deserialize(deserializer)?;
-        let (partition, encoded) = (Partition::new(bucket, key), Bytes::copy_from_slice(encoded));
+        let partition = Partition::new(bucket, key);
+        let encoded = Bytes::copy_from_slice(encoded);
         ItemState::new(partition, sort_key, encoded)
             .ok_or_else(|| serde::de::Error::custom("the bytes are no item"))
     }

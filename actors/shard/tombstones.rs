@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn a_tombstone_is_collected_once_the_clock_covers_it_and_what_it_discarded() {
-        let (tombstone, upto) = (item(Value::Tombstone), Position(900));
+        let tombstone = item(Value::Tombstone);
+        let upto = Position(900);
         let is_collected =
             |changed, pairs: &[(u64, u64)]| may_collect(&tombstone, Position(changed), upto, &clock(pairs));
         assert!(is_collected(900, &[(1, 5), (2, 7)]));
@@ -156,7 +157,8 @@ mod tests {
             let marker = SeenMarker { seen: seen.to_vec() }.issued_at(WallMs(1000));
             horizon.expires(WallMs(now), &marker, &changes(after, 90))
         };
-        let (mine, theirs) = ((WriterId(1), 30), (WriterId(9), 20));
+        let mine = (WriterId(1), 30);
+        let theirs = (WriterId(9), 20);
         assert!(!expires(1050, &[theirs], None));
         assert!(expires(1051, &[theirs], None));
         assert!(!expires(1050, &[mine, theirs], Some(30)), "this replica was away");

@@ -174,7 +174,8 @@ impl ItemWrite {
     /// always passes. Otherwise a low limit would make the store read-only.
     fn check(&self, item: &Item<'_>, limits: &ShardLimits) -> Result<(), WriteError> {
         let ShardLimits { concurrent_values_max: max, item_bytes_max: bytes_max, .. } = *limits;
-        let (mut values, mut bytes) = (1_usize, self.value.bytes().map_or(0, <[u8]>::len));
+        let mut values = 1_usize;
+        let mut bytes = self.value.bytes().map_or(0, <[u8]>::len);
         for (_, value) in item.siblings_not_covered_by(&self.context) {
             values += 1;
             bytes = bytes.saturating_add(value.bytes().map_or(0, <[u8]>::len));

@@ -146,7 +146,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
         limit: &'a [u8],
         tombstones: &mut usize,
     ) -> Result<&'a [u8], StoreError> {
-        let (rows_min, descending) = (self.view.deleted_run_rows_min(), limit < from);
+        let rows_min = self.view.deleted_run_rows_min();
+        let descending = limit < from;
         let mut unrecorded = 0;
         'seek: loop {
             let mut near = Bound::Excluded(key(self.partition, from));
@@ -157,7 +158,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 if edge == limit {
                     return Ok(limit);
                 }
-                (near, unrecorded) = (Bound::Included(key(self.partition, edge)), 0);
+                near = Bound::Included(key(self.partition, edge));
+                unrecorded = 0;
             }
             let far = Bound::Excluded(key(self.partition, limit));
             let bounds = if descending { (far, near) } else { (near, far) };
@@ -175,7 +177,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 if !is_tombstone || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
                     return Ok(sort_key);
                 }
-                (*tombstones, unrecorded) = (*tombstones + 1, unrecorded + 1);
+                *tombstones = *tombstones + 1;
+                unrecorded = unrecorded + 1;
                 if tombstones.is_multiple_of(rows_min) {
                     from = sort_key;
                     continue 'seek;
@@ -203,7 +206,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
     /// Removes the stored runs that overlap `stretch`, unless the commit has already replaced their rows.
     fn remove_overlapping(&mut self, stretch: DeletedRun<'_>) -> Result<(), StoreError> {
         let first = containing(self.view, self.partition, stretch.low)?.map_or(stretch.low, |run| run.low);
-        let (mut from, end) = (key(self.partition, first), key(self.partition, stretch.high));
+        let mut from = key(self.partition, first);
+        let end = key(self.partition, stretch.high);
         while from < end {
             let bounds = (Bound::Included(from), Bound::Excluded(end.clone()));
             let Some(found) = self.view.range(Keyspace::DeletedRuns, bounds, false)?.next() else { break };

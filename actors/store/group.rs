@@ -1,9 +1,8 @@
 //! A group: the writes of one commit, sorted by key and reduced to one change for each row.
 
-use super::counters::CountersDelta;
 use super::keys::expiries;
 use super::outcomes::OutcomeChange;
-use super::partition::PartitionDelta;
+use super::partition::{CountersDelta, PartitionDelta};
 use super::schedule::ScheduleChange;
 use super::{ShardMeta, Write};
 use std::collections::BTreeMap;
@@ -75,7 +74,8 @@ impl<'w> Group<'w> {
             format: None,
             grows: false,
         };
-        let (mut changes, mut recounts) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut recounts = Vec::new();
         for write in writes {
             group.grows |= write.grows();
             match write {
@@ -151,7 +151,7 @@ impl<'w> Group<'w> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::counters::CountersDelta;
+    use crate::partition::CountersDelta;
     use crate::{Epoch, ItemRow, Position};
     use troupe_base::ids::{BucketId, PartitionKey, WriterId};
     use troupe_causality::{Context, Dot, Item, Value};

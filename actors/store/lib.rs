@@ -9,9 +9,7 @@
 #[cfg(test)]
 extern crate self as troupe_store;
 
-pub mod counters;
 mod deleted_runs;
-pub mod digest;
 pub mod epoch;
 mod error;
 mod group;
@@ -111,7 +109,8 @@ pub struct ShardMeta {
 impl ShardMeta {
     /// The metadata of a live shard with an empty clock.
     pub fn new(epoch: Epoch, writers: Vec<WriterId>, watermark: u64) -> ShardMeta {
-        let (clock, state) = (Context::empty(), ShardState::Live);
+        let clock = Context::empty();
+        let state = ShardState::Live;
         ShardMeta { epoch, writers, watermark, clock, state, collected_upto: Position(0) }
     }
 }

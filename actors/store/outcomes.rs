@@ -162,7 +162,8 @@ pub fn page(
     rows_max: usize,
     bytes_max: usize,
 ) -> Result<(Outcomes, bool), StoreError> {
-    let (mut page, mut bytes) = (Outcomes { recorded: Vec::new(), forgotten: forgotten(view, shard)? }, 0);
+    let mut page = Outcomes { recorded: Vec::new(), forgotten: forgotten(view, shard)? };
+    let mut bytes = 0;
     for row in view.range(Keyspace::Outcomes, span.bounds(shard), false)? {
         if page.recorded.len() >= rows_max || bytes > bytes_max {
             return Ok((page, true));
@@ -199,7 +200,8 @@ pub(crate) fn changed_rows(
     view: &impl RowView,
     changes: &[OutcomeChange<'_>],
 ) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, StoreError> {
-    let (mut changed, mut forgotten_now) = (BTreeMap::new(), BTreeMap::new());
+    let mut changed = BTreeMap::new();
+    let mut forgotten_now = BTreeMap::new();
     for &(shard, added, purged) in changes {
         for (id, outcome) in &added.recorded {
             let key = key(shard, *id);
@@ -216,7 +218,8 @@ pub(crate) fn changed_rows(
         }
     }
     for (shard, ids) in forgotten_now {
-        let (key, spans) = (rows::forgotten_key(shard), postcard::to_allocvec(&ids).expect("a vector grows"));
+        let key = rows::forgotten_key(shard);
+        let spans = postcard::to_allocvec(&ids).expect("a vector grows");
         changed.insert(key.to_vec(), Some(rows::encode(&key, &spans)));
     }
     Ok(changed)
@@ -262,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_purged_id_is_not_taken_for_a_new_one_here_or_in_a_copy() {
-        let (store, copy) = (memory_store(Epoch(1)), memory_store(Epoch(2)));
+        let store = memory_store(Epoch(1));
+        let copy = memory_store(Epoch(2));
         assert_eq!(newest_ms(&store.snapshot().unwrap(), shard()), Ok(None));
         let recorded = [10, 20, 30].map(|time| (id(time), ByteBuf::from(vec![time as u8]))).into();
         change(&store, Outcomes { recorded, ..Outcomes::default() }, Vec::new());
@@ -284,7 +288,8 @@ mod tests {
 
     #[test]
     fn a_damaged_outcome_counts_as_forgotten_and_is_purged_like_any_other() {
-        let (tree, key) = (MemoryTree::new(Epoch(1)), key(shard(), id(5)));
+        let tree = MemoryTree::new(Epoch(1));
+        let key = key(shard(), id(5));
         let row = RowChange { keyspace: Keyspace::Outcomes, key: &key, value: Some(b"damaged") };
         tree.apply(&mut [row].into_iter()).unwrap();
         let view = tree.view().unwrap();
@@ -295,7 +300,9 @@ mod tests {
 
     #[test]
     fn new_ids_work_again_after_the_clocks_were_a_day_ahead_for_two_hours() {
-        let (mut forgotten, minute, day) = (ForgottenIds::default(), 60_000, 86_400_000);
+        let mut forgotten = ForgottenIds::default();
+        let minute = 60_000;
+        let day = 86_400_000;
         (0..=100).for_each(|week| forgotten.insert(id(7 * day * week)));
         (0..120).for_each(|minutes| forgotten.insert(id(701 * day + minutes * minute)));
         for now in (120..1400).map(|minutes| id(700 * day + minutes * minute)) {

@@ -101,7 +101,8 @@ impl Readers {
     ) -> Fetch {
         let has_missed = AtomicBool::new(false);
         let Some(probe) = store.probe(&has_missed) else { return Fetch(None) };
-        let (read, owner) = (rehearsal(), current_account());
+        let read = rehearsal();
+        let owner = current_account();
         // A probe that misses starts a read of the disk, which would overtake the queues of other accounts.
         if !self.0.is_backlogged(owner) {
             read(&probe);
@@ -141,7 +142,8 @@ impl Readers {
             // The job keeps the turn, because it goes on when its caller gives up.
             let runtime = Handle::current();
             let job = move || {
-                let (began, result) = (monotonic_now(), work());
+                let began = monotonic_now();
+                let result = work();
                 let pause = pause_for_share(began, LONG_READ_PAUSE_FACTOR);
                 runtime.spawn(async move {
                     sleep(pause).await;
@@ -165,7 +167,8 @@ impl Readers {
         owner: Option<Account>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Queued<T> {
-        let ((answer, done), queued) = (oneshot::channel(), monotonic_now());
+        let (answer, done) = oneshot::channel();
+        let queued = monotonic_now();
         let job: Arc<Job> = Arc::new(Mutex::new(Some(Box::new(move || {
             let _ = answer.send(work());
             queued.elapsed()
@@ -212,7 +215,8 @@ impl Fetch {
 
 /// A fast disk delivers more rows than a thread can answer. Those requests queue here, where others can pass them.
 async fn yield_to_cached_requests() {
-    let (resuming, account) = (RESUMING.with(FairSemaphore::clone), current_account());
+    let resuming = RESUMING.with(FairSemaphore::clone);
+    let account = current_account();
     // A task of its own, because a response whose client stalls is not polled, and would keep its permit.
     let turn = tokio::spawn(async move {
         let _permit = resuming.acquire(account, 1, 1).await;
@@ -284,8 +288,9 @@ mod tests {
 
     /// A pool of one thread, which is busy until the sender is dropped.
     fn busy_pool() -> (Readers, mpsc::Sender<()>, Queued<()>) {
-        let (readers, (release, released), (start, started)) =
-            (Readers::with_threads(1), mpsc::channel::<()>(), mpsc::channel());
+        let readers = Readers::with_threads(1);
+        let (release, released) = mpsc::channel::<()>();
+        let (start, started) = mpsc::channel();
         let done = readers.queue(Some(Account::of_key([0; 12])), move || {
             start.send(()).unwrap();
             let _ = released.recv();
@@ -296,7 +301,8 @@ mod tests {
 
     #[tokio::test]
     async fn as_many_reads_wait_at_once_as_the_pool_has_threads() {
-        let (readers, all) = (Readers::default(), Arc::new(Barrier::new(READER_THREADS_MAX)));
+        let readers = Readers::default();
+        let all = Arc::new(Barrier::new(READER_THREADS_MAX));
         let wait = |_| {
             let all = Arc::clone(&all);
             readers.queue(Some(Account::of_key([1; 12])), move || _ = all.wait())
@@ -309,7 +315,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_with_a_long_queue_delays_another_by_one_read() {
-        let ((readers, release, _busy), (note, order)) = (busy_pool(), mpsc::channel());
+        let (readers, release, _busy) = busy_pool();
+        let (note, order) = mpsc::channel();
         let queue = |key: u8| {
             let note = note.clone();
             readers.queue(Some(Account::of_key([key; 12])), move || note.send(key).unwrap())
@@ -326,7 +333,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_read_of_a_client_that_hung_up_is_skipped_and_a_panic_costs_no_thread() {
-        let ((readers, release, _busy), (note, ran)) = (busy_pool(), mpsc::channel());
+        let (readers, release, _busy) = busy_pool();
+        let (note, ran) = mpsc::channel();
         drop(readers.queue(None, move || note.send(())));
         drop(release);
         assert!(readers.run(|| panic!("on purpose")).await.is_err());
@@ -336,7 +344,8 @@ mod tests {
 
     #[test]
     fn requests_that_give_up_on_a_silent_disk_leave_nothing_behind() {
-        let ((readers, _release, _busy), body) = (busy_pool(), Arc::new(()));
+        let (readers, _release, _busy) = busy_pool();
+        let body = Arc::new(());
         for _ in 0..100 {
             let body = Arc::clone(&body);
             drop(readers.queue(Some(Account::of_key([1; 12])), move || drop(body)));

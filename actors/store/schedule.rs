@@ -1,7 +1,7 @@
 //! The schedule: which items have values that expire, ordered by time. It changes in the same commit as the items.
 
-use super::counters::{CountersDelta, PartitionCounters};
 use super::keys::expiries;
+use super::partition::{CountersDelta, PartitionCounters};
 use super::rows::{Keyspace, RowView};
 use super::{Snapshot, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +78,8 @@ pub fn due_partitions(
     now: WallMs,
     rows_max: usize,
 ) -> Result<Option<BTreeSet<PartitionHash>>, StoreError> {
-    let (high, mut due) = (now.0.saturating_add(1).to_be_bytes().to_vec(), BTreeSet::new());
+    let high = now.0.saturating_add(1).to_be_bytes().to_vec();
+    let mut due = BTreeSet::new();
     // Descending, because a backlog begins with the rows that were removed since the last checkpoint.
     let mut rows = view.range(Keyspace::Expiries, (Bound::Unbounded, Bound::Excluded(high)), true)?.fuse();
     for row in rows.by_ref().take(rows_max) {
@@ -113,7 +114,8 @@ pub(super) fn changes(old: &Item<'_>, new: &Item<'_>) -> Vec<ScheduleChange> {
     if old.next_expiry().is_none() && new.next_expiry().is_none() {
         return Vec::new();
     }
-    let (old, new) = (rows_of(old), rows_of(new));
+    let old = rows_of(old);
+    let new = rows_of(new);
     let removed = old
         .keys()
         .filter(|at| !new.contains_key(at) && !is_on(Mutation::ScheduleRowKept))
@@ -138,17 +140,21 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     let mut ending: BTreeMap<Expiry, (u64, u64)> = times.map(|at| (at, (0, 0))).collect();
     for (at, value) in item.values().into_iter().filter_map(|value| value.expiry().zip(value.bytes())) {
         let (values, bytes) = ending.entry(at.scheduled()).or_default();
-        (*values, *bytes) = (*values + 1, *bytes + value.len() as u64);
+        *values = *values + 1;
+        *bytes = *bytes + value.len() as u64;
     }
     let mut counters = PartitionCounters::of(item);
     let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
     let stored: usize = item.siblings().filter_map(|(_, value)| value.bytes()).map(<[u8]>::len).sum();
-    let (mut rows, mut values, mut bytes) = (BTreeMap::new(), counters.values, counters.bytes);
+    let mut rows = BTreeMap::new();
+    let mut values = counters.values;
+    let mut bytes = counters.bytes;
     for (from_last, (at, ended)) in (1..=ending.len()).rev().zip(ending) {
-        (values, bytes) = (values - ended.0, bytes - ended.1);
+        values = values - ended.0;
+        bytes = bytes - ended.1;
         if stored <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two() {
-            let (entries, conflicts) =
-                (u64::from(values > 0), u64::from(values + u64::from(has_deletion) > 1));
+            let entries = u64::from(values > 0);
+            let conflicts = u64::from(values + u64::from(has_deletion) > 1);
             let after = PartitionCounters { entries, conflicts, values, bytes };
             rows.insert(at, std::mem::replace(&mut counters, after).to(after));
         }

@@ -38,7 +38,9 @@ impl Segment {
         let shard = (self.shard.index() as u16) << 6 | u16::from(self.index >> 2);
         let [first, second] = shard.to_be_bytes();
         let mut hash = [0; 16];
-        (hash[0], hash[1], hash[2]) = (first, second, self.index << 6);
+        hash[0] = first;
+        hash[1] = second;
+        hash[2] = self.index << 6;
         PartitionHash(hash)
     }
 
@@ -282,7 +284,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_partition_lies_between_the_bounds_of_its_segment(hash: [u8; 16]) {
-            let (hash, segment) = (PartitionHash(hash), Segment::of(PartitionHash(hash)));
+            let segment = Segment::of(PartitionHash(hash));
+            let hash = PartitionHash(hash);
             prop_assert_eq!(segment.shard, hash.shard());
             prop_assert!(segment.first() <= hash && segment.end().is_none_or(|end| hash < end));
         }

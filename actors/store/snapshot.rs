@@ -47,7 +47,8 @@ impl<V: RowView> Snapshot for V {
         let rows_min = self.deleted_run_rows_min();
         let mut rest = Cow::Borrowed(range);
         loop {
-            let (mut tombstones, mut long_run_at) = (0, None);
+            let mut tombstones = 0;
+            let mut long_run_at = None;
             self.scan_items(partition, &rest, &mut |sort_key, scanned| {
                 let is_tombstone = scanned.as_ref().is_ok_and(|stored| stored.item.is_tombstone());
                 tombstones = if is_tombstone { tombstones + 1 } else { 0 };
@@ -88,7 +89,8 @@ impl<V: RowView> Snapshot for V {
         shard: ShardIndex,
         visit: &mut dyn FnMut(PartitionHash, &'s str, ScannedItem<'s>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
+        let first = Segment { shard, index: 0 };
+        let last = Segment { shard, index: u8::MAX };
         scan_rows(self, (Bound::Included(first.first().0.to_vec()), last.high()), false, visit)
     }
 
@@ -112,7 +114,8 @@ impl<V: RowView> Snapshot for V {
         after: Option<PartitionHash>,
         visit: &mut dyn FnMut(StoredPartition) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let (first, last) = (Segment { shard, index: 0 }, Segment { shard, index: u8::MAX });
+        let first = Segment { shard, index: 0 };
+        let last = Segment { shard, index: u8::MAX };
         scan_names(self, after.unwrap_or(first.first()), after.is_some(), last.high(), visit)
     }
 

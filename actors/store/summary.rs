@@ -50,7 +50,8 @@ impl SummaryChange {
         delta: PartitionDelta,
         listing: IndexChange,
     ) {
-        let (segment, bucket) = (Segment::of(partition.hash), partition.bucket);
+        let segment = Segment::of(partition.hash);
+        let bucket = partition.bucket;
         self.segments.entry(segment).or_insert_with(|| current.sum(segment)).add(delta);
         let total = self.totals.entry((bucket, segment.shard));
         total
@@ -70,7 +71,8 @@ impl SummaryChange {
     /// # Errors
     /// [`StoreError::Unreadable`].
     pub(crate) fn tree_rows(&self, view: &impl RowView) -> Result<Vec<OwnedRow>, StoreError> {
-        let (mut rows, mut changed) = (Vec::new(), self.segments.iter().peekable());
+        let mut rows = Vec::new();
+        let mut changed = self.segments.iter().peekable();
         while let Some(shard) = changed.peek().map(|(segment, _)| segment.shard) {
             let key = layout::segments_key(shard);
             let stored = view.row(Keyspace::Environment, &key)?;
@@ -134,7 +136,8 @@ fn inconsistent(digests: &SegmentDigests) -> impl Iterator<Item = ShardIndex> {
 
 /// The shards that have partitions and no summary, as in a copy of a store.
 fn unsummarised(digests: &SegmentDigests, view: &impl RowView) -> Result<BTreeSet<ShardIndex>, StoreError> {
-    let (mut found, mut shards) = (BTreeSet::new(), ShardIndex::all().peekable());
+    let mut found = BTreeSet::new();
+    let mut shards = ShardIndex::all().peekable();
     while let Some(shard) = shards.find(|shard| !digests.holds_any(*shard)) {
         let low = Bound::Included(Segment { shard, index: 0 }.first().0.to_vec());
         let Some(row) = view.range(Keyspace::Names, (low, Bound::Unbounded), false)?.next() else { break };

@@ -3,8 +3,7 @@
 //! They are kept for each shard in which the bucket has rows (about 80 bytes each). Nodes hold different shards, so a
 //! cluster's total can only be summed by shard.
 
-use super::counters::{CountersDelta, PartitionCounters};
-use super::partition::{PartitionDelta, SIBLING_BYTES, schedule_bytes};
+use super::partition::{CountersDelta, PartitionCounters, PartitionDelta, SIBLING_BYTES, schedule_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

@@ -77,7 +77,8 @@ impl SpaceNeed {
     /// The need of one row.
     pub(crate) fn of(row: &RowChange<'_>) -> SpaceNeed {
         let Some(value) = row.value else { return SpaceNeed::default() };
-        let (key_bytes, value_bytes) = (row.key.len() as u64 + NODE_BYTES, value.len() as u64);
+        let key_bytes = row.key.len() as u64 + NODE_BYTES;
+        let value_bytes = value.len() as u64;
         if key_bytes + value_bytes <= SHARED_ROW_BYTES_MAX {
             SpaceNeed { shared_bytes: key_bytes + value_bytes, own_bytes: 0 }
         } else {

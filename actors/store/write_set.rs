@@ -2,15 +2,13 @@
 
 use super::deleted_runs::{self, RunChanges};
 use super::group::Group;
-use super::integrity::rebuild::{Corrections, rebuild};
+use super::integrity::row_check::{Corrections, rebuild};
 use super::keys::{self, buckets, expiries, items, names, partitions, shards};
-use super::out_of_line;
-use super::outcomes;
 use super::partition::{PartitionDelta, PartitionState, StoredPartition};
 use super::rows::{Keyspace, RowChange, RowView};
 use super::segments::{SegmentDigests, SummaryChange};
 use super::totals::IndexChange;
-use super::{CommitError, FailureCause, StoreError};
+use super::{CommitError, FailureCause, StoreError, out_of_line, outcomes};
 use std::ops::{Bound, Range};
 use troupe_base::ids::{Partition, PartitionHash};
 
@@ -47,7 +45,8 @@ impl<'w> WriteSet<'w> {
         digests: &SegmentDigests,
     ) -> Result<WriteSet<'w>, CommitError> {
         let count = group.items.len() + group.partitions.len() + group.shards.len() + group.control.len();
-        let (rows, buffer) = (Vec::with_capacity(count), Vec::with_capacity(count * 64));
+        let rows = Vec::with_capacity(count);
+        let buffer = Vec::with_capacity(count * 64);
         let mut rows = WriteSet { rows, buffer, summary: SummaryChange::default() };
         let mut key = Vec::with_capacity(64);
         let mut values = Vec::new();
@@ -99,7 +98,8 @@ impl<'w> WriteSet<'w> {
         view: &impl RowView,
         digests: &SegmentDigests,
     ) -> Result<(), CommitError> {
-        let (mut corrections, mut runs) = (Corrections::new(), RunChanges::new());
+        let mut corrections = Corrections::new();
+        let mut runs = RunChanges::new();
         for (shard, unnamed) in &group.rebuilds {
             rebuild(view, digests, (*shard, unnamed), &mut self.summary, &mut corrections)?;
         }

@@ -6,9 +6,7 @@
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
-use super::outbox::{Encoded, OutgoingMessage};
-use super::pending::Pending;
-use super::round_trip::RoundTrip;
+use super::outbox::{Encoded, OutgoingMessage, Pending};
 use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -301,3 +299,54 @@ pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 
 #[cfg(test)]
 mod tests;
+
+/// The window of the percentile: an eighth of a second at a thousand requests per second.
+const ANSWERS: usize = 128;
+
+/// The response times of one link.
+#[derive(Default)]
+pub(crate) struct RoundTrip {
+    smoothed_us: Option<u64>,
+    answers_us: Vec<u32>,
+    oldest: usize,
+}
+
+impl RoundTrip {
+    /// A pong came after `time`.
+    fn pong(&mut self, time: Duration) {
+        let time_us = micros(time);
+        self.smoothed_us = Some(match self.smoothed_us {
+            None => time_us,
+            Some(smoothed_us) => (7 * smoothed_us + time_us) / 8,
+        });
+    }
+
+    /// An answer came after `time`.
+    pub(crate) fn answer(&mut self, time: Duration) {
+        let time_us = u32::try_from(micros(time)).unwrap_or(u32::MAX);
+        if self.answers_us.len() < ANSWERS {
+            self.answers_us.push(time_us);
+        } else {
+            self.answers_us[self.oldest] = time_us;
+            self.oldest = (self.oldest + 1) % ANSWERS;
+        }
+    }
+
+    /// The smoothed ping time, in microseconds.
+    pub(crate) fn smoothed_us(&self) -> Option<u64> {
+        self.smoothed_us
+    }
+
+    /// The 95th percentile of the latest answers, in microseconds.
+    pub(crate) fn answer_p95_us(&self) -> Option<u64> {
+        let mut sorted = self.answers_us.clone();
+        sorted.sort_unstable();
+        // At 20 answers the slowest one but one, and the slowest one of fewer.
+        let at = (sorted.len() * 19 / 20).min(sorted.len().checked_sub(1)?);
+        sorted.get(at).map(|time_us| u64::from(*time_us))
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}

@@ -10,11 +10,11 @@
 //! `rpc_secret`. It is valid for one session and one side, so it can be neither replayed nor reflected. During a
 //! rotation a node proves both of its secrets, and two nodes link if they have one in common.
 
-use super::version::{VersionMismatch, agree};
 use super::{Duplicate, Environment, Link, PingCount};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
+use std::fmt;
 use troupe_base::format::{FormatRange, FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{PEER_ADDR_BYTES_MAX, PEER_ENVIRONMENTS_MAX};
@@ -121,7 +121,7 @@ impl RpcSecret {
     }
 
     /// Whether the hello of `side` proves one of the secrets. Takes the same time for every wrong proof.
-    pub(crate) fn is_proven(&self, side: ConnectionSide, session: &[u8; 32], hello: &Hello) -> bool {
+    fn is_proven(&self, side: ConnectionSide, session: &[u8; 32], hello: &Hello) -> bool {
         [self.current].iter().chain(&self.previous).any(|secret| {
             let is_right = |proof: &[u8; 32]| mac(secret, side, session).verify_slice(proof).is_ok();
             is_right(&hello.proof) || hello.previous_proof.as_ref().is_some_and(is_right)
@@ -185,3 +185,49 @@ impl HelloCheck<'_> {
 
 #[cfg(test)]
 mod tests;
+
+/// Two nodes cannot speak with each other. It is sent as the sender sees it, and its fields never change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct VersionMismatch {
+    cluster: Option<FormatVersion>,
+    own: FormatRange,
+    peer: FormatRange,
+}
+
+impl VersionMismatch {
+    /// The same, as the other node sees it.
+    pub(crate) fn reversed(self) -> VersionMismatch {
+        VersionMismatch { own: self.peer, peer: self.own, ..self }
+    }
+}
+
+impl fmt::Display for VersionMismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let VersionMismatch { cluster, own, peer } = *self;
+        write!(f, "this node supports format version {own}, the peer {peer}")?;
+        let Some(cluster) = cluster else { return write!(f, ": install the same program on both") };
+        let (node, program) = if own.contains(cluster) { ("the peer", peer) } else { ("this node", own) };
+        let (age, step) = match program.newest < cluster {
+            true => ("old", "install the program of the other nodes on it"),
+            false => (
+                "new",
+                "install the program of the other nodes on it, or upgrade them and run `troupe upgrade finalize`",
+            ),
+        };
+        write!(f, ", and the cluster uses {cluster}, so {node} is too {age}: {step}")
+    }
+}
+
+/// The version to speak: that of the `cluster`, if either node has one, and otherwise the oldest that both support.
+pub(crate) fn agree(
+    cluster: Option<FormatVersion>,
+    own: FormatRange,
+    peer: FormatRange,
+) -> Result<FormatVersion, VersionMismatch> {
+    let version = cluster.unwrap_or(own.oldest.max(peer.oldest));
+    (own.contains(version) && peer.contains(version)).then_some(version).ok_or(VersionMismatch {
+        cluster,
+        own,
+        peer,
+    })
+}

@@ -13,29 +13,20 @@
 //! - Nothing from an old link is processed once a newer one is up.
 //! - Every queue is bounded in messages and bytes, and refuses when it is full.
 
-mod answer;
-mod condition;
 pub mod connection;
 pub mod frame;
 mod hello;
 mod interface;
 mod link;
 mod outbox;
-mod peer_addr;
-mod pending;
 mod ping_counts;
 mod roster;
-mod round_trip;
 mod service;
 pub mod tcp;
-mod version;
 
-pub use answer::PendingAnswer;
-pub use condition::{DiskState, Duplicate, NodeCondition};
-pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret};
+pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret, VersionMismatch};
 pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
-pub use link::{Environment, Link, LinkState};
-pub use peer_addr::{NotAPeerAddr, PeerAddr};
+pub use link::{DiskState, Duplicate, Environment, Link, LinkState, NodeCondition};
 pub use ping_counts::PingCount;
-pub use service::{PeerService, Refusal, Services, Subsystem};
-pub use version::VersionMismatch;
+pub use service::{PeerService, PendingAnswer, Refusal, Services, Subsystem};
+pub use tcp::{NotAPeerAddr, PeerAddr};

@@ -282,7 +282,8 @@ impl Roster {
     pub(crate) fn dialed(&mut self, dial: &Dial) {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             let attempt = &mut target.attempts[dial.link as usize];
-            (attempt.is_under_way, attempt.failures) = (false, 0);
+            attempt.is_under_way = false;
+            attempt.failures = 0;
             target.problem = None;
         }
     }

@@ -9,40 +9,38 @@
 //! accept ── TLS, proof (on the thread `handshakes`) ── hello ──▶ link task
 //! ```
 
-mod accept;
 mod buffers;
 mod handle;
 mod handshake;
 mod hub;
 mod link;
 mod run;
-mod serving;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod traffic;
 
-pub use traffic::Traffic;
+pub use hub::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PeerAddr, PingCount,
-    RpcSecret, Services, Subsystem, Transport,
+    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PingCount, RpcSecret,
+    Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
 use hub::Hub;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::TcpListener;
+use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use std::{fmt, io};
 use tls::Tls;
 use tokio::sync::{mpsc, watch};
 use troupe_base::clock;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{ClusterId, NodeId};
-use troupe_base::limits::{CONNECT_MS_MAX, REQUEST_DEADLINE_MS_MAX};
+use troupe_base::limits::{CONNECT_MS_MAX, PEER_ADDR_BYTES_MAX, REQUEST_DEADLINE_MS_MAX};
 use troupe_base::request_context::RequestOrigin;
 
 /// The identity and initial peers of a node's transport.
@@ -134,7 +132,7 @@ impl Tcp {
         spawn_thread(
             "handshakes",
             Arc::clone(&stopped),
-            accept::run(handshake.clone(), listener, hand_over),
+            run::accept_links(handshake.clone(), listener, hand_over),
         )?;
         spawn_thread("transport", stopped, run::run(handshake, proven))
     }
@@ -151,7 +149,8 @@ impl Tcp {
         }
         let changes = hub.subscribe_changes();
         let (is_new, expected) = {
-            let (mut roster, now) = (hub.roster(), clock::monotonic_now());
+            let mut roster = hub.roster();
+            let now = clock::monotonic_now();
             if let Some(node) = peer.node {
                 roster.readmit(node);
             }
@@ -331,7 +330,8 @@ impl Transport for Tcp {
         recipient: OnOutcome,
     ) -> Result<(), NotSent> {
         let until = clock::monotonic_now() + deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
-        let (subsystem, origin) = (subsystem as u8, RequestOrigin::current());
+        let subsystem = subsystem as u8;
+        let origin = RequestOrigin::current();
         let request = OutgoingMessage::Request { subsystem, body, until, recipient, origin };
         self.hub.route(to, link)?.send(request)
     }
@@ -343,5 +343,63 @@ impl Transport for Tcp {
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
         self.hub.states()
+    }
+}
+
+/// A peer's address: `<node id>@<host>:<port>`. Without the id, any node that knows `rpc_secret` is accepted.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PeerAddr {
+    /// The node that must answer there.
+    pub node: Option<NodeId>,
+    /// A name or an address, and a port.
+    pub addr: String,
+}
+
+/// Why a text is not a peer address.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotAPeerAddr {
+    /// The part before the `@` is not a node id.
+    #[error("`{0}` is not a node id, which has 64 hex digits")]
+    NodeId(String),
+    /// The part after the `@` has no host or no port.
+    #[error("`{0}` is not a host and a port, as `node1.example:3901` or `[2001:db8::1]:3901`")]
+    HostAndPort(String),
+}
+
+impl FromStr for PeerAddr {
+    type Err = NotAPeerAddr;
+
+    fn from_str(text: &str) -> Result<PeerAddr, NotAPeerAddr> {
+        let (node, addr) = match text.split_once('@') {
+            None => (None, text),
+            Some((node, addr)) => {
+                let node = node.parse().map_err(|_| NotAPeerAddr::NodeId(node.to_owned()))?;
+                (Some(node), addr)
+            }
+        };
+        let is_addr = addr.len() <= PEER_ADDR_BYTES_MAX
+            && addr.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port));
+        if !is_addr {
+            return Err(NotAPeerAddr::HostAndPort(addr.to_owned()));
+        }
+        Ok(PeerAddr { node, addr: addr.to_owned() })
+    }
+}
+
+fn is_host(host: &str) -> bool {
+    let is_bracketed = host.starts_with('[') && host.ends_with(']');
+    !host.is_empty() && (is_bracketed || !host.contains(':')) && !host.contains(char::is_whitespace)
+}
+
+fn is_port(port: &str) -> bool {
+    port.parse::<u16>().is_ok_and(|port| port != 0)
+}
+
+impl fmt::Display for PeerAddr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.node {
+            None => f.write_str(&self.addr),
+            Some(node) => write!(f, "{node}@{}", self.addr),
+        }
     }
 }

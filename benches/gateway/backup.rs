@@ -36,7 +36,8 @@ pub(crate) fn print(options: &Options) {
 }
 
 fn print_commands(cluster: &Cluster, options: &Options, shape: Shape, repository: &str) {
-    let (client, mut export) = (cluster.client(0), unconfigured(&options.program.with_file_name("k2v-cli")));
+    let client = cluster.client(0);
+    let mut export = unconfigured(&options.program.with_file_name("k2v-cli"));
     export.arg("export").stdout(Stdio::null()).env("K2V_ENDPOINT", format!("http://{}", client.addr)).envs([
         ("K2V_BUCKET", BUCKET),
         ("AWS_ACCESS_KEY_ID", &client.credentials.key_id),
@@ -71,7 +72,9 @@ fn print_commands(cluster: &Cluster, options: &Options, shape: Shape, repository
 
 /// The third node is restarted with and without the setting, in turns. Clients use the first.
 fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repository: &str) {
-    let (mut ratios, mut lag_s, mut rates) = (Vec::new(), 0.0_f64, [0.0; 3]);
+    let mut ratios = Vec::new();
+    let mut lag_s = 0.0_f64;
+    let mut rates = [0.0; 3];
     let mut memory_kib = 0;
     for _ in 0..options.rounds.get() {
         for is_shipping in [false, true] {
@@ -95,16 +98,17 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
                 insert(cluster.client(0), shape, options.span(), f64::INFINITY).per_second;
             if is_shipping {
                 rest(cluster, options);
-                let (client, load, watch) =
-                    (cluster.client(0), options.span(), Watch::begin(cluster.node(2).pid()));
+                let client = cluster.client(0);
+                let load = options.span();
+                let watch = Watch::begin(cluster.node(2).pid());
                 let writers =
                     std::thread::spawn(move || insert(client, shape, load, rates[0] / 2.0).per_second);
                 while !writers.is_finished() {
                     lag_s = lag_s.max(lag().unwrap_or(f64::INFINITY));
                     std::thread::sleep(Duration::from_millis(250));
                 }
-                (rates[2], memory_kib) =
-                    (writers.join().expect("the load ends"), memory_kib.max(watch.peak_kib()));
+                rates[2] = writers.join().expect("the load ends");
+                memory_kib = memory_kib.max(watch.peak_kib());
             }
         }
         ratios.push(rates[1] / rates[0]);
@@ -121,7 +125,9 @@ fn print_continuous(cluster: &mut Cluster, options: &Options, shape: Shape, repo
 }
 
 fn insert(client: troupe_harness::Client, shape: Shape, load: Load, per_second: f64) -> Measured {
-    let (addr, client, next) = (client.addr, k2v::Client::of(client), Cell::new(tokio::time::Instant::now()));
+    let addr = client.addr;
+    let client = k2v::Client::of(client);
+    let next = Cell::new(tokio::time::Instant::now());
     load.drive(addr, &async |connection| {
         if per_second.is_finite() {
             tokio::time::sleep_until(
@@ -160,7 +166,8 @@ fn rest(cluster: &Cluster, options: &Options) {
 
 /// Returns a command's seconds, its most memory in MiB, and the bytes that it reports as uploaded.
 fn measure(command: &mut Command) -> (f64, f64, f64) {
-    let (begun, child) = (Instant::now(), command.stderr(Stdio::piped()).spawn());
+    let begun = Instant::now();
+    let child = command.stderr(Stdio::piped()).spawn();
     let child = child.unwrap_or_else(|error| {
         panic!("{command:?}: {error}. `cargo build --profile dist` builds both programs")
     });

@@ -116,9 +116,11 @@ fn print_ratios(cold: &Figures, warm: &Figures) {
 
 impl Trial<'_> {
     fn measure(&self) -> Figures {
-        let (server, load) = (&self.node.server, self.options.span());
+        let server = &self.node.server;
+        let load = self.options.span();
         self.settle();
-        let (requests, read_before) = (self.random_reads(load), server.read_bytes());
+        let requests = self.random_reads(load);
+        let read_before = server.read_bytes();
         let reads = self.read(load, &requests);
         let kib_per_read = (server.read_bytes() - read_before) / 1024.0 / reads.requests as f64;
 
@@ -135,8 +137,8 @@ impl Trial<'_> {
     /// Measures one connection that reads hot items, while the others send `requests`.
     fn bystander(&self, requests: &[Vec<u8>]) -> Measured {
         let hot = self.render(HOT_ITEMS, |n| Operation::Read(self.shape.key(n % self.shape.items)));
-        let (address, crowd) =
-            (self.node.server.address, Load { body_bytes_min: VALUE.len(), ..self.options.span() });
+        let address = self.node.server.address;
+        let crowd = Load { body_bytes_min: VALUE.len(), ..self.options.span() };
         send_all(address, Protocol::Http, hot.iter().cloned());
         std::thread::scope(|scope| {
             scope.spawn(|| crowd.try_run(address, requests, Order::Repeated));
@@ -153,14 +155,16 @@ impl Trial<'_> {
             send_all(server.address, Protocol::Http, requests.iter().cloned());
             (server.read_bytes() - before) / 1024.0 / requests.len() as f64
         };
-        let (hot, others) = (items(), items());
+        let hot = items();
+        let others = items();
         for _ in 0..SPARED_READS {
             kib_per_read(&hot);
         }
         let before = server.read_bytes();
         scan();
         let scanned_mib = (server.read_bytes() - before) / files::MIB;
-        let (hot, others) = (kib_per_read(&hot), kib_per_read(&others));
+        let hot = kib_per_read(&hot);
+        let others = kib_per_read(&others);
         println!(
             "| KiB for a hot read after {what} | {scanned_mib:.0} MiB scanned, {others:.1} for other items | {hot:.1} |"
         );
@@ -185,7 +189,8 @@ impl Trial<'_> {
     }
 
     fn read_all_partitions(&self) {
-        let (client, Shape { items, partition_items }) = (k2v::Client::new(self.node), self.shape);
+        let client = k2v::Client::new(self.node);
+        let Shape { items, partition_items } = self.shape;
         let range = |first| client.request(&Operation::Range(self.shape.key(first), partition_items), &[]);
         send_all(self.node.server.address, Protocol::Http, (0..items).step_by(partition_items).map(range));
     }

@@ -66,9 +66,11 @@ impl<'s> Contestant<'s> {
             body_bytes_min: workload.body_bytes_min(),
             ..options.load()
         };
-        let (mut order, mut rendered_seconds) = (workload.order(), load.warm_up_seconds + load.seconds);
+        let mut order = workload.order();
+        let mut rendered_seconds = load.warm_up_seconds + load.seconds;
         if matches!(self.api, Api::Bare(_)) {
-            (order, rendered_seconds) = (Order::Repeated, rendered_seconds.min(BARE_RENDERED_SECONDS));
+            order = Order::Repeated;
+            rendered_seconds = rendered_seconds.min(BARE_RENDERED_SECONDS);
             load.seconds = load.seconds.min(BARE_SECONDS_MAX);
         }
         let count = workload.request_count(rendered_seconds, options.partitions);

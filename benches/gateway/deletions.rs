@@ -11,7 +11,8 @@ pub(crate) const NAME: &str = "deletions";
 
 /// Fills a queue, deletes all items but the last, and prints a table. Rounds alternate between the two partitions.
 pub(crate) fn print(options: &Options, node: &Node) {
-    let (address, deleted) = (node.server.address, options.deleted);
+    let address = node.server.address;
+    let deleted = options.deleted;
     let key = |number: usize| Key { partition: "queue".to_owned(), sort: format!("{number:012}") };
     let batch = |first: usize| Operation::Batch((first..=deleted).take(BATCH).map(key).collect());
     k2v::store(&node.client(), (0..=deleted).step_by(BATCH).map(batch));

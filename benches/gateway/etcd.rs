@@ -79,7 +79,8 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
         }
         Operation::Range(key, limit) => {
             // `0` is the character after the slash.
-            let (start, end) = (name(key), STANDARD.encode(format!("{}0", key.partition)));
+            let start = name(key);
+            let end = STANDARD.encode(format!("{}0", key.partition));
             post("kv/range", &format!(r#"{{"key":"{start}","range_end":"{end}","limit":{limit}}}"#))
         }
         Operation::Replace(_) | Operation::PollItem(_) | Operation::PollRange(_) => {

@@ -46,7 +46,8 @@ pub(crate) fn print(options: &Options) {
     for (name, folder, node, busy_bytes) in stores {
         node.server.await_quiet(options.rest_seconds);
         let memory = [busy_bytes, node.server.anonymous_bytes()].map(size).join(" | ");
-        let (steady, journal_bytes) = (files::data_bytes(&folder), files::journal_bytes(&folder));
+        let steady = files::data_bytes(&folder);
+        let journal_bytes = files::journal_bytes(&folder);
         let compacted = compact(node).map(|_restarted| size(files::data_bytes(&folder)));
         let compacted = compacted.unwrap_or_else(|error| format!("failed: {error}"));
         println!("| {name} | {memory} | {} | {compacted} | {:.0} MiB |", size(steady), journal_bytes / MIB);

@@ -161,7 +161,9 @@ impl Load {
 
 /// Sends each request until it succeeds. The requests are made while the server works on earlier ones.
 pub(crate) fn send_all(address: SocketAddr, protocol: Protocol, requests: impl Iterator<Item = Vec<u8>>) {
-    let (connections, seconds, pause) = (STORING_CONNECTIONS, UNLIMITED_SECONDS, Duration::ZERO);
+    let connections = STORING_CONNECTIONS;
+    let seconds = UNLIMITED_SECONDS;
+    let pause = Duration::ZERO;
     let load = Load { protocol, connections, seconds, warm_up_seconds: 0.0, pause, body_bytes_min: 0 };
     let requests = RefCell::new(requests);
     let measured = load.drive(address, &async |connection| {

@@ -32,8 +32,9 @@ impl Node {
 /// A node that runs already, and that the variables of `k2v-cli` name.
 pub(crate) fn running() -> Node {
     let take = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
-    let (key_id, secret, region) =
-        (take("AWS_ACCESS_KEY_ID"), take("AWS_SECRET_ACCESS_KEY"), take("AWS_REGION"));
+    let key_id = take("AWS_ACCESS_KEY_ID");
+    let secret = take("AWS_SECRET_ACCESS_KEY");
+    let region = take("AWS_REGION");
     Node {
         server: Server::of(address_of(&take("K2V_ENDPOINT")), Vec::new()),
         credentials: Credentials { key_id, secret, region },

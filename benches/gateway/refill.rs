@@ -113,7 +113,8 @@ fn await_success(mut process: Process) {
 }
 
 fn clients(cluster: &Cluster, shape: Shape, load: Load, is_over: impl Fn() -> bool) -> Measured {
-    let (client, calls) = (k2v::Client::of(cluster.client(0)), Cell::new(0_usize));
+    let client = k2v::Client::of(cluster.client(0));
+    let calls = Cell::new(0_usize);
     let load = Load { connections: CLIENTS, pause: CLIENT_PAUSE, ..load };
     load.drive(cluster.members[0].k2v_addr, &async |connection| {
         if is_over() {

@@ -39,7 +39,8 @@ impl Shape {
 
     /// Prints the size of a stopped node's store.
     pub(crate) fn print_disk(self, what: &str, folder: &Path) {
-        let (disk, values) = (files::data_bytes(folder), (self.items * VALUE.len()) as f64);
+        let disk = files::data_bytes(folder);
+        let values = (self.items * VALUE.len()) as f64;
         println!("| {what} ÷ values | {:.0} ÷ {:.0} MiB | {:.2} |", disk / MIB, values / MIB, disk / values);
     }
 
@@ -55,7 +56,8 @@ impl Shape {
         let seconds: Vec<f64> = (0..READS_AFTER_START).map(|_| read()).collect();
         let read_bytes = proc_number(&format!("/proc/{}/io", node.pid()), "read_bytes:");
         let store_bytes = files::data_bytes(node.home.path()) + files::journal_bytes(node.home.path());
-        let (first, last) = (seconds[0], seconds[READS_AFTER_START - 1]);
+        let first = seconds[0];
+        let last = seconds[READS_AFTER_START - 1];
         println!(
             "| start until the first read | {READS_AFTER_START} reads after {last:.1} s | {first:.2} s |"
         );
@@ -68,7 +70,8 @@ impl Shape {
     }
 
     pub(crate) fn key(self, n: usize) -> Key {
-        let (partition, item) = (n / self.partition_items, n % self.partition_items);
+        let partition = n / self.partition_items;
+        let item = n % self.partition_items;
         Key { partition: format!("session{partition:09}"), sort: format!("k{item:06}") }
     }
 

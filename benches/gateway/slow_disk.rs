@@ -62,7 +62,8 @@ impl SlowDisk {
         let open = |path: &Path| File::options().read(true).write(true).open(path);
         let fuse = open(Path::new("/dev/fuse")).map_err(|error| format!("/dev/fuse: {error}"))?;
         let own = tempfile::tempdir().expect("a temporary folder");
-        let (image_path, device_path) = (own.path().join("image"), own.path().join("device"));
+        let image_path = own.path().join("image");
+        let device_path = own.path().join("device");
         let image = File::create_new(&image_path).expect("the folder is writable");
         image.set_len(files::data_bytes(folder) as u64 * 9 / 8 + SPARE_BYTES).expect("a sparse file");
         File::create_new(&device_path).expect("the folder is writable");
@@ -103,7 +104,8 @@ impl Device {
     /// Starts one thread that takes requests, and one that answers reads when they are due. Both end with the mount.
     fn serve(device: &Arc<Device>) {
         let (reads, waiting) = mpsc::channel();
-        let (taking, answering) = (Arc::clone(device), Arc::clone(device));
+        let taking = Arc::clone(device);
+        let answering = Arc::clone(device);
         std::thread::spawn(move || {
             let mut request = vec![0; 2 * TRANSFER_BYTES_MAX as usize];
             loop {
@@ -118,7 +120,8 @@ impl Device {
     }
 
     fn take(&self, request: &[u8], reads: &mpsc::Sender<DelayedRead>) {
-        let (code, id) = (u32::from_ne_bytes(field(request, 4)), u64::from_ne_bytes(field(request, 8)));
+        let code = u32::from_ne_bytes(field(request, 4));
+        let id = u64::from_ne_bytes(field(request, 8));
         let body = &request[REQUEST_HEAD_BYTES..];
         let transfer = || (u64::from_ne_bytes(field(body, 8)), u32::from_ne_bytes(field(body, 16)));
         match code {

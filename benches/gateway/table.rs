@@ -65,7 +65,8 @@ fn measure(group: &[Workload], options: &Options, contestants: &[Contestant<'_>]
             all.push(Series { workload, contestant: at, runs: Vec::new() });
         }
     }
-    let (turns, rounds) = (all.len(), options.rounds.get());
+    let turns = all.len();
+    let rounds = options.rounds.get();
     for round in 0..rounds {
         // Each round begins with another series.
         for turn in 0..turns {
@@ -113,7 +114,8 @@ fn cells(own: &Series, all: &[Series], contestants: usize) -> Vec<String> {
     ];
     for at in RIVALS..contestants {
         cells.extend(find(workload, at).map_or_else(Default::default, |rival| {
-            let (p50, p99) = (rival.median(|run| run.load.p50_ms), rival.median(|run| run.load.p99_ms));
+            let p50 = rival.median(|run| run.load.p50_ms);
+            let p99 = rival.median(|run| run.load.p99_ms);
             let ratio = format!("{:.2}", own.ratio_to(rival));
             [rival.rate(), ratio, format!("{p50:.2} / {p99:.2}"), rival.processor_micros()]
         }));

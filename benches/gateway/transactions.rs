@@ -140,7 +140,8 @@ fn count(options: &Options, node: &Node, round: usize, adds: bool) -> Increments
             written => written.map(|()| by_client[connection.number].update(|count| count + 1)),
         }
     });
-    let (seconds, writes) = (begun.elapsed().as_secs_f64(), measured.without_failures().requests);
+    let seconds = begun.elapsed().as_secs_f64();
+    let writes = measured.without_failures().requests;
     let mut by_client = by_client.map(Cell::into_inner);
     by_client.sort_unstable();
     let sum: usize = by_client.iter().sum();
@@ -155,7 +156,8 @@ fn count(options: &Options, node: &Node, round: usize, adds: bool) -> Increments
 
 /// The load of the workload `create`.
 fn create(options: &Options, node: &Node, round: usize, has_ids: bool) -> Run {
-    let (load, client) = (options.load(), k2v::Client::new(node));
+    let load = options.load();
+    let client = k2v::Client::new(node);
     let request = |n: usize| {
         let sort = format!("{round}-{}-{n}", u8::from(has_ids));
         let key = Key { partition: format!("ids-{}", n % options.partitions), sort };
@@ -168,7 +170,8 @@ fn create(options: &Options, node: &Node, round: usize, has_ids: bool) -> Run {
 
 /// Measures each number of workers on a new queue, and again after many of its jobs were claimed.
 fn queue_round(options: &Options, node: &Node, round: usize) -> Vec<Run> {
-    let (queue, load) = (format!("jobs-{round}"), options.load());
+    let queue = format!("jobs-{round}");
+    let load = options.load();
     let mut missing = (JOBS_PER_SECOND * (load.warm_up_seconds + load.seconds)).ceil() as usize;
     let mut runs = Vec::new();
     for claimed in [0, options.claimed] {

@@ -156,7 +156,8 @@ impl Workload {
 
     /// Request number `n` of a round. No two inserts have the same key.
     pub(crate) fn operation(self, partitions: usize, round: usize, n: usize) -> Operation {
-        let (spread, ranged) = (n * STRIDE % partitions, n % (partitions / 10));
+        let spread = n * STRIDE % partitions;
+        let ranged = n % (partitions / 10);
         let read = || Operation::Read(self.stored_key(spread, n / partitions % READ_ITEMS));
         let fresh = || self.key(spread, format!("{round}-{n}"));
         let batch = |step: usize| {

@@ -82,7 +82,8 @@ struct Records {
 
 /// Prints a table for stores in memory, and one for cold stores.
 pub(crate) fn print(options: &Options, folder: &Path) {
-    let (own_records, etcd_records) = (Records::new(options), Records::new(options));
+    let own_records = Records::new(options);
+    let etcd_records = Records::new(options);
     let node = node::start(Home::for_build(&options.program));
     own_records.load(&Contestant::of_node("Troupe", &node));
     let home = node.stop();
@@ -294,7 +295,8 @@ impl Records {
 
     /// The key of the loaded record at this place in key order.
     fn key_at(&self, place: usize) -> Key {
-        let (partition, record) = (place / self.partition_records, place % self.partition_records);
+        let partition = place / self.partition_records;
+        let record = place % self.partition_records;
         Key { partition: format!("users{partition:010}"), sort: format!("user{record:06}") }
     }
 }

@@ -1,25 +1,26 @@
 //! One request from its head to its handler.
 
 use super::access::{Audience, Caller, ListenerAuth, Login, bearer};
-use super::audit;
-use super::call::AdminCall;
-use super::endpoint::Endpoint;
+use super::call::{AdminCall, check_body};
+use super::endpoint::{Endpoint, SuccessResponse};
 use super::error::{AdminError, AdminResult};
-use super::handlers;
 use super::limits::BODY_TIMEOUT;
 use super::state::Admin;
-use super::undeclared;
+use super::{audit, handlers};
 use actix_http::{Request, Response};
 use actix_web::body::BoxBody;
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_garage::TROUPE_HEADER;
-use troupe_gateway::edge::{self, PROBES, Purpose, ShareUsedUp};
+use troupe_gateway::edge;
+use troupe_gateway::edge::{PROBES, Purpose, ShareUsedUp};
 
 impl Admin {
     /// Makes the API the default service of an application:
@@ -90,7 +91,7 @@ async fn serve(
     let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
-    undeclared::check_request(endpoint, &query, &body)?;
+    check_request(endpoint, &query, &body)?;
     let call =
         AdminCall::new(request, endpoint.name, query.into_iter().collect(), body, caller, wall_now(), line);
     execute(admin, endpoint, &call, || check().map(drop)).await
@@ -172,4 +173,25 @@ async fn read_body(
         Ok(Err(_)) => Err(AdminError::Body(format!("it has more than {bytes_max} bytes"))),
         Err(_) => Err(AdminError::BodyTimeout),
     }
+}
+
+/// Checks the query, and the body of a call that takes none. A parameter without a value counts as absent.
+fn check_request(endpoint: &Endpoint, query: &[(String, String)], body: &[u8]) -> Result<(), AdminError> {
+    // Monitors add parameters of their own.
+    let is_monitored = matches!(endpoint.audience, Audience::Probes | Audience::Scrapers);
+    if is_monitored || matches!(endpoint.response, SuccessResponse::NotOffered(_)) {
+        return Ok(());
+    }
+    let mut seen = BTreeMap::new();
+    for (name, value) in query {
+        if !value.is_empty() && !endpoint.parameters.iter().any(|parameter| parameter.name == name) {
+            return Err(AdminError::Unused { kind: "parameter", name: name.clone() });
+        }
+        if seen.insert(name, value).is_some_and(|earlier| earlier != value) {
+            return Err(AdminError::Query(format!("`{name}` has several values")));
+        }
+    }
+    // Backups and imports have protocols of their own, which the API describes as bytes.
+    let is_opaque = matches!(endpoint.response, SuccessResponse::Binary("application/octet-stream"));
+    if is_opaque || endpoint.request_body.is_some() { Ok(()) } else { check_body(body, &Value::Null) }
 }

@@ -4,9 +4,10 @@
 //! The text of a finding states the condition and then the next step.
 
 use super::dates::rfc3339;
-use super::expiry::{ExpiringKey, next_keys};
 use super::health::config_mismatches;
-use super::limits::{CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, KEY_NOTICE, QUOTA_NOTICE_PERCENT};
+use super::limits::{
+    CERTIFICATE_NOTICE, DISK_AVAILABLE_PERCENT_MIN, EXPIRING_KEYS_MAX, KEY_NOTICE, QUOTA_NOTICE_PERCENT,
+};
 use super::model::{FindingResp, FreeSpaceResp, UpgradeState};
 use super::{Admin, PeerLiveness, upgrade};
 use std::collections::BTreeSet;
@@ -16,10 +17,10 @@ use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
-use troupe_control::{ControlSnapshot, Readiness};
-use troupe_garage::FollowerStatus;
+use troupe_config::duration;
+use troupe_control::{ControlSnapshot, FreeText, Readiness};
 use troupe_garage::limits::AGE_ALARM;
+use troupe_garage::{FollowerStatus, IMPORT_KEY_NAME};
 use troupe_gateway::metrics::Exposition;
 use troupe_transport::{DiskState, Duplicate, Goodbye, VersionMismatch};
 
@@ -419,7 +420,8 @@ impl From<&Finding> for FindingResp {
 /// Logs a line when a finding appears and another when it is resolved. Findings that last only seconds, as after a
 /// start, are not logged. Runs forever.
 pub async fn keep_logging(admin: Admin) {
-    let (mut before, mut logged) = (BTreeSet::new(), BTreeSet::new());
+    let mut before = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     loop {
         let others = u32::try_from(admin.view.peers().len()).unwrap_or(u32::MAX);
         sleep(LOG_INTERVAL.saturating_add(LOG_INTERVAL_PER_NODE.saturating_mul(others))).await;
@@ -529,7 +531,8 @@ fn of_free_space(FreeSpaceResp { available, total }: FreeSpaceResp) -> Option<Fi
 }
 
 fn of_peers(admin: &Admin, snapshot: &ControlSnapshot) -> Vec<Finding> {
-    let (mut findings, peers) = (Vec::new(), admin.view.peers());
+    let mut findings = Vec::new();
+    let peers = admin.view.peers();
     let named =
         |id: NodeId| NodeLabel { id, hostname: peers.get(&id).and_then(|peer| peer.hostname.clone()) };
     for (id, peer) in &peers {
@@ -615,4 +618,47 @@ pub(super) fn write(findings: &[Finding], out: &mut Exposition) {
     });
     let help = "Conditions that need an operator, by kind: `troupe status` gives the next step.";
     out.gauges("troupe_findings", help, samples);
+}
+
+/// An access key or an admin token with an expiration.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct ExpiringKey {
+    pub(super) expires_ms: u64,
+    /// The command that manages it: `key` or `admin-token`.
+    pub(super) command: &'static str,
+    pub(super) id: String,
+    pub(super) name: String,
+}
+
+pub(super) fn write_expiries(admin: &Admin, now: WallMs, out: &mut Exposition) {
+    let ports =
+        admin.view.certificates().into_iter().map(|(port, at)| ([("port", port.to_owned())], at.0 / 1000));
+    out.gauges(
+        "troupe_certificate_expiry_timestamp_seconds",
+        "When the certificate that a port uses expires.",
+        ports,
+    );
+    // Without ids: metrics are often open to the whole network.
+    let next = next_keys(&admin.control.snapshot(), now).first().map(|key| ([], key.expires_ms / 1000));
+    out.gauges(
+        "troupe_key_expiry_timestamp_seconds",
+        "When the next access key or admin token expires.",
+        next,
+    );
+}
+
+/// The keys and tokens that expire next, in that order. Expired ones are left out: an expiration is also the way to disable a key.
+fn next_keys(control: &ControlSnapshot, now: WallMs) -> Vec<ExpiringKey> {
+    let expiring = |command, id: &dyn ToString, name: &FreeText, expires_ms: Option<u64>| {
+        let expires_ms = expires_ms.filter(|ms| *ms > now.0)?;
+        Some(ExpiringKey { expires_ms, command, id: id.to_string(), name: name.to_string() })
+    };
+    let keys = control.keys().into_iter().filter(|key| !key.name.as_str().starts_with(IMPORT_KEY_NAME));
+    let keys = keys.map(|key| expiring("key", &key.id, &key.name, key.expires_ms));
+    let tokens =
+        control.admin_tokens().map(|token| expiring("admin-token", &token.id, &token.name, token.expires_ms));
+    let mut all: Vec<_> = keys.chain(tokens).flatten().collect();
+    all.sort_unstable();
+    all.truncate(EXPIRING_KEYS_MAX);
+    all
 }

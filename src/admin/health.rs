@@ -44,7 +44,8 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
 ///
 /// A node that only gains further shards stays ready, because one layout change can give shards to every node.
 pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
-    let (node, votes) = (admin.identity.node, admin.view.serving().votes);
+    let node = admin.identity.node;
+    let votes = admin.view.serving().votes;
     let layout = admin.control.snapshot().layout.clone();
     // Until the oldest version retires, requests need quorums in it, to which a newcomer adds nothing.
     let is_in_oldest =

@@ -111,7 +111,8 @@ impl InProcessClient {
         });
         let answer = async {
             self.require(name)?;
-            let (query, caller) = (query.into_iter().collect(), self.caller(name)?);
+            let query = query.into_iter().collect();
+            let caller = self.caller(name)?;
             let call =
                 AdminCall::new(&self.head, endpoint.name, query, body, caller, wall_now(), Rc::clone(&line));
             Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)

@@ -10,19 +10,14 @@
 //! The [`console`] renders its pages from the same calls.
 
 mod access;
-mod activity;
 mod audit;
 mod call;
 pub mod console;
 mod dates;
-pub mod deletion;
 mod dispatch;
 pub mod endpoint;
 mod error;
-mod expiry;
 pub mod findings;
-pub mod guarantees;
-mod guesses;
 mod handlers;
 pub mod health;
 mod in_process;
@@ -30,29 +25,22 @@ pub mod limits;
 pub mod local;
 pub mod model;
 mod node_view;
-mod openapi;
-mod program;
-mod rebinding;
 mod search;
 pub mod socket;
 mod state;
 #[cfg(test)]
 mod tests;
 pub mod tickets;
-mod top;
-mod undeclared;
-mod unused;
 mod upgrade;
 
 pub(crate) use access::Login;
 pub use access::{ListenerAuth, PortTokens};
-pub use guesses::GuessQueues;
+pub use handlers::bucket::finish_abandoned_deletions;
 pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, ShardAvailability, SnapshotArchive, UsageError,
-    VariableError, hostname,
+    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, Program, ShardAvailability, SnapshotArchive,
+    UsageError, VariableError, hostname,
 };
-pub use program::Program;
-pub use state::{Admin, ConsoleEntrance};
+pub use state::{Admin, ConsoleEntrance, GuessQueues};

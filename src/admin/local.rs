@@ -1,28 +1,36 @@
 //! Calls that concern a single node. The node that receives such a call forwards it to the addressed nodes.
 
+use super::call::AdminCall;
+use super::dates::rfc3339;
+use super::error::AdminError;
 use super::model::{
     DiskReadsResp, FindingResp, FreeSpaceResp, LocalAnswer, LocalCall, LocalGetNodeInfoResponse,
     LocalGetNodeStatisticsResponse, LocalGetWorkerInfoRequest, LocalGetWorkerVariableRequest,
-    LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, WorkerInfoResp, WorkerStateResp,
-    WorkerVariable,
+    LocalLaunchRepairOperationRequest, LocalListWorkersRequest, PollersResp, RecentRequest,
+    RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp, WorkerInfoResp,
+    WorkerStateResp, WorkerVariable,
 };
-use super::{
-    Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, activity, findings, hostname, top,
-};
+use super::{Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, findings, hostname};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::path::Path;
+use std::time::Duration;
 use troupe_audit::Initiator;
 use troupe_base::blocking;
+use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_config::Bytes;
+use troupe_control::Bucket;
+use troupe_gateway::metrics::top::{Operations, Sample, TooManySamples, partition_digest};
+use troupe_gateway::metrics::{BOUNDS_US, MinuteCounts, NotedRequest};
+use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 /// Handles a call for this node without blocking the calling thread.
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
     let answered = match call {
         LocalCall::GetTop { seconds } => {
-            top::sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
+            sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
         }
         LocalCall::ListFindings => {
             Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
@@ -45,10 +53,11 @@ pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
                 .map(|memory| json!(memory))
                 .ok_or_else(|| "its store cannot be read".to_owned())
         }
-        LocalCall::GetTraffic => Ok(json!(activity::traffic(admin))),
-        LocalCall::ListRecentRequests => Ok(json!(activity::recent_requests(admin))),
+        LocalCall::GetTraffic => Ok(json!(traffic(admin))),
+        LocalCall::ListRecentRequests => Ok(json!(recent_requests(admin))),
         call => {
-            let (identity, view) = (admin.identity.clone(), admin.view.clone());
+            let identity = admin.identity.clone();
+            let view = admin.view.clone();
             let answered = blocking::run(move || answer_blocking(&identity, &*view, call)).await;
             answered.unwrap_or_else(|error| Err(error.to_string()))
         }
@@ -176,6 +185,90 @@ fn in_units(Gauge { name, value, .. }: &Gauge) -> String {
     } else {
         value.to_string()
     }
+}
+
+// `GetTraffic` and `ListRecentRequests`: the gateway's recent past, with the names that operators know.
+
+pub(super) fn traffic(admin: &Admin) -> TrafficResp {
+    let minute = |MinuteCounts { minute, latencies, polls, refused }| TrafficMinute {
+        start: minute * 60,
+        requests: polls + latencies.iter().sum::<u64>(),
+        refused,
+        latencies: latencies.to_vec(),
+    };
+    let minutes = admin.view.activity().last_hour(wall_now()).into_iter().map(minute).collect();
+    TrafficResp { latency_bounds_us: BOUNDS_US.to_vec(), minutes }
+}
+
+fn recent_requests(admin: &Admin) -> RecentRequestsResp {
+    let control = admin.control.snapshot();
+    let activity = admin.view.activity();
+    let named = |noted: NotedRequest| RecentRequest {
+        time: rfc3339(noted.at.0),
+        count: noted.count,
+        call: noted.call.to_owned(),
+        status: noted.status,
+        reason: noted.reason.to_owned(),
+        detail: noted.detail,
+        bucket: noted.bucket.and_then(|id| control.bucket(id)).map(Bucket::name),
+        access_key_id: noted.key.map(|id| id.to_string()),
+        key_name: noted.key.and_then(|id| control.key_by_id(id)).map(|key| key.name.to_string()),
+        prefix: noted.prefix,
+        request_id: noted.id.map(|id| id.to_string()),
+        milliseconds: noted.took.map(|took| u64::try_from(took.as_millis()).unwrap_or(u64::MAX)),
+    };
+    RecentRequestsResp {
+        refused: activity.refusals().into_iter().map(named).collect(),
+        slow: activity.slow().into_iter().map(named).collect(),
+    }
+}
+
+/// The requested length of the sample.
+pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
+    let Some(text) = call.parameter("seconds") else { return Ok(TOP_SECONDS_DEFAULT) };
+    let seconds = text.parse().ok().filter(|seconds| (1..=TOP_SECONDS_MAX).contains(seconds));
+    seconds.ok_or(AdminError::Field { field: "seconds", expected: "a number from 1 to 30" })
+}
+
+pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
+    let sampling = admin.view.top().begin()?;
+    let before = admin.view.disk_reads();
+    tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
+    let Sample { partitions, buckets, keys, users } = sampling.finish();
+    let after = admin.view.disk_reads();
+    let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
+
+    let control = admin.control.snapshot();
+    let bucket_name = |id| control.bucket(id).map(Bucket::name).unwrap_or_default();
+    let key_name = |id| control.key_by_id(id).map(|key| key.name.to_string()).unwrap_or_default();
+    let row = |id, name, Operations { reads, writes, .. }| TopRow { id, name, reads, writes };
+    let partitions = partitions.busiest().map(|(partition, counted)| {
+        let name = format!("{}/{}", bucket_name(partition.bucket), partition.key.as_str());
+        row(partition_digest(&partition), name, counted)
+    });
+    let users =
+        users.busiest().map(|((key, bucket, prefix), Operations { reads, writes, refused, .. })| TopUser {
+            access_key_id: key.to_string(),
+            bucket: bucket_name(bucket),
+            prefix,
+            reads,
+            writes,
+            refused,
+        });
+    Ok(TopResp {
+        users: users.collect(),
+        disk: DiskReadsResp {
+            waits: rise(|reads| reads.waits),
+            major_faults: rise(|reads| reads.major_faults),
+            bytes: rise(|reads| reads.bytes),
+        },
+        partitions: partitions.collect(),
+        buckets: buckets
+            .busiest()
+            .map(|(id, counted)| row(id.to_string(), bucket_name(id), counted))
+            .collect(),
+        keys: keys.busiest().map(|(id, counted)| row(id.to_string(), key_name(id), counted)).collect(),
+    })
 }
 
 #[cfg(test)]

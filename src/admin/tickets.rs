@@ -39,7 +39,8 @@ impl<T> Tickets<T> {
 
     /// Returns the secret of a new ticket. At a limit the oldest ticket ends, preferably one of the same login.
     pub(crate) fn issue(&self, login: Login, value: T, now: Instant) -> String {
-        let (mut issued, secret) = (self.valid(now), random_secret());
+        let mut issued = self.valid(now);
+        let secret = random_secret();
         if issued.iter().filter(|ticket| ticket.login == login).count() >= TICKETS_PER_LOGIN_MAX
             || issued.len() >= TICKETS_MAX
         {
@@ -52,7 +53,8 @@ impl<T> Tickets<T> {
 
     /// Ends a ticket, and returns its login if it was valid.
     pub(crate) fn take(&self, secret: &str, now: Instant) -> Option<Login> {
-        let (mut issued, wanted) = (self.valid(now), hash(secret));
+        let mut issued = self.valid(now);
+        let wanted = hash(secret);
         let at = issued.iter().position(|ticket| ticket.secret_sha256 == wanted)?;
         Some(issued.remove(at).login)
     }
@@ -64,7 +66,8 @@ impl<T> Tickets<T> {
         now: Instant,
         visit: impl FnOnce(Login, &mut T) -> R,
     ) -> Option<R> {
-        let (mut issued, wanted) = (self.valid(now), hash(secret));
+        let mut issued = self.valid(now);
+        let wanted = hash(secret);
         let ticket = issued.iter_mut().find(|ticket| ticket.secret_sha256 == wanted)?;
         Some(visit(ticket.login, &mut ticket.value))
     }
@@ -89,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_ticket_is_taken_once_and_only_within_its_lifetime() {
-        let (tickets, now) = (Tickets::new(LIFETIME), Instant::now());
+        let tickets = Tickets::new(LIFETIME);
+        let now = Instant::now();
         let [first, second] = [(); 2].map(|()| tickets.issue(Login::Operator, (), now));
         assert_eq!(tickets.take("guess", now), None);
         assert_eq!(tickets.take(&first, now), Some(Login::Operator));
@@ -99,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_token_that_signs_in_again_and_again_ends_only_its_own_tickets() {
-        let (tickets, now) = (Tickets::new(LIFETIME), Instant::now());
+        let tickets = Tickets::new(LIFETIME);
+        let now = Instant::now();
         let operator = tickets.issue(Login::Operator, (), now);
         let token = Login::Token(AdminTokenId(rand::random()));
         (0..2 * TICKETS_MAX).for_each(|_| drop(tickets.issue(token, (), now)));

@@ -7,7 +7,8 @@ use troupe_base::format::SUPPORTED;
 use troupe_control::ClusterFormat;
 
 pub(crate) fn status(admin: &Admin) -> GetUpgradeStatusResponse {
-    let (ClusterFormat { active, target }, nodes) = (admin.control.snapshot().format, nodes(admin));
+    let ClusterFormat { active, target } = admin.control.snapshot().format;
+    let nodes = nodes(admin);
     let is_newer = |node: &UpgradeNode| node.has_role && node.newest_format_version > Some(active.0);
     let (state, target_format_version) = if target > active {
         (UpgradeState::Finalizing, target.0)
@@ -20,8 +21,9 @@ pub(crate) fn status(admin: &Admin) -> GetUpgradeStatusResponse {
 }
 
 fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
-    let (own, peers, with_role) =
-        (admin.identity.node, admin.view.peers(), admin.control.snapshot().layout.nodes());
+    let own = admin.identity.node;
+    let peers = admin.view.peers();
+    let with_role = admin.control.snapshot().layout.nodes();
     let up = peers.iter().filter(|(_, peer)| peer.state.is_up()).map(|(id, _)| id);
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();
     let nodes = ids.into_iter().map(|id| {

@@ -6,9 +6,6 @@
 //!
 //! Text that a caller chose appears only in `details`, which comes last and is JSON in printable ASCII.
 
-mod limits;
-
-use limits::DETAIL_BYTES_MAX;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::cell::RefCell;
@@ -130,3 +127,7 @@ fn ascii_json(value: &Value) -> String {
     }
     text
 }
+
+/// Bytes of JSON in one detail. Each is cut by itself, so that a long one hides no other. With the dozen details that
+/// a line has at most, it stays below the 48 KiB at which journald would begin another line.
+const DETAIL_BYTES_MAX: usize = 2000;

@@ -9,11 +9,11 @@ use crate::cluster::node::BackupService;
 use crate::error::BackupError;
 use crate::limits::{CLOCK_SKEW_MAX, HEARTBEAT, LATE_AGE, LATE_LAG, LEASE_RENEWAL, STANDBY_PAUSE};
 use crate::meter::Meter;
+use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
 use crate::repository::names::Name;
-use crate::time::BackupTime;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryStreamExt};
 use std::ops::ControlFlow;
@@ -22,7 +22,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
-use troupe_base::job::{self, Progress};
+use troupe_base::job;
+use troupe_base::job::Progress;
 
 /// A node's part in the continuous backup of its cluster.
 pub struct ContinuousBackup {
@@ -103,7 +104,8 @@ impl ContinuousBackup {
 
     async fn take_turn(&self) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
-        let (repository, (id, _)) = (Repository::open_or_create(&self.location)?, service.membership()?);
+        let repository = Repository::open_or_create(&self.location)?;
+        let (id, _) = service.membership()?;
         let name = format!("{id} {}\n", self.location);
         let has_existed = std::fs::read_to_string(&self.witness).is_ok_and(|known| known == name);
         if has_existed && !repository.has(Name::Repository).await? {
@@ -114,7 +116,8 @@ impl ContinuousBackup {
             log::warn!("cannot write {}: {error}", self.witness.display());
         }
         self.stand_by(&repository).await?;
-        let (leases, meter) = (&Leases::new(&repository), &Meter::default());
+        let leases = &Leases::new(&repository);
+        let meter = &Meter::default();
         let is_outranked =
             |others: &[Lease]| self.other_shipper(others).is_some_and(|node| node < service.node);
         let ship = async {
@@ -125,7 +128,8 @@ impl ContinuousBackup {
             status.lock().shipper = Some(service.node);
             let run = Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval };
             let report = &mut |backup: CreatedBackup| {
-                let (newest, complete_until) = (Some(backup.time), Some(backup.complete_until));
+                let newest = Some(backup.time);
+                let complete_until = Some(backup.complete_until);
                 let mut status = status.lock();
                 *status = BackupStatus {
                     shipper: Some(service.node),
@@ -160,13 +164,15 @@ impl ContinuousBackup {
 
     /// Waits until no other node ships.
     async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
-        let (leases, mut next_look) = (Leases::new(repository), Instant::now());
+        let leases = Leases::new(repository);
+        let mut next_look = Instant::now();
         loop {
             if Instant::now() >= next_look {
                 next_look = Instant::now() + HEARTBEAT / 2;
                 let newest =
                     repository.manifests(Some(BackupTime::now().plus(CLOCK_SKEW_MAX))).try_next().await?;
-                let (newest, mut status) = (newest.map(|manifest| manifest.time), self.status.lock());
+                let newest = newest.map(|manifest| manifest.time);
+                let mut status = self.status.lock();
                 if newest.is_some() && std::mem::replace(&mut status.newest, newest) < newest {
                     status.failure = None;
                 }
@@ -201,8 +207,8 @@ mod tests {
 
     #[test]
     fn a_backup_is_late_if_it_is_old_or_lags_or_never_came() {
-        let (ago, status) =
-            (|seconds| BackupTime::now().minus(Duration::from_secs(seconds)), BackupStatus::starting);
+        let ago = |seconds| BackupTime::now().minus(Duration::from_secs(seconds));
+        let status = BackupStatus::starting;
         assert!(!status().is_late() && BackupStatus { started: ago(400), ..status() }.is_late());
         assert!(!BackupStatus { started: ago(400), newest: Some(ago(150)), ..status() }.is_late());
         assert!(BackupStatus { newest: Some(ago(400)), ..status() }.is_late());

@@ -1,4 +1,4 @@
-use crate::time::BackupTime;
+use crate::record::BackupTime;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
@@ -98,8 +98,8 @@ pub enum BackupError {
 
 /// The messages of HTTP clients leave out the reason, such as a refused connection.
 fn with_cause(error: &object_store::Error) -> String {
-    let (text, cause) =
-        (error.to_string(), std::iter::successors(error.source(), |&error| error.source()).last());
+    let text = error.to_string();
+    let cause = std::iter::successors(error.source(), |&error| error.source()).last();
     let text = match cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
         Some(cause) => format!("{text}: {cause}"),
         None => text,

@@ -31,7 +31,6 @@ mod repository;
 mod restore;
 #[cfg(test)]
 mod tests;
-mod time;
 mod verify;
 
 pub use capture::{BackupOptions, CreatedBackup, create};
@@ -42,9 +41,9 @@ pub use continuous::{BackupStatus, ContinuousBackup};
 pub use error::BackupError;
 pub use meter::{Meter, MeterReading};
 pub use prune::{Pruned, prune};
+pub use record::BackupTime;
 pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;
 pub use repository::{BackupSpan, Repository};
 pub use restore::{PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoredBucket};
-pub use time::BackupTime;
 pub use verify::{ObjectFault, Verification, verify};

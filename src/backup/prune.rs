@@ -3,10 +3,10 @@
 use crate::error::BackupError;
 use crate::limits::{DELETIONS_MAX, LOOKUPS_MAX, RETRY_PAUSE};
 use crate::meter::Meter;
+use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::lease::{Leases, Purpose};
 use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
-use crate::time::BackupTime;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -60,7 +60,8 @@ pub fn prune<'a>(
             // One clock that is ahead must not make all backups old.
             let cutoff = now.min(BackupTime::now()).minus(keep);
             let (mut pruned, old, needed) = mark(repository, cutoff, &running).await?;
-            let (mut receipts, mut unneeded) = (Vec::new(), Vec::new());
+            let mut receipts = Vec::new();
+            let mut unneeded = Vec::new();
             let mut objects = stream::iter(runs)
                 .flat_map(|run| repository.objects(&format!("runs/{run}")))
                 .chain(repository.objects("items"))
@@ -132,15 +133,20 @@ async fn mark(
     cutoff: BackupTime,
     running: &BTreeSet<RunId>,
 ) -> Result<(Pruned, Vec<Name>, Needed), BackupError> {
-    let (mut pruned, mut old, mut needed) = (Pruned::default(), Vec::new(), Needed::default());
+    let mut pruned = Pruned::default();
+    let mut old = Vec::new();
+    let mut needed = Needed::default();
     // What a restore to the cutoff finds in the backups that were kept for it.
-    let (mut has_whole, mut buckets) = (false, BTreeSet::new());
+    let mut has_whole = false;
+    let mut buckets = BTreeSet::new();
     // A run in progress builds on all since its last backup of every bucket.
-    let (mut manifests, mut building) = (repository.manifests(None), running.clone());
+    let mut manifests = repository.manifests(None);
+    let mut building = running.clone();
     while let Some(manifest) = manifests.try_next().await? {
         let mut is_kept = manifest.time > cutoff || building.contains(&manifest.run);
         if manifest.time <= cutoff && !has_whole {
-            let (contents, known) = (repository.contents(manifest).await?, buckets.len());
+            let contents = repository.contents(manifest).await?;
+            let known = buckets.len();
             buckets.extend(contents.buckets.into_keys());
             has_whole = contents.is_whole;
             is_kept |= has_whole || buckets.len() > known || needed.runs.contains_key(&manifest.run);
@@ -150,7 +156,8 @@ async fn mark(
             if needed.add(repository, manifest).await?.is_some_and(|contents| contents.is_whole) {
                 building.remove(&manifest.run);
             }
-            (pruned.kept_backups, pruned.oldest) = (pruned.kept_backups + 1, Some(manifest.time));
+            pruned.kept_backups = pruned.kept_backups + 1;
+            pruned.oldest = Some(manifest.time);
         } else {
             old.push(Name::Manifest(manifest));
         }

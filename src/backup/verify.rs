@@ -3,9 +3,9 @@
 use crate::error::BackupError;
 use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
 use crate::meter::Meter;
+use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
-use crate::time::BackupTime;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -133,7 +133,8 @@ impl Verifier<'_> {
             && let Some(lost) = outcomes.try_next().await?
         {
             self.faults.extend(lost.map(|manifest| {
-                let (name, time) = (Name::Manifest(manifest), Some(manifest.time));
+                let name = Name::Manifest(manifest);
+                let time = Some(manifest.time);
                 (
                     name,
                     ObjectFault {
@@ -215,8 +216,9 @@ impl Verifier<'_> {
         self.result.backups += 1;
         for name in faults {
             self.faults.entry(name).and_modify(|fault| {
-                (fault.backups, fault.from, fault.to) =
-                    (fault.backups + 1, Some(time), fault.to.or(Some(time)));
+                fault.backups = fault.backups + 1;
+                fault.from = Some(time);
+                fault.to = fault.to.or(Some(time));
             });
         }
         Ok(())
@@ -224,8 +226,8 @@ impl Verifier<'_> {
 
     /// Looks for all that a backup needs.
     async fn look_up(&mut self, manifest: Manifest) -> Result<VisitedBackup, BackupError> {
-        let (catalog, name) =
-            (Name::Catalog(manifest.run, manifest.contents), Name::Contents(manifest.run, manifest.contents));
+        let catalog = Name::Catalog(manifest.run, manifest.contents);
+        let name = Name::Contents(manifest.run, manifest.contents);
         let mut faults = Vec::from_iter(self.is_faulty(catalog).await?.then_some(catalog));
         let Some(contents) = self.note::<Contents>(name, self.repository.get(name).await)? else {
             faults.push(name);

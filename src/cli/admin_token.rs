@@ -1,11 +1,8 @@
 use super::bucket::or_none;
 use super::client::Client;
-use super::confirm::confirm;
 use super::error::CliError;
-use super::expiration::{Expiration, NewExpiration, expiration_text};
-use super::expired::delete_all;
-use super::report::Report;
-use super::table::{fields, table};
+use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text};
+use super::report::{Report, confirm, fields, table};
 use clap::{Args, Subcommand};
 use serde_json::json;
 use troupe_admin::is_scope;
@@ -106,7 +103,8 @@ async fn find(client: &Client, search: &str) -> Result<GetAdminTokenInfoResponse
 async fn list(client: &Client) -> Result<Report, CliError> {
     let tokens: Vec<GetAdminTokenInfoResponse> = client.get("ListAdminTokens", &[]).await?;
     let rows = tokens.iter().map(|token| {
-        let (created, expiration) = (token.created.clone().unwrap_or_default(), expiration_of(token));
+        let created = token.created.clone().unwrap_or_default();
+        let expiration = expiration_of(token);
         vec![
             id_of(token),
             created,
@@ -161,7 +159,8 @@ async fn delete(
     yes: bool,
 ) -> Result<Report, CliError> {
     let token = find(client, token).await?;
-    let (id, descendants) = (id_of(&token), token.descendants.join("\n"));
+    let id = id_of(&token);
+    let descendants = token.descendants.join("\n");
     let others = if with_descendants { " and all tokens that descend from it" } else { "" };
     confirm(yes, &format!("Delete admin token {id}{others}?"))?;
     if !yes && !with_descendants && !descendants.is_empty() {

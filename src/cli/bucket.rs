@@ -1,10 +1,7 @@
 use super::client::{Client, ClientError};
-use super::confirm::confirm;
 use super::error::CliError;
-use super::permission::permission_text;
-use super::report::Report;
+use super::report::{Report, confirm, fields, table};
 use super::search::{find_bucket, find_key};
-use super::table::{fields, table};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
@@ -407,5 +404,23 @@ fn read_rules(path: &Path) -> Result<Vec<ApiCorsRule>, CliError> {
     let rules = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text));
     match rules.map_err(|source| CliError::CorsFile { path: path.to_owned(), source })? {
         CorsFile::List(rules) | CorsFile::S3 { rules } => Ok(rules),
+    }
+}
+
+/// `RWO`, with a dash for what is not allowed, followed by the prefixes to which reading and writing are restricted.
+pub(super) fn permission_text(
+    permissions: ApiBucketKeyPerm,
+    read_prefix: Option<&str>,
+    write_prefix: Option<&str>,
+) -> String {
+    let ApiBucketKeyPerm { read, write, owner } = permissions;
+    let letters = [(read, 'R'), (write, 'W'), (owner, 'O')].map(|(is_set, c)| if is_set { c } else { '-' });
+    let letters = String::from_iter(letters);
+    match (read_prefix, write_prefix) {
+        (None, None) => letters,
+        (Some(read), Some(write)) if read == write => format!("{letters} (under {read:?})"),
+        (Some(read), Some(write)) => format!("{letters} (R under {read:?}, W under {write:?})"),
+        (Some(read), None) => format!("{letters} (R under {read:?})"),
+        (None, Some(write)) => format!("{letters} (W under {write:?})"),
     }
 }

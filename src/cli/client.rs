@@ -125,7 +125,8 @@ impl Client {
             Err(error) if error.is_parse() => return Err(ClientError::NotHttp),
             response => response?,
         };
-        let (status, body) = (response.status(), response.into_body());
+        let status = response.status();
+        let body = response.into_body();
         if status.is_success() {
             return Ok(body);
         }

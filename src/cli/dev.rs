@@ -1,17 +1,18 @@
 use super::client::Client;
 use super::console::{self, ConsoleArgs};
 use super::error::CliError;
-use super::table::print;
+use super::report::print;
 use crate::logging;
-use crate::provision::{self, Credentials};
+use crate::provision;
+use crate::provision::Credentials;
 use clap::Args;
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 use troupe_admin::Program;
 use troupe_base::whole_file;
-use troupe_config::{self as config, Config};
+use troupe_config as config;
+use troupe_config::Config;
 use troupe_node::{Node, reachable};
 
 #[derive(Debug, Args)]

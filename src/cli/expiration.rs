@@ -1,8 +1,12 @@
 //! The expiration of a key or a token: a date, or a duration from now.
 
+use super::client::Client;
+use super::error::CliError;
+use super::report::{Report, confirm};
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
+use serde_json::json;
 use troupe_base::clock::wall_now;
 
 /// The expiration options of a new key or token.
@@ -72,13 +76,38 @@ pub(super) fn time_from_now(time: &str) -> Result<Timestamp, String> {
     Ok(end.timestamp())
 }
 
+/// Deletes the expired keys or tokens one by one with `call`.
+pub(super) async fn delete_all(
+    client: &Client,
+    what: &str,
+    call: &str,
+    ids: Vec<String>,
+    yes: bool,
+) -> Result<Report, CliError> {
+    if ids.is_empty() {
+        return Ok(Report::new(&ids, format!("No {what} has expired.")));
+    }
+    let list = ids.join("\n");
+    confirm(
+        yes,
+        &format!(
+            "These have expired:\n{list}\nAn expiration can be changed with `set --expires-in`; a deletion cannot be undone. Delete them?"
+        ),
+    )?;
+    for id in &ids {
+        client.post::<()>(call, &[("id", id)], &json!({})).await?;
+    }
+    Ok(Report::new(&ids, format!("Deleted:\n{list}")).short(list))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_time_from_now_is_a_date() {
-        let (now, end) = (wall_now().0, from_now("30d").unwrap());
+        let now = wall_now().0;
+        let end = from_now("30d").unwrap();
         let end = end.parse::<Timestamp>().unwrap().as_millisecond();
         let days = (u64::try_from(end).unwrap() - now) / 86_400_000;
         assert!((29..=30).contains(&days), "{end}");

@@ -1,23 +1,24 @@
-use super::bucket::or_none;
+use super::bucket::{Bound, bound, or_none, permission_text};
 use super::client::Client;
-use super::confirm::confirm;
-use super::delegate::{DelegateArgs, ScopeArgs, delegate, revoke};
 use super::error::CliError;
-use super::expiration::{Expiration, NewExpiration, expiration_text};
-use super::expired::delete_all;
-use super::key_limits::LimitArgs;
+use super::expiration::{Expiration, NewExpiration, delete_all, expiration_text, time_from_now};
 use super::limits::REVOCATIONS_SHOWN_MAX;
-use super::permission::permission_text;
-use super::report::Report;
-use super::search::find_key;
-use super::table::{fields, table};
+use super::report::{Report, confirm, fields, table};
+use super::search::{find_bucket, find_key};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
+use jiff::Timestamp;
 use serde_json::json;
 use std::io;
+use std::num::NonZeroU64;
 use troupe_admin::model::{
-    GetKeyInfoResponse, ImportKeyRequest, KeyPerm, ListKeysResponseItem, UpdateKeyRequestBody,
+    ApiKeyLimitChanges, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
+    ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
+use troupe_base::clock::wall_now;
 use troupe_config::{Bytes, cleaned};
+use troupe_gateway::http::delegation::Policy;
+use troupe_gateway::http::sigv4::session_secret;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyCommand {
@@ -191,8 +192,10 @@ fn show(key: &GetKeyInfoResponse) -> Report {
     ]);
     let mut text = format!("==== ACCESS KEY INFORMATION ====\n{head}\n\n==== BUCKETS FOR THIS KEY ====\n");
     let rows = key.buckets.iter().map(|bucket| {
-        let (global, local) = (bucket.global_aliases.join(","), bucket.local_aliases.join(","));
-        let (read, write) = (bucket.read_prefix.as_deref(), bucket.write_prefix.as_deref());
+        let global = bucket.global_aliases.join(",");
+        let local = bucket.local_aliases.join(",");
+        let read = bucket.read_prefix.as_deref();
+        let write = bucket.write_prefix.as_deref();
         vec![permission_text(bucket.permissions, read, write), bucket.id.clone(), global, local]
     });
     text += &match key.buckets.is_empty() {
@@ -263,4 +266,176 @@ async fn import(client: &Client, args: ImportArgs) -> Result<Report, CliError> {
         name: Some(args.name),
     };
     Ok(show(&client.post("ImportKey", &[], &request).await?))
+}
+
+// `troupe key delegate` derives temporary credentials from a key's secret, and `troupe key revoke` ends them.
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("scope").required(true))]
+pub(super) struct ScopeArgs {
+    /// The parent key: an id, a name, or the beginning of an id
+    key: String,
+    /// The bucket; not needed if the key has permissions on only one
+    #[arg(long)]
+    bucket: Option<String>,
+    /// The prefix of the partition keys to which the credentials are restricted
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "scope")]
+    prefix: Option<String>,
+    /// Instead of --prefix: only credentials without a prefix, which reach all partitions that the key may use
+    #[arg(long, group = "scope")]
+    all_partitions: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DelegateArgs {
+    #[command(flatten)]
+    scope: ScopeArgs,
+    /// The time until the credentials expire, such as 1h or 15m
+    #[arg(long, value_name = "TIME", value_parser = time_from_now)]
+    expires_in: Timestamp,
+    /// Allow reading. This is the default, unless --write is given
+    #[arg(long)]
+    read: bool,
+    /// Allow writing; add --read to allow both
+    #[arg(long)]
+    write: bool,
+    #[command(flatten)]
+    limits: LimitArgs,
+}
+
+/// The text form sets the variables that clients read. The short form is `id:secret:token`.
+pub(super) async fn delegate(client: &Client, args: DelegateArgs) -> Result<Report, CliError> {
+    let key: GetKeyInfoResponse =
+        client.get("GetKeyInfo", &[("search", &args.scope.key), ("showSecretKey", "true")]).await?;
+    let id = &key.access_key_id;
+    let cannot = |reason| CliError::CannotDelegate { key: id.clone(), reason };
+    let usable: Vec<_> =
+        key.buckets.iter().filter(|bucket| bucket.permissions.read || bucket.permissions.write).collect();
+    let bucket = match (&args.scope.bucket, usable.as_slice()) {
+        (Some(name), _) => {
+            let id = find_bucket(client, name).await?.id;
+            usable
+                .iter()
+                .find(|bucket| bucket.id == id)
+                .ok_or_else(|| cannot("it may not use this bucket"))?
+        }
+        (None, []) => return Err(cannot("it may use no bucket")),
+        (None, [only]) => only,
+        (None, all) => return Err(CliError::WhichBucket { key: id.clone(), count: all.len() }),
+    };
+    if key.expired {
+        return Err(cannot("it has expired"));
+    }
+    let policy = policy(&args, bucket).map_err(cannot)?;
+    let token = policy.session_token();
+    Policy::parse(&token).map_err(|_| cannot("the prefix is too long"))?;
+    let parent_secret =
+        key.secret_access_key.as_deref().ok_or_else(|| cannot("the node did not show its secret"))?;
+    let secret = session_secret(parent_secret, &token);
+    let expiration = format!("{:.0}", args.expires_in);
+    let text = format!(
+        "# Valid until {expiration}\nexport AWS_ACCESS_KEY_ID={id}\nexport AWS_SECRET_ACCESS_KEY={secret}\n\
+         export AWS_SESSION_TOKEN={token}"
+    );
+    let answer = json!({
+        "accessKeyId": id, "secretAccessKey": secret, "sessionToken": token, "expiration": expiration, "policy": policy,
+    });
+    Ok(Report::new(&answer, text).short(format!("{id}:{secret}:{token}")))
+}
+
+async fn revoke(client: &Client, args: ScopeArgs) -> Result<Report, CliError> {
+    let ScopeArgs { key, bucket, prefix, all_partitions } = args;
+    let GetKeyInfoResponse { access_key_id, buckets, .. } = find_key(client, &key).await?;
+    let bucket_id = match (bucket, buckets.as_slice()) {
+        (Some(name), _) => find_bucket(client, &name).await?.id,
+        (None, [only]) => only.id.clone(),
+        (None, all) => return Err(CliError::WhichBucket { key: access_key_id, count: all.len() }),
+    };
+    let text = revoked_text(&access_key_id, prefix.as_deref());
+    let request = RevokeCredentialsRequest { access_key_id, bucket_id, prefix, all_partitions };
+    client.post::<()>("RevokeCredentials", &[], &request).await?;
+    Ok(Report::done(text))
+}
+
+/// The cluster does not know which credentials exist, so it cannot refuse a mistyped prefix.
+fn revoked_text(key: &str, prefix: Option<&str>) -> String {
+    let Some(prefix) = prefix else {
+        return format!(
+            "Only the temporary credentials without a prefix are revoked. New ones will work.\n\
+             Users with a prefix keep their access. To lock out everybody, disable the key with \
+             `troupe key set {key} --expires-in 1s`, and give the backend a new one."
+        );
+    };
+    let mut text =
+        format!("The temporary credentials for exactly {prefix:?} are revoked. New ones will work.");
+    if prefix.ends_with(char::is_alphanumeric) {
+        text += "\nThis prefix does not end with a separator. Credentials for a longer one stay valid: \
+                 `troupe top` shows the prefixes in use.";
+    }
+    text
+}
+
+/// Refuses a policy under which every request would be denied. The bucket is named by its id, which cannot come to mean
+/// another bucket.
+fn policy(args: &DelegateArgs, bucket: &KeyInfoBucketResponse) -> Result<Policy, &'static str> {
+    let asked = args.scope.prefix.as_deref().unwrap_or_default();
+    let overlaps = |granted: Option<&str>| {
+        granted.is_none_or(|granted| granted.starts_with(asked) || asked.starts_with(granted))
+    };
+    let may_read = bucket.permissions.read && overlaps(bucket.read_prefix.as_deref());
+    let may_write = bucket.permissions.write && overlaps(bucket.write_prefix.as_deref());
+    let read = args.read || !args.write;
+    let write = args.write;
+    if (read && !may_read) || (write && !may_write) {
+        return Err("it lacks the permission for this part of the bucket");
+    }
+    let expires = u64::try_from(args.expires_in.as_second()).unwrap_or(0);
+    let prefix = args.scope.prefix.clone();
+    let all_partitions = args.scope.all_partitions;
+    let limits = args.limits.changes().unwrap_or_default();
+    Ok(Policy {
+        expires,
+        bucket: bucket.id.clone(),
+        prefix,
+        all_partitions,
+        read,
+        write,
+        issued: Some(wall_now().0),
+        requests_per_second: limits.requests_per_second.flatten(),
+        bytes_per_second: limits.bytes_per_second.flatten(),
+        stored_bytes: limits.stored_bytes.flatten(),
+    })
+}
+
+// The options that limit an access key or temporary credentials.
+
+#[derive(Debug, Args)]
+struct LimitArgs {
+    /// The limit on requests a second, at each node, or `none`
+    #[arg(long, value_name = "COUNT", value_parser = bound::<NonZeroU64>)]
+    requests_per_second: Option<Bound<NonZeroU64>>,
+    /// The limit on bytes a second in requests and answers, at each node, such as 1MiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    bytes_per_second: Option<Bound<NonZeroU64>>,
+    /// The limit on bytes that are stored where it may write, such as 10GiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    stored_bytes: Option<Bound<NonZeroU64>>,
+}
+
+impl LimitArgs {
+    /// `None` if no option is given.
+    fn changes(&self) -> Option<ApiKeyLimitChanges> {
+        let changes = ApiKeyLimitChanges {
+            requests_per_second: self.requests_per_second.map(|max| max.0),
+            bytes_per_second: self.bytes_per_second.map(|max| max.0),
+            stored_bytes: self.stored_bytes.map(|max| max.0),
+        };
+        (changes != ApiKeyLimitChanges::default()).then_some(changes)
+    }
+}
+
+fn size(text: &str) -> Result<Bound<NonZeroU64>, String> {
+    let Bound(size) = bound::<Bytes>(text).map_err(|error| error.to_string())?;
+    let positive = |Bytes(bytes)| NonZeroU64::new(bytes).ok_or("a limit is above 0: `none` removes it");
+    Ok(Bound(size.map(positive).transpose()?))
 }

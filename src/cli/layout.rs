@@ -1,23 +1,22 @@
 use super::client::{Client, ClientError};
-use super::confirm::confirm;
 use super::each_node::short;
 use super::error::CliError;
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
-use super::parameters::{self, ConfigArgs, described};
 use super::replace::{self, ReplaceArgs};
-use super::report::Report;
+use super::report::{Report, confirm, table};
 use super::status::capacity;
-use super::table::table;
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 use troupe_admin::model::{
-    ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
-    GetClusterStatusResponse, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
+    ApiLayoutParameters, ApiZoneRedundancy, ApplyClusterLayoutRequest, ApplyClusterLayoutResponse,
+    ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse, ConsistencyMode,
+    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse,
+    LayoutParameterChanges, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
+use troupe_admin::model::{are_weaker, in_words};
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
+use troupe_config::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LayoutCommand {
@@ -103,7 +102,7 @@ pub(super) async fn run(client: &Client, command: LayoutCommand) -> Result<Repor
             let change = removal(client, &node).await?;
             stage(client, UpdateClusterLayoutRequest { roles: vec![change], parameters: None }).await
         }
-        LayoutCommand::Config(args) => parameters::config(client, args).await,
+        LayoutCommand::Config(args) => config(client, args).await,
         LayoutCommand::Show => show(client).await,
         LayoutCommand::Apply { version, allow_down_nodes } => apply(client, version, allow_down_nodes).await,
         LayoutCommand::Replace(args) => replace::run(client, &args).await,
@@ -300,7 +299,8 @@ async fn history(client: &Client) -> Result<Report, CliError> {
     let history: GetClusterLayoutHistoryResponse = client.get("GetClusterLayoutHistory", &[]).await?;
     let rows = history.versions.iter().map(|version| {
         let status = format!("{:?}", version.status).to_lowercase();
-        let (storage, gateways) = (version.storage_nodes.to_string(), version.gateway_nodes.to_string());
+        let storage = version.storage_nodes.to_string();
+        let gateways = version.gateway_nodes.to_string();
         vec![version.version.to_string(), status, storage, gateways]
     });
     let mut text = table(&["Version", "Status", "Storage nodes", "Gateway nodes"], rows);
@@ -344,4 +344,75 @@ async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     let status: GetClusterStatusResponse = client.get("GetClusterStatus", &[]).await?;
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
     pick_node(known_nodes(&status, &layout), prefix)
+}
+
+// `troupe layout config`: the replication factor, the zone redundancy and the consistency mode.
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("changes").required(true).multiple(true))]
+pub(super) struct ConfigArgs {
+    /// The number of zones over which the copies of a shard are spread, or `max`
+    #[arg(short, long, group = "changes")]
+    redundancy: Option<String>,
+    /// The number of nodes that store each item
+    #[arg(long, value_name = "COPIES", group = "changes")]
+    replication_factor: Option<u8>,
+    /// How many copies reads and writes need
+    #[arg(long, value_name = "MODE", group = "changes")]
+    consistency_mode: Option<ConsistencyMode>,
+    /// Do not ask for confirmation before staging fewer copies or a weaker mode
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, CliError> {
+    let changes = LayoutParameterChanges {
+        zone_redundancy: args.redundancy.as_deref().map(read_redundancy).transpose()?,
+        replication_factor: args.replication_factor,
+        consistency_mode: args.consistency_mode,
+    };
+    let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
+    let before = layout.parameters.into();
+    let staged =
+        troupe_control::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
+    let after = staged.changed(changes.into());
+    // Before the first version there is nothing to lose.
+    if layout.version > 0 && are_weaker(before, after) {
+        let question = format!(
+            "This protects the data less.\n    Now:   {}.\n    After: {}.\nStage it?",
+            in_words(before),
+            in_words(after)
+        );
+        confirm(args.yes, &question)?;
+    }
+    let request = UpdateClusterLayoutRequest { roles: Vec::new(), parameters: Some(changes) };
+    let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &request).await?;
+    let now = layout.parameters;
+    let next = layout.staged_parameters.unwrap_or(layout.parameters);
+    let text = format!(
+        "Now:\n    {}\nWith the next layout version:\n    {}\n\nReview all changes with `troupe layout show`, then \
+         apply them with\n\n    troupe layout apply --version {}",
+        described(now),
+        described(next),
+        layout.version.saturating_add(1)
+    );
+    Ok(Report::new(&layout, text))
+}
+
+/// The parameters in one line.
+pub(super) fn described(parameters: ApiLayoutParameters) -> String {
+    let zones = match parameters.zone_redundancy {
+        ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
+        ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
+    };
+    format!("{}. They lie in {zones}.", in_words(parameters.into()))
+}
+
+fn read_redundancy(text: &str) -> Result<ApiZoneRedundancy, CliError> {
+    match text {
+        "max" | "maximum" => Ok(ApiZoneRedundancy::Maximum),
+        zones => {
+            zones.parse().map(ApiZoneRedundancy::AtLeast).map_err(|_| CliError::Redundancy(text.to_owned()))
+        }
+    }
 }

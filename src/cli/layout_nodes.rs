@@ -3,7 +3,7 @@
 use super::error::CliError;
 use std::collections::BTreeSet;
 use troupe_admin::model::{DownNode, GetClusterLayoutResponse, GetClusterStatusResponse};
-use troupe_config::duration::duration;
+use troupe_config::duration;
 
 /// The ids of all nodes that are connected, have a role, or are to get one.
 pub(super) fn known_nodes(

@@ -1,14 +1,13 @@
 use super::client::Client;
-use super::confirm::confirm;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::Report;
-use super::table::table;
+use super::report::{Report, confirm, table};
 use clap::{Args, Subcommand};
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::json;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use troupe_admin::model::MultiResponse;
@@ -127,7 +126,8 @@ pub(super) async fn new_cluster(config: &Config, is_confirmed: bool) -> Result<R
         return Err(declined);
     }
     // The new cluster has taken one version.
-    let (node, next_version) = (plan.node.to_string(), version + 2);
+    let node = plan.node.to_string();
+    let next_version = version + 2;
     let answer = json!({ "node": node, "shardsHeld": shards_held, "oldLayoutVersion": version });
     plan.make().await?;
     let text = format!(

@@ -19,7 +19,8 @@ use std::process::Command;
 pub(super) fn assume(dir: &Path) -> Result<(), CliError> {
     // The node creates a folder that is missing, and reports any other error.
     let Ok(folder) = dir.metadata() else { return Ok(()) };
-    let (user, owner) = (geteuid(), folder.uid());
+    let user = geteuid();
+    let owner = folder.uid();
     if user.as_raw() == owner {
         return Ok(());
     }

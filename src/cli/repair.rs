@@ -1,8 +1,7 @@
 use super::client::Client;
-use super::confirm::confirm;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::Report;
+use super::report::{Report, confirm};
 use clap::{Args, Subcommand};
 use troupe_admin::model::{
     AcceptDataLossResponse, LocalLaunchRepairOperationRequest, MultiResponse, RepairType, ScrubCommand,

@@ -8,18 +8,17 @@
 //! The next step depends only on the cluster's state, so an interrupted command is finished by running it again.
 
 use super::client::Client;
-use super::confirm::confirm;
 use super::each_node::short;
 use super::error::{CliError, ReplaceError};
 use super::layout_nodes::{describe_down_nodes, known_nodes, pick_node};
-use super::report::Report;
+use super::report::{Report, confirm};
 use super::status::capacity;
 use clap::Args;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_admin::guarantees::rotation_advice;
+use troupe_admin::model::rotation_advice;
 use troupe_admin::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
     ClusterLayoutSkipDeadNodesResponse, GetClusterLayoutHistoryResponse, GetClusterLayoutResponse,
@@ -28,7 +27,7 @@ use troupe_admin::model::{
     UpdateClusterLayoutRequest, WorkerInfoResp,
 };
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
+use troupe_config::duration;
 
 /// The interval between progress checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,7 +128,8 @@ impl Replacement {
     }
 
     fn next_step(&self, cluster: &ClusterState) -> Result<ReplaceStep, ReplaceError> {
-        let (old_role, new_role) = (cluster.role(&self.old), cluster.role(&self.new));
+        let old_role = cluster.role(&self.old);
+        let new_role = cluster.role(&self.new);
         let Some(role) = old_role else {
             return if new_role.is_some() { self.step_after_apply(cluster) } else { Err(self.no_role()) };
         };
@@ -233,14 +233,16 @@ impl Replacement {
         if shards == 0 {
             return Ok(());
         }
-        let (old, new) = (short(&self.old), short(&self.new));
+        let old = short(&self.old);
+        let new = short(&self.new);
         let capacity = role.capacity.map_or_else(|| "-g".to_owned(), |bytes| format!("-c {bytes}"));
         let role = format!("-z {} {capacity}", role.zone);
         Err(ReplaceError::OnlyThere { old, new, shards, role, version }.into())
     }
 
     fn question(&self, cluster: &ClusterState, role: &NodeAssignedRole, message: &[String]) -> String {
-        let (old, new) = (named(cluster, &self.old), named(cluster, &self.new));
+        let old = named(cluster, &self.old);
+        let new = named(cluster, &self.new);
         let becomes_of_old =
             match (cluster.is_up(&self.old), cluster.node(&self.old).and_then(|n| n.state_secs)) {
                 (true, _) => "is up: it hands over its shards, and is refused afterwards".to_owned(),
@@ -319,7 +321,8 @@ impl Replacement {
             "isComplete": left.is_empty(),
             "waitsFor": left,
         });
-        let (old, new) = (named(cluster, &self.old), named(cluster, &self.new));
+        let old = named(cluster, &self.old);
+        let new = named(cluster, &self.new);
         let text = match left {
             [] => format!(
                 "Node {new} has taken the place of node {old}, and holds all of its shards.\n{}",
@@ -374,7 +377,8 @@ fn without_enough_replicas(map: &GetShardMapResponse, gone: &BTreeSet<String>) -
 pub(super) async fn run(client: &Client, args: &ReplaceArgs) -> Result<Report, CliError> {
     let mut cluster = ClusterState::fetch(client).await?;
     let replacement = Replacement::find(&cluster, args)?;
-    let (mut is_applied, mut printed) = (false, Vec::new());
+    let mut is_applied = false;
+    let mut printed = Vec::new();
     loop {
         match replacement.next_step(&cluster)? {
             ReplaceStep::Apply(_) if is_applied => {

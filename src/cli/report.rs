@@ -1,10 +1,11 @@
 //! The result of a command, and its output as text, as JSON or in a short form for scripts.
 
 use super::error::CliError;
-use super::table::print;
 use clap::ValueEnum;
+use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::io::{self, BufRead, IsTerminal, Write};
 
 /// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -62,5 +63,79 @@ impl Report {
             print(&text)?;
         }
         self.failure.map_or(Ok(()), Err)
+    }
+}
+
+/// Prints to standard output. A reader that closes early, as `head` does, is not an error.
+pub(super) fn print(text: &str) -> io::Result<()> {
+    match writeln!(io::stdout(), "{}", text.trim_end()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        result => result,
+    }
+}
+
+/// A table with a header line.
+pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let mut table = plain();
+    table.set_header(head.to_vec());
+    table.add_rows(rows);
+    trimmed(&table)
+}
+
+/// Lines of a name and a value. A line without a name continues the previous value.
+pub(super) fn fields(rows: &[(&str, String)]) -> String {
+    let mut table = plain();
+    let head = |name: &str| if name.is_empty() { String::new() } else { format!("{name}:") };
+    table.add_rows(rows.iter().map(|(name, value)| vec![head(name), value.clone()]));
+    trimmed(&table)
+}
+
+fn plain() -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table
+}
+
+/// Renders a table with each line trimmed.
+fn trimmed(table: &Table) -> String {
+    let lines = table.lines().map(|line| line.strip_prefix(' ').unwrap_or(&line).trim_end().to_owned());
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Asks for confirmation of an irreversible action. Without a terminal, `--yes` is required.
+pub(super) fn confirm(is_confirmed: bool, question: &str) -> Result<(), CliError> {
+    if is_confirmed {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(CliError::NeedsYes { question: question.to_owned() });
+    }
+    ask(question, &mut io::stdin().lock(), &mut io::stderr())
+}
+
+fn ask(question: &str, answers: &mut impl BufRead, out: &mut impl Write) -> Result<(), CliError> {
+    write!(out, "{question} [y/N] ")?;
+    out.flush()?;
+    let mut answer = String::new();
+    answers.read_line(&mut answer).map_err(CliError::Input)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(CliError::Declined),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms() {
+        for (answer, is_yes) in
+            [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yellow\n", false)]
+        {
+            let mut shown = Vec::new();
+            assert_eq!(ask("Delete it?", &mut answer.as_bytes(), &mut shown).is_ok(), is_yes, "{answer:?}");
+            assert_eq!(shown, b"Delete it? [y/N] ");
+        }
     }
 }

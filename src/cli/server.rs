@@ -1,14 +1,19 @@
 use super::error::CliError;
-use crate::bootstrap;
+use super::provision::{Defaults, ProvisionError, audit, provision_defaults, role_of_disk};
 use crate::logging;
-use crate::provision::{self, Credentials, Defaults};
+use crate::provision;
+use crate::provision::Credentials;
 use clap::Args;
+use serde_json::json;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use troupe_admin::Program;
+use troupe_base::ids::NodeId;
 use troupe_config::{Config, Secret, cleaned, variable};
-use troupe_control::Alias;
+use troupe_control::layout::StagedRole;
+use troupe_control::{Alias, Command, Control};
 use troupe_gateway::watchdog;
 use troupe_node::{Node, NodeError};
 
@@ -89,8 +94,10 @@ pub(super) async fn run(config: Config, args: ServerArgs, program: Program) -> R
     };
     node.serve();
     let bootstrap = (!is_ready).then(|| {
-        let (config, control, id) = (config.clone(), node.control.clone(), node.id);
-        actix_web::rt::spawn(async move { bootstrap::run(&config, control, id, defaults).await })
+        let config = config.clone();
+        let control = node.control.clone();
+        let id = node.id;
+        actix_web::rt::spawn(async move { bootstrap(&config, control, id, defaults).await })
     });
     actix_web::rt::spawn(node.certificates().follow(hangup));
     actix_web::rt::spawn(watchdog::run(node.beats()));
@@ -148,7 +155,8 @@ fn default_key(
         return credentials.map(Some).ok_or(CliError::KeyPair);
     }
     for prefix in ["TROUPE", "GARAGE"] {
-        let (id, secret) = (format!("{prefix}_DEFAULT_ACCESS_KEY"), format!("{prefix}_DEFAULT_SECRET_KEY"));
+        let id = format!("{prefix}_DEFAULT_ACCESS_KEY");
+        let secret = format!("{prefix}_DEFAULT_SECRET_KEY");
         match (variable(&id), variable(&secret)) {
             (Some(id), Some(secret)) => {
                 return Ok(Some(Credentials { id: id.parse()?, secret: secret.parse()? }));
@@ -177,4 +185,63 @@ async fn prepare(
         provision::provision_defaults(&node.control, defaults).await?;
     }
     Ok(decides_alone)
+}
+
+// Sets up a cluster without an operator: the first layout, if the configuration gives the number of nodes to expect,
+// and then the default bucket and key.
+//
+// Every node stages its own role, and staged roles spread to the other nodes. When the expected number of roles is
+// known, the node with the smallest id applies them as the first layout. Only one version can become the first. A node
+// that joins later, or with an empty disk, receives the layout from the others, which discards its staged role.
+
+/// The interval between checks of the staged roles, and the delay before a failed step is retried.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns once the cluster has a layout and its default bucket and key.
+async fn bootstrap(config: &Config, control: Control, node: NodeId, defaults: Defaults) {
+    let role = role_of_disk(&config.metadata_dir, &config.bootstrap);
+    let expect = config.bootstrap.expect.map(std::num::NonZero::get);
+    let mut last_error = String::new();
+    loop {
+        let done = match (control.snapshot().layout.is_assigned(), expect) {
+            (true, _) => provision_defaults(&control, &defaults).await.map(|()| true),
+            (false, Some(expect)) => {
+                offer_role_or_apply_layout(&control, node, expect, &role).await.map(|()| false)
+            }
+            // The operator creates the layout.
+            (false, None) => Ok(false),
+        };
+        match done {
+            Ok(true) => return,
+            Ok(false) => {}
+            Err(error) => {
+                let error = error.to_string();
+                if last_error != error {
+                    log::warn!("the cluster bootstrap is not finished and will be retried: {error}");
+                    last_error = error;
+                }
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// One step towards the first layout.
+async fn offer_role_or_apply_layout(
+    control: &Control,
+    node: NodeId,
+    expect: usize,
+    role: &StagedRole,
+) -> Result<(), ProvisionError> {
+    let snapshot = control.snapshot();
+    let offered: Vec<NodeId> = snapshot.staged_roles.keys().copied().collect();
+    if !offered.contains(&node) {
+        let roles = vec![(node, role.clone())];
+        control.change(Command::StageLayout { roles, parameters: None }).await?;
+        audit("UpdateClusterLayout", json!({ "node": node.to_string(), "expectedNodes": expect }));
+    } else if offered.len() >= expect && offered.iter().min() == Some(&node) {
+        control.change(Command::ApplyLayout { version: 1 }).await?;
+        audit("ApplyClusterLayout", json!({ "version": 1, "nodes": offered.len() }));
+    }
+    Ok(())
 }

@@ -1,10 +1,8 @@
 //! `troupe upgrade`: the cluster's format version.
 
 use super::client::Client;
-use super::confirm::confirm;
 use super::error::CliError;
-use super::report::Report;
-use super::table::table;
+use super::report::{Report, confirm, table};
 use clap::Subcommand;
 use troupe_admin::model::{FinalizeUpgradeRequest, GetUpgradeStatusResponse, UpgradeNode, UpgradeState};
 
@@ -39,7 +37,8 @@ fn question(status: &GetUpgradeStatusResponse) -> String {
 }
 
 fn show(status: &GetUpgradeStatusResponse) -> Report {
-    let (active, target) = (status.format_version, status.target_format_version);
+    let active = status.format_version;
+    let target = status.target_format_version;
     let next_step = match status.state {
         UpgradeState::Finalized => "Nothing is left to finalise.".to_owned(),
         UpgradeState::Unfinalized => {

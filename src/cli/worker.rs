@@ -1,8 +1,7 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
-use super::report::Report;
-use super::table::{fields, table};
+use super::report::{Report, fields, table};
 use clap::{Args, Subcommand};
 use std::collections::BTreeMap;
 use troupe_admin::model::{
@@ -10,7 +9,7 @@ use troupe_admin::model::{
     WorkerInfoResp, WorkerStateResp, WorkerVariable,
 };
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
+use troupe_config::duration;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkerCommand {

@@ -191,7 +191,8 @@ mod tests {
     fn no_key_is_listed_twice_and_no_two_share_a_variable() {
         let mut paths: Vec<_> = KEYS.iter().map(|key| key.path).collect();
         let mut variables: Vec<_> = KEYS.iter().flat_map(ConfigKey::variables).collect();
-        let (path_count, variable_count) = (paths.len(), variables.len());
+        let path_count = paths.len();
+        let variable_count = variables.len();
         paths.sort_unstable();
         paths.dedup();
         variables.sort_unstable();

@@ -8,29 +8,21 @@
 //! environment ──▲
 //! ```
 
-mod clean;
 mod config;
-#[cfg(test)]
-mod documentation;
-pub mod duration;
 mod error;
 mod keys;
-mod listen;
 mod load;
-mod secret;
 mod settings;
 mod shape;
-mod size;
 #[cfg(test)]
 mod tests;
 
-pub use clean::{cleaned, variable};
 pub use config::{
     AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, GarageConfig,
-    K2vConfig, MAP_SIZE_BYTES_DEFAULT, RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
+    K2vConfig, ListenAddr, MAP_SIZE_BYTES_DEFAULT, NotAListenAddr, RequestConfig, RpcConfig, SnapshotConfig,
+    StoreConfig, TlsFiles,
 };
 pub use error::{ConfigError, Origin};
-pub use listen::{ListenAddr, NotAListenAddr};
 pub use load::{DEFAULT_FILES, environment};
-pub use secret::{Secret, SecretFileError};
-pub use size::{Bytes, NotBytes};
+pub use settings::{Secret, SecretFileError, cleaned, variable};
+pub use shape::{Bytes, NotBytes, duration};

@@ -2,13 +2,11 @@
 
 use super::config::{
     AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, GarageConfig, K2vConfig,
-    RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
+    ListenAddr, RequestConfig, RpcConfig, SnapshotConfig, StoreConfig, TlsFiles,
 };
 use super::error::ConfigError;
 use super::keys;
-use super::listen::ListenAddr;
-use super::secret::{Secret, open_config_notice, read_secret_file};
-use super::settings::Settings;
+use super::settings::{Secret, Settings, open_config_notice, read_secret_file};
 use super::shape::{
     AdminApi, BackupSection, Count, Engine, GarageSection, Limit, Shape, Text, TroupeSection,
 };
@@ -94,7 +92,8 @@ fn config_of(settings: &Settings, mode: Option<u32>) -> Result<Config, ConfigErr
     };
     let rpc_secret = secret("rpc_secret", shape.rpc_secret, "rpc_secret_file", shape.rpc_secret_file)?;
     let mut notices = notices(settings, rpc_secret.as_ref(), shape.db_engine);
-    let (inline, file) = (shape.rpc_secret_previous, shape.rpc_secret_previous_file);
+    let inline = shape.rpc_secret_previous;
+    let file = shape.rpc_secret_previous_file;
     let previous = secret("rpc_secret_previous", inline, "rpc_secret_previous_file", file)?;
     if let Some((key, _)) = previous {
         notices.push(rotation_notice(settings, key, rpc_secret.is_some())?);

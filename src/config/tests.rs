@@ -1,3 +1,5 @@
+mod documentation;
+
 use super::*;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

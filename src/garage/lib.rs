@@ -14,26 +14,20 @@
 //!   thus cannot undo the work of a faster one, and followers need no leader.
 
 mod admin_api;
-mod cors;
-mod endpoint;
 mod error;
 mod follower;
 pub mod limits;
 mod plan;
 mod report;
-mod schedule;
 mod service;
 mod settings;
-mod state;
 #[cfg(test)]
 mod tests;
 
-pub use admin_api::GarageAdmin;
-pub use cors::GarageS3;
-pub use endpoint::TROUPE_HEADER;
+pub use admin_api::{GarageAdmin, GarageS3, TROUPE_HEADER};
 pub use error::GarageError;
 pub use follower::GarageFollower;
+pub use plan::{GarageBucket, GarageKey, GarageState};
 pub use report::SyncReport;
 pub use service::{FollowerStatus, GarageService, SYNC_CALL, TroupeAccess};
 pub use settings::{IMPORT_KEY_NAME, SettingsImport};
-pub use state::{GarageBucket, GarageKey, GarageState};

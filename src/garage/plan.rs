@@ -1,12 +1,14 @@
 //! The core: a pure function from Garage's state and Troupe's to the changes that make them agree.
 
 use crate::limits::DECREE_CHANGES_MAX;
-use crate::state::{GarageBucket, GarageKey, GarageState, KeySummary};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use troupe_base::ids::BucketId;
 use troupe_base::limits::CONTROL_TEXT_BYTES_MAX;
-use troupe_control::{Alias, ControlSnapshot, ImportChange, Imported, KeyId, Permissions, check_cors_rules};
+use troupe_control::{
+    Alias, ControlSnapshot, CorsRule, ImportChange, Imported, KeyId, Permissions, check_cors_rules,
+};
 use troupe_store::BUCKET_TAG_BYTES;
 
 /// The expiration time of a key that Garage no longer has. Deleting it could not be undone.
@@ -103,7 +105,9 @@ impl Planner<'_> {
 
     /// A key with the same id and secret is the same key, also if it came by hand or from a backup.
     fn key(&mut self, id: &str, wanted: &GarageKey) -> Result<(), Refusal> {
-        let (id, secret, name) = (id.parse()?, wanted.secret.parse()?, printable(&wanted.name).parse()?);
+        let id = id.parse()?;
+        let secret = wanted.secret.parse()?;
+        let name = printable(&wanted.name).parse()?;
         let GarageKey { expires_ms, may_create_buckets, .. } = *wanted;
         if self.troupe.deleted_keys.contains(&id) {
             return Err("it was deleted in Troupe, which never uses an id again: replace it in Garage".into());
@@ -161,7 +165,8 @@ impl Planner<'_> {
             for name in
                 global.chain(bucket.local_aliases.iter().map(|(key, alias)| (Some(*key), alias.clone())))
             {
-                let (target, (key, alias)) = (wanted.remove(&name), name);
+                let target = wanted.remove(&name);
+                let (key, alias) = name;
                 match target {
                     Some(id) if id == bucket.id => {}
                     Some(_) if !self.is_imported(bucket.id) => self.plan.refusals.push(format!(
@@ -220,7 +225,8 @@ fn unread_keys(garage: &GarageState, troupe: &ControlSnapshot) -> BTreeMap<Strin
         let held = key.buckets().map(|id| (id.to_string(), key.permissions(id)));
         let grants = held.filter(|(id, _)| !garage.grants.contains_key(id)).collect();
         let KeySummary { name, expires_ms } = listed.clone();
-        let (secret, may_create_buckets) = (key.secret.reveal().to_owned(), key.may_create_buckets);
+        let secret = key.secret.reveal().to_owned();
+        let may_create_buckets = key.may_create_buckets;
         Some((id.clone(), Some(GarageKey { secret, name, expires_ms, may_create_buckets, grants })))
     });
     let mut keys: BTreeMap<_, _> = unread.collect();
@@ -250,4 +256,55 @@ fn printable(name: &str) -> String {
         "" => "Unnamed key".to_owned(),
         name => name.replace(char::is_control, " "),
     }
+}
+
+/// Keys and buckets of Garage. Nothing is known about one that is missing.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Debug))]
+pub struct GarageState {
+    /// Troupe's import revision before Garage was read.
+    pub(crate) revision: u64,
+    /// By id. `None` if Garage answered that there is no such key.
+    pub keys: BTreeMap<String, Option<GarageKey>>,
+    /// By id.
+    pub buckets: BTreeMap<String, GarageBucket>,
+    /// By id. Together with `grants`, it updates the imported keys that are not among `keys`.
+    pub(crate) listed_keys: BTreeMap<String, KeySummary>,
+    /// All permissions on some buckets, by the id of the bucket and then of the key.
+    pub(crate) grants: BTreeMap<String, BTreeMap<String, Permissions>>,
+}
+
+/// What the list of keys says about one.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct KeySummary {
+    pub(crate) name: String,
+    pub(crate) expires_ms: Option<u64>,
+}
+
+/// An access key of Garage. Only tests can print it, because of the secret.
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Debug))]
+pub struct GarageKey {
+    /// The secret that signs its requests.
+    pub secret: String,
+    /// The display name, which may be empty.
+    pub name: String,
+    /// The expiration time, in milliseconds since 1970.
+    pub expires_ms: Option<u64>,
+    /// Whether it may create buckets.
+    pub may_create_buckets: bool,
+    /// All its permissions, by the id of the bucket.
+    pub grants: BTreeMap<String, Permissions>,
+}
+
+/// A bucket of Garage. Its quotas are left out, because they count only S3 objects.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Debug))]
+pub struct GarageBucket {
+    /// Its global aliases.
+    pub aliases: Vec<String>,
+    /// Pairs of a key's id and that key's name for the bucket.
+    pub local_aliases: Vec<(String, String)>,
+    /// `None` if they were not read.
+    pub cors_rules: Option<Vec<CorsRule>>,
 }

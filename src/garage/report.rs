@@ -1,7 +1,6 @@
 //! A plan in words.
 
-use crate::plan::{Plan, REVOKED_MS};
-use crate::state::GarageState;
+use crate::plan::{GarageState, Plan, REVOKED_MS};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

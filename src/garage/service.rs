@@ -1,9 +1,8 @@
 //! A node's side of an import. Requests and answers are JSON, between programs of one version.
 
 use crate::error::GarageError;
-use crate::plan::{Plan, REVOKED_MS};
+use crate::plan::{GarageState, Plan, REVOKED_MS};
 use crate::report::{SyncReport, describe};
-use crate::state::GarageState;
 use futures_util::future::LocalBoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

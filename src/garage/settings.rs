@@ -1,12 +1,11 @@
 //! The import of everything but items.
 
-use crate::admin_api::GarageAdmin;
-use crate::cors::GarageS3;
+use crate::admin_api::{GarageAdmin, GarageS3};
 use crate::error::GarageError;
 use crate::limits::{CALLS_MAX, CORS_BYTES_MAX, IMPORT_PASSES_MAX};
+use crate::plan::GarageState;
 use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
-use crate::state::GarageState;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use troupe_base::clock::wall_now;

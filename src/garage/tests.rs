@@ -1,8 +1,7 @@
 //! Plans, applied to the control plane of one node.
 
-use crate::plan::Plan;
+use crate::plan::{KeySummary, Plan};
 use crate::service::Request;
-use crate::state::KeySummary;
 use crate::{GarageBucket, GarageKey, GarageService, GarageState, SyncReport};
 use actix::{Arbiter, System};
 use proptest::collection::{btree_map, vec};
@@ -58,7 +57,8 @@ async fn troupe() -> Control {
     .await
     .unwrap();
     let role = NodeRole { zone: "a".to_owned(), capacity_bytes: Some(1 << 30), tags: Vec::new() };
-    let (secret, name) = ("0".repeat(64).parse().unwrap(), "own".parse().unwrap());
+    let secret = "0".repeat(64).parse().unwrap();
+    let name = "own".parse().unwrap();
     for command in [
         Command::StageLayout { roles: vec![(node, StagedRole::Assign(role))], parameters: None },
         Command::ApplyLayout { version: 1 },
@@ -107,7 +107,8 @@ async fn apply(troupe: &Control, garage: &GarageState) -> SyncReport {
 
 #[actix_rt::test]
 async fn a_slow_follower_does_not_grant_again_what_a_faster_one_has_revoked() {
-    let (troupe, stale) = (troupe().await, garage(&[1], &[(1, "mail")]));
+    let troupe = troupe().await;
+    let stale = garage(&[1], &[(1, "mail")]);
     apply(&troupe, &stale).await;
     let read_at = troupe.snapshot().import_revision;
     apply(&troupe, &garage(&[1], &[])).await;
@@ -142,7 +143,8 @@ async fn revocations_come_first_in_a_decree_of_their_own_and_refusals_hold_up_no
 
 #[actix_rt::test]
 async fn prefixes_and_grants_of_own_keys_or_on_own_buckets_are_left_alone() {
-    let (troupe, state) = (troupe().await, garage(&[1], &[(1, "mail")]));
+    let troupe = troupe().await;
+    let state = garage(&[1], &[(1, "mail")]);
     apply(&troupe, &state).await;
     for (key, id) in [(key(OWN), bucket(1)), (key(1), bucket(OWN))] {
         troupe.change(Command::Allow { key, id, permissions: READ }).await.unwrap();
@@ -175,7 +177,8 @@ async fn the_control_plane_refuses_a_whole_import_that_touches_what_is_not_impor
 
 #[actix_rt::test]
 async fn a_key_and_a_bucket_that_were_restored_from_a_backup_are_followed_again() {
-    let (troupe, mut state) = (troupe().await, garage(&[OWN], &[(OWN, "own")]));
+    let troupe = troupe().await;
+    let mut state = garage(&[OWN], &[(OWN, "own")]);
     state.keys.values_mut().flatten().for_each(|key| key.secret = "0".repeat(64));
     apply(&troupe, &state).await;
     assert_eq!(troupe.snapshot().key_by_id(key(OWN)).unwrap().permissions(bucket(OWN)), READ);
@@ -183,7 +186,8 @@ async fn a_key_and_a_bucket_that_were_restored_from_a_backup_are_followed_again(
 
 #[actix_rt::test]
 async fn the_list_and_the_buckets_update_imported_keys_but_revive_and_adopt_none() {
-    let (troupe, mut state) = (troupe().await, garage(&[1, 2], &[(1, "mail"), (2, "unread")]));
+    let troupe = troupe().await;
+    let mut state = garage(&[1, 2], &[(1, "mail"), (2, "unread")]);
     apply(&troupe, &state).await;
     state.keys.insert(key(2).to_string(), None);
     apply(&troupe, &state).await;

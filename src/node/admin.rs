@@ -1,6 +1,6 @@
 //! The servers of the admin API: one on the Unix socket for the commands, and one on a port if configured.
 
-use super::{NodeError, first_layout, servers};
+use super::{NodeError, servers};
 use actix_http::Request;
 use actix_web::App;
 use actix_web::dev::ServerHandle;
@@ -17,11 +17,13 @@ use troupe_admin::{
     Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, Program, findings, socket,
 };
 use troupe_base::ids::NodeId;
-use troupe_config::{Config, ListenAddr};
+use troupe_config::{Config, ConsistencySetting, ListenAddr};
 use troupe_control::Control;
+use troupe_control::layout::{Consistency, LayoutParameters};
 use troupe_garage::GarageService;
 use troupe_gateway::budget::Budget;
-use troupe_gateway::edge::{self, BoundSocket, Certificate, ConnectionLimits, Listener};
+use troupe_gateway::edge;
+use troupe_gateway::edge::{BoundSocket, Certificate, ConnectionLimits, Listener};
 use troupe_gateway::watchdog::Beats;
 use troupe_replication::Replicas;
 
@@ -80,7 +82,8 @@ impl AdminServers {
         let failures = failures.clone();
         let bound = BoundSocket::Unix(socket::listen(&socket)?);
         let logging = actix_rt::spawn(findings::keep_logging(admin.clone()));
-        let (handles, path) = (Vec::new(), socket.clone());
+        let handles = Vec::new();
+        let path = socket.clone();
         let mut servers =
             AdminServers { addr: None, api: admin.clone(), handles, logging, socket: path, failures };
         servers
@@ -172,7 +175,7 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         program,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
-        configured: first_layout::parameters(config)?,
+        configured: parameters(config)?,
     };
     let tokens = PortTokens {
         admin: config.admin.admin_token.clone(),
@@ -190,4 +193,18 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         access: ListenerAuth::Socket,
         console: None,
     })
+}
+
+// The layout parameters from the configuration file. They apply to the first layout version only. Later, the layout
+// itself holds them.
+
+/// The parameters of a first layout version that this node creates.
+pub(super) fn parameters(config: &Config) -> Result<LayoutParameters, NodeError> {
+    let copies = u8::try_from(config.replication_factor.get()).map_err(|_| NodeError::ReplicationFactor)?;
+    let consistency = match config.consistency_mode {
+        ConsistencySetting::Consistent => Consistency::Consistent,
+        ConsistencySetting::Degraded => Consistency::Degraded,
+        ConsistencySetting::Dangerous => Consistency::Dangerous,
+    };
+    Ok(LayoutParameters { consistency, ..LayoutParameters::replicated(copies) })
 }

@@ -2,10 +2,11 @@
 
 use super::removed::removed_by;
 use super::view::StoreView;
-use super::{disk_reads, entropy, metrics, operator, peers, workers};
+use super::{metrics, operator, workers};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::read_to_string;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,22 +17,28 @@ use troupe_admin::model::{
     ScrubCommand, WorkerInfoResp,
 };
 use troupe_admin::{
-    BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, ShardAvailability,
-    SnapshotArchive, UsageError, VariableError, local,
+    BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, PeerLiveness,
+    ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
 };
+use troupe_anti_entropy::{AntiEntropy, CompareNow};
 use troupe_backup::{BackupError, BackupRequest, BackupStatus, ClusterAccess};
 use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::job::Progress;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_base::machine;
 use troupe_control::AccessKey;
+use troupe_garbage_collection::expiries::ExpiryProgress;
+use troupe_garbage_collection::tombstones::CollectionProgress;
 use troupe_gateway::metrics::{Activity, Exposition, Top};
 use troupe_integrity::repair::{RepairCommand, RepairKind};
+use troupe_membership::{Member, MemberState, Membership};
 use troupe_replication::ReadError;
-use troupe_replication::anti_entropy::CompareNow;
 use troupe_replication::quota::QuotaScope;
 use troupe_shard::Quota;
-use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr, Transport};
+use troupe_store::readers::ReaderStats;
+use troupe_transport::{DiskState, Duplicate, Goodbye, LinkState, PeerAddr, Transport};
 
 /// The delay between attempts to count a bucket's usage.
 const USAGE_RETRY: Duration = Duration::from_millis(200);
@@ -116,7 +123,7 @@ impl NodeView for StoreView {
     }
 
     fn disk_reads(&self) -> DiskReadsResp {
-        disk_reads::since_start(self.shards.readers().stats())
+        disk_reads(self.shards.readers().stats())
     }
 
     fn gauges(&self) -> Vec<Gauge> {
@@ -187,18 +194,14 @@ impl NodeView for StoreView {
             journal.lag.as_secs_f64(),
         );
         self.peering.gauges(&mut gauges);
-        entropy::add_gauges(
-            &self.entropy,
-            &self.tombstone_collector,
-            self.data_loss.recovering_shards(),
-            &mut gauges,
-        );
-        entropy::add_expiry_gauges(&self.expirer, self.shards.time(), &mut gauges);
+        add_gauges(&self.entropy, &self.tombstone_collector, self.data_loss.recovering_shards(), &mut gauges);
+        add_expiry_gauges(&self.expirer, self.shards.time(), &mut gauges);
         gauges
     }
 
     fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
-        let (sample, dir) = (self.free_space.clone(), self.dir.clone());
+        let sample = self.free_space.clone();
+        let dir = self.dir.clone();
         let reading = sample.clone().refresh(move || local::free_space(&dir));
         reading.map(move |()| sample.latest()).boxed()
     }
@@ -222,7 +225,7 @@ impl NodeView for StoreView {
     }
 
     fn peers(&self) -> BTreeMap<NodeId, PeerInfo> {
-        peers::seen(&self.peering.tcp.links(), &self.membership)
+        peers_seen(&self.peering.tcp.links(), &self.membership)
     }
 
     fn served(&self) -> BoxFuture<'static, ShardAvailability> {
@@ -368,5 +371,136 @@ impl NodeView for StoreView {
 
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'static, Result<NodeId, String>> {
         self.peering.clone().connect(peer).boxed()
+    }
+}
+
+/// The counts since the start. The files that it reads are not on a disk.
+fn disk_reads(pool: ReaderStats) -> DiskReadsResp {
+    DiskReadsResp {
+        waits: Some(pool.reads),
+        major_faults: read_to_string("/proc/self/stat").ok().and_then(|stat| major_faults(&stat)),
+        bytes: read_to_string("/proc/self/io").ok().and_then(|io| read_bytes(&io)),
+    }
+}
+
+/// The twelfth field. The second one is the program's name in parentheses, and may contain anything.
+fn major_faults(stat: &str) -> Option<u64> {
+    stat.rsplit_once(')')?.1.split_whitespace().nth(9)?.parse().ok()
+}
+
+fn read_bytes(io: &str) -> Option<u64> {
+    io.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
+}
+
+// The state of other nodes, combined from the links and from membership.
+
+pub(super) fn peers_seen(
+    links: &BTreeMap<NodeId, LinkState>,
+    membership: &Membership,
+) -> BTreeMap<NodeId, PeerInfo> {
+    let members = membership.members();
+    let nodes: BTreeSet<NodeId> = links.keys().copied().chain(members.iter().map(|(node, _)| node)).collect();
+    let peer = |node: NodeId| {
+        let link = links.get(&node);
+        let member = members.get(node);
+        let about = member.and_then(|member| member.about.as_ref());
+        let gossiped_addr = member.and_then(|member| member.addr.as_ref()).map(ToString::to_string);
+        PeerInfo {
+            state: state(link, member),
+            since_s: member.map(|member| membership.ago(member.since).as_secs()),
+            addr: gossiped_addr.or_else(|| link.and_then(|link| link.addr.clone())),
+            version: about.map(|about| about.version.clone()),
+            program: link.and_then(|link| link.program),
+            hostname: about.map(|about| about.hostname.clone()),
+            clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
+            disk: link.filter(|link| link.is_up).map(|link| link.condition.disk).unwrap_or_default(),
+        }
+    };
+    nodes.into_iter().map(|node| (node, peer(node))).collect()
+}
+
+/// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off only from this one
+/// still runs.
+fn state(link: Option<&LinkState>, member: Option<&Member>) -> PeerLiveness {
+    match (link.is_some_and(|link| link.is_up), member.map(|member| member.state)) {
+        (true, None | Some(MemberState::Up)) => PeerLiveness::Up,
+        (true, Some(MemberState::Suspected)) => PeerLiveness::Suspected,
+        (false, Some(MemberState::Up | MemberState::Suspected)) => PeerLiveness::NotConnected,
+        (_, Some(MemberState::Down)) | (false, None) => PeerLiveness::Down,
+    }
+}
+
+/// Adds the gauges of both actors. `recovering_shards` comes from the shards, so that it agrees with the node's health.
+fn add_gauges(
+    entropy: &AntiEntropy,
+    tombstone_collector: &Progress<CollectionProgress>,
+    recovering_shards: usize,
+    gauges: &mut Vec<Gauge>,
+) {
+    let progress = entropy.progress();
+    let mut add = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
+    add(
+        "anti_entropy_comparisons_total",
+        "Comparisons that ended with equal replicas.",
+        progress.comparisons,
+    );
+    add("anti_entropy_rounds_total", "Rounds that repaired a shard.", progress.rounds);
+    add("anti_entropy_failures_total", "Rounds that were aborted.", progress.failures);
+    add("anti_entropy_items_total", "Items that rounds of this node repaired.", progress.items);
+    add("anti_entropy_bytes_total", "Bytes of anti-entropy's requests and responses.", progress.bytes);
+    add("anti_entropy_waiting", "Shards that differ and wait for their round.", progress.waiting as u64);
+    add("anti_entropy_running", "Rounds that are running.", progress.running as u64);
+    add(
+        "shards_receiving",
+        "Shards that this node gained and is still receiving.",
+        progress.receiving as u64,
+    );
+    add("shards_recovering", "Shards that are recovering from data loss.", recovering_shards as u64);
+    add("shards_dropping", "Shards that this node is removing.", progress.dropping as u64);
+    let collection = tombstone_collector.get();
+    add("tombstones_kept", "Tombstones that the last pass kept.", collection.kept);
+    add("tombstones_collected_total", "Tombstones collected since the start.", collection.forgotten);
+    add(
+        "anti_entropy_never_compared",
+        "Shards and peers not compared since the start.",
+        progress.never_compared as u64,
+    );
+    let name = "anti_entropy_oldest_seconds";
+    let help = "Seconds since the oldest comparison.";
+    gauges.push(Gauge { name, help, value: progress.oldest_ms as f64 / 1000.0 });
+}
+
+/// Adds the gauges of expiry.
+fn add_expiry_gauges(expirer: &Progress<ExpiryProgress>, clock: &ClusterClock, gauges: &mut Vec<Gauge>) {
+    let progress = expirer.get();
+    let time = clock.read();
+    let mut add = |name, help, value| gauges.push(Gauge { name, help, value });
+    add(
+        "expiry_items_total",
+        "Items whose expired values were deleted since the start.",
+        progress.expired as f64,
+    );
+    add(
+        "expiry_failures_total",
+        "Deletions of expired values that failed and are repeated.",
+        progress.failures as f64,
+    );
+    add(
+        "expiry_lag_seconds",
+        "How long the values that are being deleted have been due.",
+        progress.lag_ms as f64 / 1000.0,
+    );
+    let jump_s = time.jump_ms.unwrap_or(0) as f64 / 1000.0;
+    add("clock_jump_seconds", "A jump of the wall clock that this node does not trust yet.", jump_s);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_from_the_disk_are_told_apart_from_those_that_the_cache_served() {
+        assert_eq!(major_faults("7 (a) b) S 1 7 7 0 -1 4194560 900 80 31 4 12 5"), Some(31));
+        assert_eq!(read_bytes("rchar: 9000\nwchar: 1\nread_bytes: 4096\nwrite_bytes: 2\n"), Some(4096));
     }
 }

@@ -85,7 +85,8 @@ fn count(layout: &Layout, replicas: &BTreeMap<NodeId, LocalServing>) -> ShardAva
     };
     let mut served = ShardAvailability::default();
     for shard in ShardIndex::all().take(SHARD_COUNT) {
-        let (read, written) = (layout.read_set(shard), layout.write_sets(shard));
+        let read = layout.read_set(shard);
+        let written = layout.write_sets(shard);
         if written.is_empty() {
             continue;
         }

@@ -53,7 +53,8 @@ impl Disk {
 
     /// Watches the disk under `dir` until the task is aborted.
     pub(super) fn watch(&self, dir: &Path, lane: Addr<LaneActor>) -> JoinHandle<()> {
-        let (check_lane, dir) = (move || check_lane(lane.clone()), dir.to_owned());
+        let check_lane = move || check_lane(lane.clone());
+        let dir = dir.to_owned();
         actix_rt::spawn(keep_watching(self.clone(), check_lane, move || _ = touch(&dir)))
     }
 }
@@ -107,7 +108,7 @@ mod tests {
         timeout(10 * STUCK_AFTER, polling).await.unwrap_or_else(|_| panic!("it is {:?}", disk.state()));
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_disk_is_stuck_until_its_write_completes() {
         let (go_on, is_over) = mpsc::channel::<()>();
         let is_over = Arc::new(Mutex::new(is_over));
@@ -120,7 +121,7 @@ mod tests {
         watching.abort();
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn an_unresponsive_lane_marks_the_disk_as_stuck() {
         let disk = Disk::default();
         let watching = actix_rt::spawn(keep_watching(disk.clone(), std::future::pending, || ()));

@@ -3,11 +3,11 @@
 use super::identity::IdentityError;
 use std::io;
 use std::path::PathBuf;
-use troupe_actors::EngineError;
 use troupe_admin::socket::SocketError;
-use troupe_control::incarnation::actor::IncarnationError;
 use troupe_control::{NewClusterError, StartError};
+use troupe_engine::EngineError;
 use troupe_gateway::edge::{CertificateError, TooFewDescriptors};
+use troupe_membership::incarnation::actor::IncarnationError;
 use troupe_store::lmdb::OpenError;
 use troupe_store::{CommitError, StoreError};
 use troupe_transport::Duplicate;

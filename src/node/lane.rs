@@ -1,6 +1,6 @@
 //! The node's store and the lane that writes to it.
 
-use super::{NodeError, known_peers, vital};
+use super::{NodeError, known_peers, threads};
 use actix::{Addr, Arbiter};
 use rand::Rng;
 use rustix::process::{Resource, getrlimit};
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use troupe_base::blocking;
 use troupe_base::limits::{ADDRESS_SPACE_PARTS, JOURNAL_BYTES_MAX};
-use troupe_config::{self as config, Bytes, StoreConfig};
+use troupe_config as config;
+use troupe_config::{Bytes, StoreConfig};
 use troupe_gateway::watchdog::Beats;
 use troupe_integrity::checksums;
 use troupe_store::journalled::{Durability, NodeStore, StoreOptions};
@@ -49,7 +50,7 @@ impl Lane {
         };
         checksums::check_and_remove(home).map_err(|(path, source)| NodeError::Snapshot { path, source })?;
         let store = Arc::new(NodeStore::open_in(home, &options)?);
-        let arbiter = vital::arbiter(beats, "lane")?;
+        let arbiter = threads::arbiter(beats, "lane")?;
         let actor = LaneActor::start_on(&arbiter.handle(), Arc::clone(&store) as _, on_broken());
         let handle = LaneHandle::new(actor.clone().recipient());
         let background = [
@@ -112,7 +113,7 @@ fn in_background(
             on_broken(&error);
         }
     };
-    vital::thread(name, run).map_err(NodeError::Thread)
+    threads::thread(name, run).map_err(NodeError::Thread)
 }
 
 /// Ends the arbiters' threads and waits for them.

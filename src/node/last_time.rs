@@ -17,7 +17,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::{ClusterClock, SavedTime};
 use troupe_base::limits::{CLOCK_SAVE_INTERVAL_MS, EXPIRY_UNIX_MS_MAX};
 use troupe_base::whole_file;
-use troupe_replication::anti_entropy::expiries::ExpiryPass;
+use troupe_garbage_collection::expiries::ExpiryPass;
 use troupe_store::Store;
 use troupe_store::journalled::NodeStore;
 
@@ -47,13 +47,15 @@ impl TimeSaver {
     pub(super) fn start(metadata_dir: PathBuf, clock: ClusterClock) -> TimeSaver {
         let (stop, mut stopped) = oneshot::channel();
         let task = actix_rt::spawn(async move {
-            let (mut saved, mut waited_ms) = (clock.to_save(), 0);
+            let mut saved = clock.to_save();
+            let mut waited_ms = 0;
             save(&metadata_dir, saved).await;
             while timeout(Duration::from_millis(CHECK_INTERVAL_MS), &mut stopped).await.is_err() {
                 let time = clock.to_save();
                 waited_ms += CHECK_INTERVAL_MS;
                 if waited_ms >= CLOCK_SAVE_INTERVAL_MS || time.has_jumped_since(&saved) {
-                    (saved, waited_ms) = (time, 0);
+                    saved = time;
+                    waited_ms = 0;
                     save(&metadata_dir, saved).await;
                 }
             }
@@ -71,7 +73,8 @@ impl TimeSaver {
 
 /// A failure leaves an older time in the file, until the next attempt.
 async fn save(metadata_dir: &Path, SavedTime { trusted, doubted_ms, jump_ms }: SavedTime) {
-    let (dir, text) = (metadata_dir.to_owned(), format!("{} {doubted_ms} {jump_ms}\n", trusted.0));
+    let dir = metadata_dir.to_owned();
+    let text = format!("{} {doubted_ms} {jump_ms}\n", trusted.0);
     if let Ok(Err(error)) = blocking::run(move || whole_file::replace(&dir, FILE, text.as_bytes())).await {
         log::debug!("cannot write the file `{FILE}`: {error}");
     }
@@ -96,7 +99,8 @@ fn read(metadata_dir: &Path) -> Option<SavedTime> {
 
 fn parse(text: &str) -> Option<SavedTime> {
     let mut numbers = text.split_whitespace().map(|number| number.parse().ok());
-    let (trusted, doubted_ms) = (WallMs(numbers.next()??), numbers.next()??);
+    let trusted = WallMs(numbers.next()??);
+    let doubted_ms = numbers.next()??;
     Some(SavedTime { trusted, doubted_ms, jump_ms: numbers.next().unwrap_or(Some(0))? })
 }
 

@@ -8,52 +8,36 @@
 
 mod admin;
 mod admin_view;
-mod archive;
 mod availability;
-mod backup;
-mod certificates;
 mod disk;
-mod disk_reads;
-mod entropy;
 mod error;
-mod first_layout;
-mod garage;
 pub mod identity;
-mod index;
 mod known_peers;
 mod lane;
 mod last_time;
 mod metrics;
 mod new_cluster;
 mod operator;
-mod peers;
 mod removed;
-mod reverted;
 mod rpc;
-mod sample;
 mod servers;
 mod snapshots;
-mod stop_signals;
 mod threads;
 mod upkeep;
 mod variables;
 mod view;
-pub mod vital;
 mod workers;
 
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
 use availability::Prober;
-use backup::BackupSettings;
-use certificates::Certificates;
 use disk::Disk;
 use identity::Identity;
 use lane::Lane;
 use last_time::TimeSaver;
 use operator::OperatorService;
 use rpc::Rpc;
-use sample::Sample;
-use servers::{K2vPort, UnopenedPort};
+use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -63,9 +47,8 @@ use threads::ThreadCounts;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use troupe_actors::{Engine, EngineSettings, EngineStores};
 use troupe_admin::Program;
-use troupe_admin::deletion::finish_abandoned_deletions;
+use troupe_admin::finish_abandoned_deletions;
 use troupe_admin::health::config_mismatches;
 use troupe_base::ids::NodeId;
 use troupe_base::job::Stop;
@@ -73,26 +56,28 @@ use troupe_base::machine::memory_limit_bytes;
 use troupe_base::wake::batch_wakes;
 use troupe_config::Config;
 use troupe_control::Control;
-use troupe_control::incarnation::actor::OpenedIncarnation;
-use troupe_control::membership::About;
+use troupe_engine::{Engine, EngineSettings, EngineStores};
 use troupe_gateway::budget::memory_warning;
 use troupe_gateway::edge::ConnectionLimits;
-use troupe_gateway::http::server::{self, K2vParts, K2vServer, K2vStop};
+use troupe_gateway::http::server;
+use troupe_gateway::http::server::{K2vParts, K2vServer, K2vStop};
 use troupe_gateway::metrics::{CallMetrics, Top};
 use troupe_gateway::watchdog::Beats;
-use troupe_integrity::restores;
+use troupe_integrity::data_loss;
+use troupe_membership::About;
+use troupe_membership::incarnation::actor::OpenedIncarnation;
 use troupe_shard::ShardLimits;
 use troupe_store::CommitError;
 use troupe_store::lane::actor::OnBroken;
 use troupe_transport::Subsystem;
-use upkeep::Upkeep;
+use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
-use view::StoreView;
+use view::{Sample, StoreView};
 
 pub use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
-pub use stop_signals::StopSignals;
+pub use threads::{StopSignals, end_with_vital_threads};
 
 /// A running node.
 pub struct Node {
@@ -138,16 +123,18 @@ impl Node {
     /// # Errors
     /// [`NodeError`] names the cause.
     pub async fn prepare(config: &Config, program: Program) -> Result<Node, NodeError> {
-        let (stop_signals, beats) = (StopSignals::listen()?, Beats::default());
+        let stop_signals = StopSignals::listen()?;
+        let beats = Beats::default();
         let k2v_addr = config.k2v.bind_addr.as_ref().ok_or(NodeError::NoK2vAddr)?;
-        let (certificates, backup) = (Certificates::read(config)?, BackupSettings::read(config)?);
-        let garage = garage::read(config)?;
+        let certificates = Certificates::read(config)?;
+        let backup = BackupSettings::read(config)?;
+        let garage = upkeep::read(config)?;
         let connection_limits = ConnectionLimits::make(config.connections_max, more_threads(config))?;
         let dir = &config.metadata_dir;
         std::fs::create_dir_all(dir)
             .map_err(|source| NodeError::MetadataDir { path: dir.clone(), source })?;
         new_cluster::check_finished(dir)?;
-        reverted::check(dir)?;
+        removed::check(dir)?;
         let (failures, failed) = mpsc::unbounded_channel();
         let on_broken = || {
             let failures = failures.clone();
@@ -156,7 +143,7 @@ impl Node {
                 _ = failures.send(NodeError::StoreBroken(failure.clone()));
             }) as OnBroken
         };
-        let had_store = restores::has_store(dir);
+        let had_store = data_loss::has_store(dir);
         let lane = Lane::open(dir, &config.store, &beats, on_broken)?;
         // After the store, whose lock keeps a second process out of the directory.
         let identity = identity::read_or_create(dir)?;
@@ -167,7 +154,8 @@ impl Node {
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let settings = engine_settings(config, program, &identity, &threads, had_store)?;
-        let (configured, clock) = (settings.first_parameters, last_time::resumed_clock(dir, &lane.store));
+        let configured = settings.first_parameters;
+        let clock = last_time::resumed_clock(dir, &lane.store);
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
         for warning in config_mismatches(control.snapshot().layout.version(), configured)
@@ -178,10 +166,13 @@ impl Node {
         }
         let time_saver = TimeSaver::start(dir.clone(), clock);
 
-        let (stop, metrics) = (Stop::default(), Arc::new(CallMetrics::default()));
-        let (store, peering) = (lane.store.clone(), rpc.peering());
+        let stop = Stop::default();
+        let metrics = Arc::new(CallMetrics::default());
+        let store = lane.store.clone();
+        let peering = rpc.peering();
         let upkeep = Upkeep::start(config, backup, garage, id, &engine, &lane, &stop)?;
-        let (is_open, backup_stop) = (Arc::new(AtomicBool::new(false)), upkeep.backup_stop.clone());
+        let is_open = Arc::new(AtomicBool::new(false));
+        let backup_stop = upkeep.backup_stop.clone();
         let prober = Prober {
             node: id,
             control: control.clone(),
@@ -252,7 +243,9 @@ impl Node {
             source,
         })?;
         let K2vServer { addrs, server, gate, stop: k2v } = k2v;
-        let (rpc_addr, admin_addr, bound) = (rpc.addr, admin.addr, addrs.first().copied());
+        let rpc_addr = rpc.addr;
+        let admin_addr = admin.addr;
+        let bound = addrs.first().copied();
         let k2v_text = bound.map_or_else(|| k2v_addr.to_string(), |addr| addr.to_string());
         let line = format!("node {id} started: K2V API on {k2v_text}, RPC on {rpc_addr}");
         let outlived = rpc.end_if_outlived(dir, failures.clone());
@@ -384,16 +377,17 @@ impl Node {
 fn more_threads(config: &Config) -> usize {
     let ThreadCounts { http, shards } = ThreadCounts::of(config);
     http + shards - 2
-        + config.backup.as_ref().map_or(0, |_| backup::WORKERS_OF_DESCRIPTORS)
-        + config.garage.as_ref().map_or(0, |_| garage::WORKERS_OF_DESCRIPTORS)
+        + config.backup.as_ref().map_or(0, |_| upkeep::BACKUP_WORKERS_OF_DESCRIPTORS)
+        + config.garage.as_ref().map_or(0, |_| upkeep::GARAGE_WORKERS_OF_DESCRIPTORS)
 }
 
 impl EngineThreads {
     fn start(config: &Config, beats: &Beats) -> Result<EngineThreads, NodeError> {
         let workers = ThreadCounts::of(config).shards;
-        let shards = (0..workers).map(|_| vital::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
+        let shards =
+            (0..workers).map(|_| threads::arbiter(beats, "shards")).collect::<Result<Vec<_>, _>>()?;
         shards.iter().for_each(|arbiter| _ = arbiter.spawn(batch_wakes()));
-        Ok(EngineThreads { shards, anti_entropy: vital::arbiter(beats, "anti-entropy")? })
+        Ok(EngineThreads { shards, anti_entropy: threads::arbiter(beats, "anti-entropy")? })
     }
 }
 
@@ -422,13 +416,13 @@ fn engine_settings(
         seed: rand::random(),
         about: About { version: program.to_string(), hostname },
         has_peers: !config.rpc.bootstrap_peers.is_empty(),
-        first_parameters: first_layout::parameters(config)?,
+        first_parameters: admin::parameters(config)?,
         limits: ShardLimits {
             concurrent_values_max: config.requests.concurrent_values_max,
             item_bytes_max: config.requests.item_bytes_max,
             tombstone_delay_ms: u64::try_from(config.requests.tombstone_delay.as_millis())
                 .unwrap_or(u64::MAX),
-            restored_at_ms: restores::last_restore_ms(&config.metadata_dir, had_store),
+            restored_at_ms: data_loss::last_restore_ms(&config.metadata_dir, had_store),
             ..ShardLimits::default()
         },
         shard_threads: threads.shards.iter().map(Arbiter::handle).collect(),

@@ -7,14 +7,11 @@
 //! node_key.new-cluster written ─▶ control plane written ─▶ node_key replaced ─▶ peers, incarnation, reverted removed
 //! ```
 
-use super::NodeError;
 use super::identity::{self, KEY_FILE};
-use super::known_peers;
 use super::lane::Lane;
-use super::reverted;
-use std::fs;
-use std::io;
+use super::{NodeError, known_peers, removed};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file::sync_dir;
@@ -80,7 +77,7 @@ impl NewClusterPlan {
         let failed = |source| NodeError::MetadataDir { path: self.dir.clone(), source };
         fs::rename(self.dir.join(NEW_KEY_FILE), self.dir.join(KEY_FILE)).map_err(failed)?;
         sync_dir(&self.dir).map_err(failed)?;
-        for file in [known_peers::FILE, "incarnation", reverted::FILE] {
+        for file in [known_peers::FILE, "incarnation", removed::FILE] {
             remove(&self.dir, file)?;
         }
         Ok(())

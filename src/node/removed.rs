@@ -1,10 +1,14 @@
 //! Disconnects nodes that an operator removed from the layout, once their hand-over is finished.
 
+use super::NodeError;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
+use troupe_base::whole_file::sync_dir;
 use troupe_control::layout::{LayoutVersion, StagedRole};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_transport::tcp::Tcp;
@@ -50,6 +54,28 @@ fn removed(
     nodes.filter(|node| !live.contains(node) && !is_to_come(node)).copied().collect()
 }
 
+// The file `reverted` in `metadata_dir`, which keeps a node from starting on the data of a reverted process.
+//
+// Until its first handshake, such a process accepts writes under writer ids whose later dots it has forgotten. Its rows
+// and shard clocks then cover those dots. A new epoch does not undo that: anti-entropy would delete the acknowledged
+// values from the other replicas.
+
+/// The file's name. The file is empty, so that a full disk takes it.
+pub(super) const FILE: &str = "reverted";
+
+/// Creates the file, and returns the error with which the process ends.
+pub(super) fn mark(dir: &Path) -> NodeError {
+    if let Err(error) = File::create(dir.join(FILE)).and_then(|_| sync_dir(dir)) {
+        log::error!("cannot create the file `{FILE}`, so nothing prevents a start on this data: {error}");
+    }
+    NodeError::Reverted(dir.to_owned())
+}
+
+/// Refuses to start a node that has the file.
+pub(super) fn check(dir: &Path) -> Result<(), NodeError> {
+    if dir.join(FILE).exists() { Err(NodeError::Reverted(dir.to_owned())) } else { Ok(()) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,7 +96,8 @@ mod tests {
     #[test]
     fn a_node_is_removed_once_no_live_version_and_no_staged_change_has_it() {
         let history = [version(1, &[A, B]), version(2, &[A])];
-        let (both, one) = (BTreeSet::from([A, B]), BTreeSet::from([A]));
+        let both = BTreeSet::from([A, B]);
+        let one = BTreeSet::from([A]);
         let nothing = BTreeMap::new();
         assert_eq!(removed(&history, 1, &both, &nothing), BTreeSet::new(), "it hands over what it has");
         assert_eq!(removed(&history, 2, &one, &nothing), BTreeSet::from([B]));

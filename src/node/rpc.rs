@@ -4,8 +4,7 @@ use super::NodeError;
 use super::disk::Disk;
 use super::identity::Identity;
 use super::known_peers::{self, SavedPeers};
-use super::removed::exclude_removed;
-use super::reverted;
+use super::removed::{self, exclude_removed};
 use arc_swap::ArcSwap;
 use rand::Rng;
 use sha2::{Digest, Sha256};
@@ -16,16 +15,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use troupe_actors::{Engine, EngineTransport};
 use troupe_admin::Gauge;
 use troupe_base::blocking;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
 use troupe_control::Control;
-use troupe_control::incarnation::actor::CommitPositions;
-use troupe_control::membership::{AdvertisedAddr, MemberId, Membership};
+use troupe_engine::{Engine, EngineTransport};
 use troupe_gateway::metrics::CountedPeers;
+use troupe_membership::incarnation::actor::CommitPositions;
+use troupe_membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
 use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Transport};
@@ -153,12 +152,13 @@ impl Rpc {
 
     /// Stops the node if peers report that an older process runs with its key, or that this one was reverted.
     pub(super) fn end_if_outlived(&self, dir: &Path, failures: UnboundedSender<NodeError>) -> JoinHandle<()> {
-        let (tcp, path) = (Arc::clone(&self.tcp), dir.to_owned());
+        let tcp = Arc::clone(&self.tcp);
+        let path = dir.to_owned();
         actix_rt::spawn(async move {
             let failure = tokio::select! {
                 biased;
                 // Blocks this thread, so that no stop can end the process before the file exists.
-                () = tcp.reverted() => reverted::mark(&path),
+                () = tcp.reverted() => removed::mark(&path),
                 duplicate = tcp.superseded() => NodeError::Duplicate { duplicate, path },
             };
             // If the receiver is gone, the node is already stopping.
@@ -323,7 +323,8 @@ impl PeersFile {
     }
 
     async fn keep(&self, tcp: &Tcp) {
-        let (this, peers) = (self.clone(), tcp.known());
+        let this = self.clone();
+        let peers = tcp.known();
         let kept = blocking::run(move || this.write(&SavedPeers { boot: this.boot, peers })).await;
         if let Err(error) = kept.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
             log::warn!("the addresses of other nodes cannot be saved for the next start: {error}");

@@ -8,12 +8,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::signal::unix::Signal;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout};
+use troupe_base::blocking;
 use troupe_base::limits::SHARD_COUNT;
+use troupe_config::{Config, TlsFiles};
 use troupe_control::Readiness;
-use troupe_gateway::edge::AcceptGate;
+use troupe_gateway::edge::{AcceptGate, Certificate};
 
 /// How long the port stays closed while requests cannot be served. After that it opens, and clients get an error with
 /// the reason.
@@ -105,7 +108,8 @@ async fn until_served(prober: Prober) {
 
 /// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is sent to `failures`.
 pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender<NodeError>) {
-    let (server, failures) = (actix_rt::spawn(server), failures.clone());
+    let server = actix_rt::spawn(server);
+    let failures = failures.clone();
     actix_rt::spawn(async move {
         let reason = match server.await {
             Ok(Ok(())) => return,
@@ -116,4 +120,47 @@ pub(super) fn run(what: &'static str, server: Server, failures: &UnboundedSender
         // If the receiver is gone, the node is already stopping.
         let _ = failures.send(NodeError::Server { what, reason });
     });
+}
+
+/// The certificates of the ports that use TLS.
+#[derive(Clone)]
+pub struct Certificates {
+    pub(super) k2v: Option<Arc<Certificate>>,
+    pub(super) admin: Option<Arc<Certificate>>,
+}
+
+impl Certificates {
+    pub(super) fn read(config: &Config) -> Result<Certificates, NodeError> {
+        let read = |what, files: &Option<TlsFiles>| {
+            let certificate = files.as_ref().map(Certificate::read).transpose();
+            certificate.map_err(|source| NodeError::Certificate { what, source: Box::new(source) })
+        };
+        Ok(Certificates {
+            k2v: read("K2V API", &config.k2v.tls)?,
+            admin: read("admin API", &config.admin.tls)?,
+        })
+    }
+
+    /// Reloads the certificates on each signal. Open connections are not affected.
+    pub async fn follow(self, mut signal: Signal) {
+        while signal.recv().await.is_some() {
+            let certificates = self.clone();
+            if let Err(error) = blocking::run(move || certificates.reload()).await {
+                log::error!("SIGHUP: the previous certificates stay in use: {error}");
+            }
+        }
+    }
+
+    fn reload(&self) {
+        let certificates = || self.k2v.iter().chain(&self.admin);
+        if certificates().next().is_none() {
+            log::info!("SIGHUP: no port uses TLS, so there is no certificate to reload");
+        }
+        for certificate in certificates() {
+            match certificate.reload() {
+                Ok(()) => log::info!("SIGHUP: {} is in use from now on", certificate.path().display()),
+                Err(error) => log::error!("SIGHUP: the previous certificate stays in use: {error}"),
+            }
+        }
+    }
 }

@@ -8,26 +8,29 @@
 //!
 //! Each is a `metadata_dir` that a node can start with: the store, the node's key, and their checksums.
 
-use super::{archive, identity};
+use super::identity;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use rustix::fs::statvfs;
+use std::collections::VecDeque;
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io;
+use std::fs;
+use std::fs::File;
+use std::io::{self, Cursor, Read};
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
-use tokio::sync::Semaphore;
+use tar::Header;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use troupe_admin::SnapshotArchive;
 use troupe_admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
-use troupe_base::blocking;
-use troupe_base::job::{self, Progress, Stop};
+use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::sync_dir;
+use troupe_base::{blocking, job};
 use troupe_config::{Bytes, SnapshotConfig};
 use troupe_integrity::checksums;
 use troupe_store::StoreError;
@@ -146,7 +149,7 @@ impl Snapshots {
         let taken = self.0.take_alone(PARTIAL);
         self.0.progress.lock().is_busy = false;
         let path = taken?;
-        let archive = archive::open(&path, permit);
+        let archive = open(&path, permit);
         let _ = fs::remove_dir_all(&path);
         archive.map_err(|source| SnapshotError::Io { path, source })
     }
@@ -239,7 +242,8 @@ impl SnapshotsInner {
         }
         {
             let mut progress = self.progress.lock();
-            (progress.copied_bytes, progress.all_bytes) = (0, all_bytes);
+            progress.copied_bytes = 0;
+            progress.all_bytes = all_bytes;
         }
         let path = unused_name(&self.dir, kind);
         let partial = with_suffix(&path, PARTIAL);
@@ -366,6 +370,67 @@ fn remove_partial(dir: &Path) -> io::Result<()> {
 fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+// A folder as a tar archive whose length is known before it is read.
+//
+// All files are opened at once, so the folder can be removed while the archive is read.
+
+/// The length of a header. Files are padded to a multiple of it, and two empty blocks end the archive.
+const BLOCK_BYTES: u64 = 512;
+
+/// Opens all files below `folder`. The archive holds `permit` until it is dropped.
+pub(super) fn open(folder: &Path, permit: OwnedSemaphorePermit) -> io::Result<SnapshotArchive> {
+    let mut archive = Archive { parts: VecDeque::new(), bytes: 0, _permit: permit };
+    archive.push_folder(folder, Path::new(""))?;
+    archive.push(io::repeat(0), 2 * BLOCK_BYTES);
+    Ok(SnapshotArchive { bytes: archive.bytes, content: Box::new(archive) })
+}
+
+struct Archive {
+    parts: VecDeque<Box<dyn Read + Send>>,
+    bytes: u64,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Archive {
+    fn push_folder(&mut self, folder: &Path, name: &Path) -> io::Result<()> {
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            let metadata = entry.metadata()?;
+            let name = name.join(entry.file_name());
+            let mut header = Header::new_gnu();
+            header.set_metadata(&metadata);
+            header.set_path(&name)?;
+            header.set_cksum();
+            self.push(Cursor::new(*header.as_bytes()), BLOCK_BYTES);
+            if metadata.is_dir() {
+                self.push_folder(&entry.path(), &name)?;
+            } else {
+                let bytes = metadata.len();
+                self.push(File::open(entry.path())?, bytes);
+                self.push(io::repeat(0), bytes.next_multiple_of(BLOCK_BYTES) - bytes);
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, part: impl Read + Send + 'static, bytes: u64) {
+        self.parts.push_back(Box::new(part.take(bytes)));
+        self.bytes += bytes;
+    }
+}
+
+impl Read for Archive {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(part) = self.parts.front_mut() {
+            match part.read(buffer)? {
+                0 if !buffer.is_empty() => drop(self.parts.pop_front()),
+                bytes => return Ok(bytes),
+            }
+        }
+        Ok(0)
+    }
 }
 
 #[cfg(test)]

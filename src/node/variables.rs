@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use troupe_admin::VariableError;
+use troupe_anti_entropy::{AntiEntropy, Rate};
 use troupe_base::whole_file;
 use troupe_config::Bytes;
 use troupe_integrity::repair::Repairs;
-use troupe_replication::anti_entropy::{Entropy, Rate};
 
 const FILE: &str = "variables";
 
@@ -26,7 +26,7 @@ const UNLIMITED: &str = "unlimited";
 #[derive(Clone)]
 pub(super) struct Variables {
     metadata_dir: PathBuf,
-    entropy: Entropy,
+    entropy: AntiEntropy,
     repairs: Repairs,
 }
 
@@ -39,7 +39,7 @@ struct Rates {
 
 impl Variables {
     /// Applies the saved values. A line that this version does not understand is logged and ignored.
-    pub(super) fn start(metadata_dir: &Path, entropy: Entropy, repairs: Repairs) -> Variables {
+    pub(super) fn start(metadata_dir: &Path, entropy: AntiEntropy, repairs: Repairs) -> Variables {
         let variables = Variables { metadata_dir: metadata_dir.to_owned(), entropy, repairs };
         let kept = match std::fs::read_to_string(metadata_dir.join(FILE)) {
             Ok(kept) => kept,

@@ -3,17 +3,17 @@
 use super::snapshots::SnapshotProgress;
 use super::view::StoreView;
 use troupe_admin::model::{WorkerInfoResp, WorkerLastError, WorkerStateResp};
+use troupe_anti_entropy::{AntiEntropyProgress, FillProgress};
 use troupe_backup::BackupStatus;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
+use troupe_config::duration;
 use troupe_control as control;
-use troupe_control::membership::{MemberState, Membership};
+use troupe_garbage_collection::expiries::ExpiryProgress;
+use troupe_garbage_collection::tombstones::CollectionProgress;
 use troupe_integrity::repair::{RepairKind, RepairProgress, RepairState};
-use troupe_replication::anti_entropy::expiries::ExpiryProgress;
-use troupe_replication::anti_entropy::tombstones::CollectionProgress;
-use troupe_replication::anti_entropy::{EntropyProgress, FillProgress};
+use troupe_membership::{MemberState, Membership};
 use troupe_store::journalled::JournalStats;
 
 /// Lists all workers. The comparisons with other nodes come last, so the ids of all other workers are stable while the
@@ -54,7 +54,7 @@ fn short(node: NodeId) -> String {
     node.to_string().chars().take(16).collect()
 }
 
-fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
+fn anti_entropy(progress: &AntiEntropyProgress) -> WorkerInfoResp {
     let is_busy = progress.running + progress.waiting > 0;
     let mut worker = worker(WorkerInfoResp::ANTI_ENTROPY, is_busy);
     if is_busy && progress.throttled_ms > 0 {
@@ -84,8 +84,8 @@ fn anti_entropy(progress: &EntropyProgress) -> WorkerInfoResp {
 }
 
 /// The worker for shards that are being received, removed, or recovered after a data loss.
-fn hand_over(progress: &EntropyProgress) -> WorkerInfoResp {
-    let EntropyProgress { held, receiving, recovering, dropping, .. } = *progress;
+fn hand_over(progress: &AntiEntropyProgress) -> WorkerInfoResp {
+    let AntiEntropyProgress { held, receiving, recovering, dropping, .. } = *progress;
     let mut worker = worker(WorkerInfoResp::HAND_OVER, progress.is_handing_over());
     let complete = held - (receiving + recovering + dropping).min(held);
     worker.progress = Some(format!("{complete}/{held} shards complete{}", filled(&progress.fill)));
@@ -157,8 +157,9 @@ fn control(view: &StoreView) -> WorkerInfoResp {
 fn membership(membership: &Membership) -> WorkerInfoResp {
     let members = membership.members();
     let count = |state: MemberState| members.iter().filter(|(_, member)| member.state == state).count();
-    let (up, suspected, down) =
-        (count(MemberState::Up), count(MemberState::Suspected), count(MemberState::Down));
+    let up = count(MemberState::Up);
+    let suspected = count(MemberState::Suspected);
+    let down = count(MemberState::Down);
     let mut worker = worker("Membership", false);
     worker.freeform = vec![format!("other nodes: {up} up, {suspected} suspected, {down} down")];
     worker
@@ -216,7 +217,8 @@ fn snapshots(progress: &SnapshotProgress) -> WorkerInfoResp {
         .as_ref()
         .map(|(message, at)| WorkerLastError { message: message.clone(), secs_ago: at.elapsed().as_secs() });
     if progress.is_busy {
-        let (copied, all) = (Bytes(progress.copied_bytes), Bytes(progress.all_bytes));
+        let copied = Bytes(progress.copied_bytes);
+        let all = Bytes(progress.all_bytes);
         worker.progress = Some(format!("{copied} of about {all} copied"));
     }
     worker.freeform.extend(progress.last.as_ref().map(|path| format!("the last one is {}", path.display())));
@@ -243,7 +245,7 @@ fn backup(status: &BackupStatus, node: NodeId) -> WorkerInfoResp {
 }
 
 /// One worker for each node that shares shards with this one.
-fn comparisons(progress: &EntropyProgress) -> impl Iterator<Item = WorkerInfoResp> {
+fn comparisons(progress: &AntiEntropyProgress) -> impl Iterator<Item = WorkerInfoResp> {
     progress.peers.iter().map(|(node, peer)| {
         let mut worker =
             worker(format!("Comparison with {}", short(*node)), peer.is_up && peer.differing > 0);

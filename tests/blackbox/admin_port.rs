@@ -31,7 +31,8 @@ fn child_of(node: &Node, token: &str) -> String {
 #[test]
 fn a_token_is_deleted_with_its_descendants_even_if_one_in_between_is_gone() {
     let node = Node::dev();
-    let (root, other) = (new_token(&node, "*"), new_token(&node, "*"));
+    let root = new_token(&node, "*");
+    let other = new_token(&node, "*");
     let child = child_of(&node, &root);
     let grandchild = child_of(&node, &child);
     let info = |token: &str| node.admin().get("/v2/GetAdminTokenInfo", &[("id", id_of(token))]);

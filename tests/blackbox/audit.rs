@@ -36,7 +36,8 @@ fn check_last(node: &Node, expected: [&str; 4]) -> Value {
 
 #[test]
 fn every_call_is_either_audited_and_documented_or_known_to_be_harmless() {
-    let (node, reference) = (quiet_node(), include_str!("../../docs/reference/audit-log.md"));
+    let node = quiet_node();
+    let reference = include_str!("../../docs/reference/audit-log.md");
     let token = new_token(&node, "Nothing");
     for (path, methods) in node.admin().get("/openapi.json", &[]).json()["paths"].as_object().unwrap() {
         let (method, call) = methods.as_object().unwrap().iter().next().unwrap();
@@ -56,7 +57,8 @@ fn every_call_is_either_audited_and_documented_or_known_to_be_harmless() {
 fn a_line_names_the_caller_its_address_and_the_object_but_no_secret() {
     let node = quiet_node();
     assert!(lines(&node).iter().any(|line| line["via"] == "startup" && line["action"] == "CreateKey"));
-    let (admin, token) = (node.admin(), new_token(&node, "*"));
+    let admin = node.admin();
+    let token = new_token(&node, "*");
     assert_eq!(check_last(&node, ["operator", "socket", "CreateAdminToken", "ok"])["id"], id_of(&token));
     let create = with_token("POST", "/v2/CreateKey", &token).with("x-forwarded-for", "claimed, 10.0.0.7");
     let key = send(&node, &create).expect(200).json();

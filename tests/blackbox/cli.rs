@@ -167,8 +167,8 @@ fn the_layout_is_needed_before_anything_is_stored() {
 fn an_unset_variable_or_a_misspelt_field_opens_nothing() {
     let node = with_layout();
     node.cli.run(&["bucket", "create", "photos"]);
-    let (id, key) =
-        (node.cli.run(&["bucket", "info", "photos", "-q"]), node.cli.run(&["key", "create", "app", "-q"]));
+    let id = node.cli.run(&["bucket", "info", "photos", "-q"]);
+    let key = node.cli.run(&["key", "create", "app", "-q"]);
     node.cli.run(&["bucket", "allow", "photos", "--read", "--key", "app", "--prefix", "u/"]);
     node.cli.run(&["admin-token", "create", "only", "--scope", "ListKeys"]);
     let state = || {

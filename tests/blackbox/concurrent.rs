@@ -14,7 +14,8 @@ fn concurrent_writes_without_tokens_are_all_kept() {
     let pk = unique("all-kept");
     thread::scope(|scope| {
         for client_number in 0..CLIENTS {
-            let (client, pk) = (node.client(), &pk);
+            let client = node.client();
+            let pk = &pk;
             scope.spawn(move || {
                 for i in 0..30 {
                     client.put(pk, "sk", None, format!("{client_number}/{i}")).expect(204);
@@ -43,7 +44,8 @@ fn read_resolve_write_loses_no_member_of_a_set_however_the_writes_interleave() {
     let pk = unique("set");
     thread::scope(|scope| {
         for client_number in 0..CLIENTS {
-            let (client, pk) = (node.client(), &pk);
+            let client = node.client();
+            let pk = &pk;
             scope.spawn(move || {
                 for i in 0..40 {
                     let (mut set, token) = read_set(&client, pk);
@@ -69,7 +71,9 @@ fn a_reader_sees_all_of_a_batch_in_one_partition_or_nothing_of_it() {
     node.client().insert_batch(&batch(0, &[])).expect(204);
     thread::scope(|scope| {
         for _ in 0..3 {
-            let (client, pk, is_over) = (node.client(), &pk, &is_over);
+            let client = node.client();
+            let pk = &pk;
+            let is_over = &is_over;
             scope.spawn(move || {
                 while !is_over.load(Ordering::Acquire) {
                     let items = client.list(&json!({ "partitionKey": pk }));

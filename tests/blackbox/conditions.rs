@@ -26,7 +26,8 @@ fn batch_with_tokens(client: &Client, items: &Value) -> Response {
 fn racing<T: Send>(client: &Client, race: impl Fn(&Client, usize) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let start = |racer| {
-            let (client, race) = (client.clone(), &race);
+            let client = client.clone();
+            let race = &race;
             scope.spawn(move || race(&client, racer))
         };
         let racers: Vec<_> = (0..RACERS).map(start).collect();
@@ -37,7 +38,8 @@ fn racing<T: Send>(client: &Client, race: impl Fn(&Client, usize) -> T + Sync) -
 #[test]
 fn a_writer_overwrites_its_own_value_without_reading_it() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("receipts"));
+    let client = node.client();
+    let pk = unique("receipts");
     let first = client.put(&pk, "sk", None, "one").expect(204);
     assert_eq!(version(&first), version(&client.get(&pk, "sk")));
     let second = client.put(&pk, "sk", Some(&first.token()), "two").expect(204);
@@ -50,7 +52,8 @@ fn a_writer_overwrites_its_own_value_without_reading_it() {
 #[test]
 fn the_token_of_a_write_does_not_cover_a_value_that_the_writer_never_saw() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("unseen"));
+    let client = node.client();
+    let pk = unique("unseen");
     client.put(&pk, "sk", None, "theirs").expect(204);
     let mine = client.put(&pk, "sk", None, "mine").expect(204);
     check_error(&put_if(&client, &pk, "sk", ("if-match", &mine.etag()), "x"), 412, "PreconditionFailed");
@@ -78,7 +81,8 @@ fn a_batch_answers_with_tokens_in_its_own_order_if_asked() {
 #[test]
 fn the_token_of_a_404_waits_for_the_first_value() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("not-yet"));
+    let client = node.client();
+    let pk = unique("not-yet");
     let missing = client.get(&pk, "sk").expect(404);
     client.poll(&pk, "sk", &missing.token(), "1").expect(304);
     let mut poll = Connection::open(client.addr).unwrap();
@@ -93,7 +97,8 @@ fn the_token_of_a_404_waits_for_the_first_value() {
 #[test]
 fn conditions_follow_an_item_from_its_creation_to_its_deletion() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("life"));
+    let client = node.client();
+    let pk = unique("life");
     let put = |condition, value| put_if(&client, &pk, "sk", condition, value);
     let absent = client.get(&pk, "sk").expect(404).etag();
     assert_eq!(put(("if-match", "*"), "x").expect(412).etag(), absent);
@@ -115,7 +120,8 @@ fn conditions_follow_an_item_from_its_creation_to_its_deletion() {
 #[test]
 fn a_write_with_a_condition_replaces_all_siblings() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("siblings"));
+    let client = node.client();
+    let pk = unique("siblings");
     client.put(&pk, "sk", None, "a").expect(204);
     client.put(&pk, "sk", None, "b").expect(204);
     let etag = client.get(&pk, "sk").etag();
@@ -126,9 +132,11 @@ fn a_write_with_a_condition_replaces_all_siblings() {
 #[test]
 fn a_condition_that_cannot_be_honoured_stores_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("odd"));
+    let client = node.client();
+    let pk = unique("odd");
     let etag = client.put(&pk, "sk", None, "kept").expect(204).etag();
-    let (weak, list) = (format!("W/{etag}"), format!("{etag}, {etag}"));
+    let weak = format!("W/{etag}");
+    let list = format!("{etag}, {etag}");
     for (condition, status) in [
         (("if-match", weak.as_str()), 412),
         (("if-match", "\"of another store\""), 412),
@@ -146,7 +154,8 @@ fn a_condition_that_cannot_be_honoured_stores_nothing() {
 #[test]
 fn a_read_of_an_unchanged_item_is_answered_with_304() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("unchanged"));
+    let client = node.client();
+    let pk = unique("unchanged");
     call_if(&client, "GET", &pk, ("if-match", "*")).expect(404);
     let old = client.put(&pk, "sk", None, "old").expect(204);
     for method in ["GET", "HEAD"] {
@@ -162,7 +171,8 @@ fn a_read_of_an_unchanged_item_is_answered_with_304() {
 #[test]
 fn listings_have_etags_only_if_asked() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("listed"));
+    let client = node.client();
+    let pk = unique("listed");
     let etag = client.put(&pk, "sk", None, "x").expect(204).etag();
     for (etags, expected) in [(true, json!(etag)), (false, Value::Null)] {
         let listed = client.search(&json!([{ "partitionKey": pk, "etags": etags }])).json();
@@ -174,8 +184,10 @@ fn listings_have_etags_only_if_asked() {
 #[test]
 fn a_batch_with_conditions_happens_as_a_whole_or_not_at_all() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("whole"));
-    let (old, missing) = (client.put(&pk, "old", None, "old").expect(204), client.get(&pk, "new"));
+    let client = node.client();
+    let pk = unique("whole");
+    let old = client.put(&pk, "old", None, "old").expect(204);
+    let missing = client.get(&pk, "new");
     let batch = |of_old: &str, of_new: &str| {
         json!([
             { "pk": pk, "sk": "old", "v": null, "if": of_old },
@@ -201,7 +213,8 @@ fn a_batch_with_conditions_happens_as_a_whole_or_not_at_all() {
 #[test]
 fn a_batch_that_cannot_be_decided_in_one_step_is_refused() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("undecidable"));
+    let client = node.client();
+    let pk = unique("undecidable");
     let item = |sk: usize| json!({ "pk": pk, "sk": sk.to_string(), "v": "", "if": "absent" });
     for batch in [
         json!([item(0), { "pk": "other", "sk": "1", "v": "" }]),
@@ -219,7 +232,8 @@ fn a_batch_that_cannot_be_decided_in_one_step_is_refused() {
 #[test]
 fn a_condition_needs_the_permissions_to_read_and_to_write() {
     let node = shared_node();
-    let (admin, bucket) = (node.admin(), unique("conditions"));
+    let admin = node.admin();
+    let bucket = unique("conditions");
     let id = admin.create_bucket(&bucket);
     for (permissions, status) in [(&[READ][..], 403), (&[WRITE], 403), (&[READ, WRITE], 412)] {
         let key = admin.create_key(&unique("key"), &node.credentials.region);
@@ -234,7 +248,8 @@ fn a_condition_needs_the_permissions_to_read_and_to_write() {
 #[test]
 fn exactly_one_racer_creates_each_item_and_the_others_can_read_it() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("race"));
+    let client = node.client();
+    let pk = unique("race");
     let wins = racing(&client, |client, racer| {
         let wins = |round: &usize| {
             let answer = put_if(client, &pk, &round.to_string(), ("if-none-match", "*"), &racer.to_string());
@@ -252,7 +267,8 @@ fn exactly_one_racer_creates_each_item_and_the_others_can_read_it() {
 #[test]
 fn every_increment_of_racers_is_counted() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("counter"));
+    let client = node.client();
+    let pk = unique("counter");
     client.put(&pk, "sk", None, "0").expect(204);
     racing(&client, |client, _| {
         let mut counted = 0;

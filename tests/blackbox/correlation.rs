@@ -24,7 +24,8 @@ fn logged(node: &Node, id: &str) -> String {
 #[test]
 fn every_kind_of_answer_has_an_id_of_its_own_which_the_client_cannot_choose() {
     let node = Node::dev();
-    let (client, chosen) = (node.client(), "0123456789abcdef");
+    let client = node.client();
+    let chosen = "0123456789abcdef";
     let put = || client.put_request("pk", "sk", None, "x");
     let answers = [
         client.call(put().with("x-amz-request-id", chosen)).expect(204),
@@ -69,7 +70,8 @@ fn the_error_that_ends_a_stream_names_its_request_and_is_logged() {
 #[test]
 fn a_user_who_floods_is_named_safely_in_every_view_and_hides_no_other() {
     let node = Node::dev();
-    let (prefix, escaped) = ("eve\n\u{1b}\"", r#""eve\n\u{1b}\"""#);
+    let prefix = "eve\n\u{1b}\"";
+    let escaped = r#""eve\n\u{1b}\"""#;
     let eve = delegate(&node.client(), &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
     let ann = delegate(&node.client(), &json!({ "prefix": "ann" }));
     let denied = id_of(&ann.get("bob", "sk").expect(403));

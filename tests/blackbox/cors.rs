@@ -97,7 +97,8 @@ fn the_documented_rule_allows_every_call_and_exposes_the_token() {
     let page = include_str!("../../docs/reference/k2v-api.md").split_once("## OPTIONS and CORS").unwrap().1;
     let rules = page.split_once("```json").unwrap().1.split_once("```").unwrap().0;
     let node = shared_node();
-    let (client, admin) = (in_own_bucket(&node, "documented"), node.admin());
+    let client = in_own_bucket(&node, "documented");
+    let admin = node.admin();
     admin.set_cors(&admin.bucket_id(&client.bucket), &serde_json::from_str(rules).unwrap());
     let headers = "authorization,content-type,x-amz-content-sha256,x-amz-date,x-garage-causality-token,if-match,if-none-match";
     let exposed = "x-garage-causality-token, etag, x-troupe-etag, x-troupe-expires, x-troupe-applied, date, retry-after, \

@@ -45,7 +45,8 @@ fn short_lived(client: &Client, pk: &str) -> (String, Item, u64) {
 #[test]
 fn reads_and_listings_show_the_expiry_and_overwriting_ends_it() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("shown"));
+    let client = node.client();
+    let pk = unique("shown");
     let before = now_s();
     put(&client, &pk, "ttl", ("ttl", "3600"), "a").expect(204);
     let answer = get(&client, &pk, "ttl");
@@ -71,7 +72,8 @@ fn reads_and_listings_show_the_expiry_and_overwriting_ends_it() {
 #[test]
 fn an_expired_value_is_a_tombstone_in_every_read() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("hidden"));
+    let client = node.client();
+    let pk = unique("hidden");
     client.fill(&pk, &["beside"]);
     for sk in ["alone", "beside"] {
         put(&client, &pk, sk, ("expires", "1"), "expired").expect(204);
@@ -88,7 +90,8 @@ fn an_expired_value_is_a_tombstone_in_every_read() {
 #[test]
 fn a_poll_receives_the_expiry_once_and_not_before_its_second() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("polled"));
+    let client = node.client();
+    let pk = unique("polled");
     let (sk, live, at) = short_lived(&client, &pk);
     let first = client.poll_range(&pk, &json!({ "prefix": sk })).expect(200).json();
 
@@ -112,7 +115,8 @@ fn a_poll_receives_the_expiry_once_and_not_before_its_second() {
 #[test]
 fn conditions_and_etags_take_an_expired_value_for_absent() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("lease"));
+    let client = node.client();
+    let pk = unique("lease");
     let lease = |expires: u64, condition: (&str, &str)| {
         let request =
             client.request("PUT", Some(&pk), &[("sort_key", "lock"), ("expires", &expires.to_string())]);
@@ -132,7 +136,8 @@ fn conditions_and_etags_take_an_expired_value_for_absent() {
 #[test]
 fn a_wrong_expiry_is_refused_and_nothing_is_stored() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("refused"));
+    let client = node.client();
+    let pk = unique("refused");
     for expiry in [("ttl", "0"), ("ttl", "soon"), ("expires", "1798761600000")] {
         let message = check_error(&put(&client, &pk, "sk", expiry, "v"), 400, "InvalidRequest");
         assert!(message.contains(expiry.0), "{message}");
@@ -152,7 +157,8 @@ fn values_that_expire_together_are_deleted_after_a_crash() {
     node.client().insert_batch(&(0..600).map(entry).collect()).expect(204);
 
     let node = Node::restart(node.kill(), &[]);
-    let (client, id) = (node.client(), node.admin().bucket_id(&node.bucket));
+    let client = node.client();
+    let id = node.admin().bucket_id(&node.bucket);
     wait_until("only one value counts", || {
         let totals = node.admin().get("/troupe/v1/GetBucketTotals", &[("id", &id)]).expect(200).json();
         if totals["entries"] == 1 { Ok(()) } else { Err(totals.to_string()) }
@@ -164,7 +170,8 @@ fn values_that_expire_together_are_deleted_after_a_crash() {
 #[test]
 fn an_expired_value_frees_its_quota_and_is_collected() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "1")]);
-    let (client, id) = (node.client(), node.admin().bucket_id(&node.bucket));
+    let client = node.client();
+    let id = node.admin().bucket_id(&node.bucket);
     node.admin()
         .post("/v2/UpdateBucket", &[("id", &id)], &json!({ "quotas": { "maxSize": 15_000 } }))
         .expect(200);
@@ -178,7 +185,8 @@ fn an_expired_value_frees_its_quota_and_is_collected() {
 #[test]
 fn a_write_without_a_token_supersedes_what_has_expired() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("superseded"));
+    let client = node.client();
+    let pk = unique("superseded");
     let entry = |sk: &str| json!({ "pk": pk, "sk": sk, "v": base64("new") });
     let check = |sk: &str, write: &dyn Fn(&str)| {
         put(&client, &pk, sk, ("expires", "1"), "expired").expect(204);
@@ -207,7 +215,8 @@ fn a_write_without_a_token_supersedes_what_has_expired() {
 #[test]
 fn an_expiry_keeps_its_milliseconds() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("milliseconds"));
+    let client = node.client();
+    let pk = unique("milliseconds");
     put(&client, &pk, "a", ("expires", "32503680000.0061"), "v").expect(204);
     assert_eq!(expires(&get(&client, &pk, "a")), Some("32503680000.007"));
     let entry = |sk: &str, ttl: f64| json!({ "pk": pk, "sk": sk, "v": "", "ttl": ttl });

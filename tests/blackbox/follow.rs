@@ -75,7 +75,9 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
     let mut followers: Vec<Follower> = ranges.iter().map(|_| Follower::default()).collect();
     thread::scope(|scope| {
         for (follower, range) in followers.iter_mut().zip(&ranges) {
-            let (client, pk, is_over) = (client.clone(), &pk, &is_over);
+            let client = client.clone();
+            let pk = &pk;
+            let is_over = &is_over;
             scope.spawn(move || {
                 while !is_over.load(Ordering::Acquire) {
                     follower.ask(&client, pk, range, 1);
@@ -85,7 +87,8 @@ fn every_final_state_is_delivered_whatever_part_of_the_range_is_followed() {
         }
         let writers: Vec<_> = (0..WRITERS)
             .map(|w| {
-                let (client, pk) = (client.clone(), &pk);
+                let client = client.clone();
+                let pk = &pk;
                 scope.spawn(move || write_share(&client, pk, w, writes / WRITERS))
             })
             .collect();

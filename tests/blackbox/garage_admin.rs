@@ -95,7 +95,8 @@ fn check_shape(call: &str, schema: &Value, body: &Value) {
 
 /// A copy of `body` for each object in it, which has one more field there.
 fn with_misspelt_field(body: &Value) -> Vec<Value> {
-    let (mut copies, mut pointers) = (Vec::new(), vec![String::new()]);
+    let mut copies = Vec::new();
+    let mut pointers = vec![String::new()];
     while let Some(pointer) = pointers.pop() {
         let mut copy = body.clone();
         match copy.pointer_mut(&pointer).unwrap() {

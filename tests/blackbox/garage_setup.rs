@@ -65,7 +65,9 @@ fn a_denial_names_an_imported_key_but_not_a_secret_in_the_place_of_an_id() {
 
 #[test]
 fn the_default_access_key_of_the_quick_start_is_created_and_required() {
-    let (home, config, id) = (Home::new(), Config::new(1), format!("GK{}", "5".repeat(32)));
+    let home = Home::new();
+    let config = Config::new(1);
+    let id = format!("GK{}", "5".repeat(32));
     let refused = home.configure(&config).fail(&["server", "--default-access-key"]);
     assert!(refused.code == 2 && refused.err.contains("GARAGE_DEFAULT_SECRET_KEY"), "{}", refused.err);
     let variables = [("ACCESS_KEY", id.as_str()), ("SECRET_KEY", SECRET)]
@@ -92,7 +94,8 @@ fn health_fails_while_the_cluster_is_unavailable() {
 
 #[test]
 fn a_node_that_starts_empty_beside_garages_database_names_the_import() {
-    let (home, config) = (Home::new(), Config::new(1));
+    let home = Home::new();
+    let config = Config::new(1);
     std::fs::create_dir_all(home.path().join("meta/db.lmdb")).unwrap();
     let node = Node::server(home, &config, PROVISIONED);
     wait_for_text("`troupe garage import`", || node.log());

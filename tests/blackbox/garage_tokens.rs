@@ -23,7 +23,8 @@ fn covering_for_ever(own: &str) -> String {
 #[test]
 fn a_poll_with_garages_token_gets_the_item_at_once_and_then_waits() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("moved"));
+    let client = node.client();
+    let pk = unique("moved");
     client.write(&pk, "sk", None, "x");
     for (sk, value) in [("sk", Some("x")), ("absent", None)] {
         let item = Item::of_answer(&client.poll(&pk, sk, TOKEN, "600").expect(200));
@@ -36,7 +37,8 @@ fn a_poll_with_garages_token_gets_the_item_at_once_and_then_waits() {
 #[test]
 fn a_poll_or_a_watch_with_garages_marker_starts_over() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("moved"));
+    let client = node.client();
+    let pk = unique("moved");
     client.fill(&pk, &["a"]);
     for (marker, (prefix, count)) in MARKERS.into_iter().zip([("a", 1), ("b", 0)]) {
         let poll =
@@ -52,7 +54,8 @@ fn a_poll_or_a_watch_with_garages_marker_starts_over() {
 #[test]
 fn a_value_with_garages_token_becomes_a_sibling_and_moves_no_clock() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("moved"));
+    let client = node.client();
+    let pk = unique("moved");
     let hostile = covering_for_ever(&client.write(&pk, "sk", None, "a").token);
     client.put(&pk, "sk", Some(TOKEN), "b").expect(204);
     client.put(&pk, "sk", Some(&hostile), "c").expect(204);
@@ -67,7 +70,8 @@ fn a_value_with_garages_token_becomes_a_sibling_and_moves_no_clock() {
 #[test]
 fn a_deletion_or_a_condition_with_garages_token_is_refused_and_changes_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("moved"));
+    let client = node.client();
+    let pk = unique("moved");
     client.write(&pk, "sk", None, "kept");
     let batch =
         json!([{ "pk": pk, "sk": "other", "v": "" }, { "pk": pk, "sk": "sk", "ct": TOKEN, "v": null }]);

@@ -65,7 +65,8 @@ fn get_octets(client: &Client, sk: &str) -> Request {
 #[test]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
-    let (client, neighbour) = (node.client(), neighbour(&node));
+    let client = node.client();
+    let neighbour = neighbour(&node);
     put(&client, "large", 32 * MIB);
     put(&neighbour, "own", 8 * MIB);
     check_bounded(&node, 300, || {
@@ -115,7 +116,8 @@ fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
 #[test]
 fn one_key_cannot_use_up_what_others_need_to_send() {
     let node = Node::fresh(&[]);
-    let (client, neighbour) = (node.client(), neighbour(&node));
+    let client = node.client();
+    let neighbour = neighbour(&node);
     client.put("pk", "warm", None, "x").expect(204);
     check_bounded(&node, 450, || {
         let request = sign(&client, client.request("POST", None, &[]).with_body(batch_of_mebibytes(44)));
@@ -137,7 +139,8 @@ fn one_key_cannot_use_up_what_others_need_to_send() {
 #[test]
 fn a_poll_that_waits_holds_nothing_of_its_body() {
     let node = Node::fresh(&[]);
-    let (client, neighbour) = (node.client(), neighbour(&node));
+    let client = node.client();
+    let neighbour = neighbour(&node);
     client.put("pk", "sk", None, "x").expect(204);
     let marker = client.poll_range("pk", &json!({})).expect(200).json()["seenMarker"].clone();
     let body = json!({ "seenMarker": marker, "timeout": 600, "junk": "j".repeat(60 * MIB) }).to_string();
@@ -163,7 +166,8 @@ fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
     const POLLS: u32 = 150;
     const VALUE_BYTES: usize = 4 * MIB;
     let node = node_of_large_values();
-    let (client, neighbour) = (node.client(), neighbour(&node));
+    let client = node.client();
+    let neighbour = neighbour(&node);
     let seen = client.write("pk", "sk", None, "seen");
     let poll = client.poll_request("pk", "sk", &seen.token, "600");
     let poll = client.credentials.sign(poll.with("accept", "application/octet-stream")).to_bytes();

@@ -20,7 +20,8 @@ fn search(client: &Client, queries: &[Value]) -> Request {
 
 /// Sends a request and reads only the status. `None` unless that is 200.
 fn leave_unread(node: &Node, request: &Request) -> Option<TcpStream> {
-    let (mut tcp, mut status) = (flood::send(node.addr, &request.to_bytes(), 1).remove(0), [0; 12]);
+    let mut tcp = flood::send(node.addr, &request.to_bytes(), 1).remove(0);
+    let mut status = [0; 12];
     tcp.read_exact(&mut status).unwrap();
     status.ends_with(b"200").then_some(tcp)
 }
@@ -139,7 +140,8 @@ fn an_answer_of_http2_that_is_taken_at_a_trickle_breaks_off() {
 #[test]
 fn a_flood_of_one_user_neither_resets_the_watch_of_another_nor_shows_in_its_ids() {
     let node = Node::fresh(&[]);
-    let (app, admin) = (node.client(), node.admin());
+    let app = node.client();
+    let admin = node.admin();
     // With 64 logs, each has one MiB.
     for name in (1..64).map(|number| format!("other{number}")) {
         admin.allow(&admin.create_bucket(&name), &app.credentials, &["read"]);

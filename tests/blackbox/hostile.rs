@@ -286,7 +286,8 @@ fn ten_thousand_tokenless_writes_to_one_key_stay_bounded() {
         let writes = rounds("TOKENLESS_WRITES", 10_000);
         std::thread::scope(|scope| {
             for writer in 0..4 {
-                let (client, pk) = (node.client(), &pk);
+                let client = node.client();
+                let pk = &pk;
                 scope.spawn(move || {
                     for i in 0..writes / 4 {
                         let answer = client.put(pk, "sk", None, format!("{writer}/{i}: {}", "x".repeat(100)));

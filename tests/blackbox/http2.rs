@@ -172,7 +172,8 @@ async fn unread_responses_hold_no_more_than_their_budget() {
     let get = caller.client.credentials.sign(caller.get("large"));
     let before = anonymous_kib(secure.pid());
     let watch = Watch::begin(secure.pid());
-    let (mut unread, mut callers) = (Vec::new(), Vec::new());
+    let mut unread = Vec::new();
+    let mut callers = Vec::new();
     for at in 0..6 {
         // Some streams have no window at all, others have one that never advances.
         let mut caller = Caller::open(&secure, &signed, if at % 2 == 0 { 0 } else { 64 << 10 }).await;

@@ -32,7 +32,8 @@ fn every_get_of_every_port_has_its_head() {
 #[test]
 fn a_write_with_an_unsupported_condition_or_an_encoding_is_refused_and_stores_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("conditions"));
+    let client = node.client();
+    let pk = unique("conditions");
     let put = || client.put_request(&pk, "sk", None, "x");
     for name in ["if-unmodified-since", "content-range"] {
         check_error(&client.call(put().with(name, "*")), 501, "NotImplemented");

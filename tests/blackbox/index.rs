@@ -213,7 +213,8 @@ fn parameters_that_mean_nothing_are_refused() {
 #[test]
 fn buckets_do_not_share_partitions() {
     let node = shared_node();
-    let (one, two) = (in_own_bucket(&node, "mine"), in_own_bucket(&node, "yours"));
+    let one = in_own_bucket(&node, "mine");
+    let two = in_own_bucket(&node, "yours");
     one.put("pk", "sk", None, "1").expect(204);
     check_page(&one, &[], &["pk"], None);
     check_page(&two, &[], &[], None);

@@ -7,7 +7,8 @@ use troupe_harness::{base64, check_error, shared_node, unique};
 fn a_batch_writes_deletes_and_replaces() {
     let node = shared_node();
     let client = node.client();
-    let (one, two) = (unique("batch"), unique("batch"));
+    let one = unique("batch");
+    let two = unique("batch");
     let replaced = client.write(&one, "replaced", None, "old");
     let deleted = client.write(&one, "deleted", None, "old");
     let batch = json!([

@@ -99,7 +99,8 @@ fn a_deletion_needs_a_token() {
 fn partitions_and_items_do_not_meet() {
     let node = shared_node();
     let client = node.client();
-    let (one, two) = (unique("apart"), unique("apart"));
+    let one = unique("apart");
+    let two = unique("apart");
     client.put(&one, "sk", None, "1").expect(204);
     client.put(&two, "sk", None, "2").expect(204);
     client.put(&one, "sk2", None, "3").expect(204);

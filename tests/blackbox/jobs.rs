@@ -19,7 +19,8 @@ fn items(mut take: Connection) -> Value {
 #[test]
 fn a_lease_takes_the_due_jobs_in_their_order_and_no_other_item() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("jobs"));
+    let client = node.client();
+    let pk = unique("jobs");
     client.fill(&pk, &["state", "~job/", "~job/0 is no job"]);
     let job = |name: &str, delay: u64| json!({ "sk": name, "enqueue": base64(name), "delay": delay });
     transact(&client, &pk, &json!([job("later", 3600), job("z", 0), job("a/é", 0), job("z", 0)])).expect(200);
@@ -39,7 +40,8 @@ fn a_lease_takes_the_due_jobs_in_their_order_and_no_other_item() {
 #[test]
 fn a_take_that_deletes_leaves_jobs_alone_unless_it_asks_for_them() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("spared"));
+    let client = node.client();
+    let pk = unique("spared");
     client.fill(&pk, &["a", "~z"]);
     let job = result_of(&client, &pk, &json!({ "sk": "job", "enqueue": "" }));
     let take = |body| column(&items(begin_take(&client, &pk, body)), "sk");
@@ -50,7 +52,8 @@ fn a_take_that_deletes_leaves_jobs_alone_unless_it_asks_for_them() {
 #[test]
 fn a_job_comes_back_when_its_lease_ends_and_its_first_worker_has_lost_it() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("lease"));
+    let client = node.client();
+    let pk = unique("lease");
     result_of(&client, &pk, &json!({ "sk": "job", "enqueue": "", "delay": 0.2 }));
     let [lost, held] = [0.2, 3600.0]
         .map(|lease| items(begin_take(&client, &pk, json!({ "lease": lease, "wait": 600 })))[0].take());
@@ -67,7 +70,8 @@ fn a_job_comes_back_when_its_lease_ends_and_its_first_worker_has_lost_it() {
 #[test]
 fn one_write_serves_as_many_waiting_takes_as_it_has_jobs() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("waiting"));
+    let client = node.client();
+    let pk = unique("waiting");
     let takes = [(); 5].map(|()| begin_take(&client, &pk, json!({ "lease": 3600, "wait": 600 })));
     assert_eq!(items(begin_take(&client, &pk, json!({ "lease": 3600, "wait": 0.2 }))), json!([]));
     let names = ["a", "b", "c", "d", "e"];

@@ -43,7 +43,8 @@ fn most_of_the_time_for_a_large_body_is_not_that_of_a_worker() {
             client.exchange(&request).expect(400);
         }
         let (all, serving) = ticks(&node);
-        let (all, serving) = (all - all_before, serving - serving_before);
+        let all = all - all_before;
+        let serving = serving - serving_before;
         assert!(serving < all / 2, "?{keyword}: {serving} of {all} ticks");
     }
 }

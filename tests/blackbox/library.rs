@@ -22,7 +22,8 @@ fn bucket(node: &Node) -> Bucket {
 #[tokio::test]
 async fn an_item_is_written_read_and_deleted() {
     let node = shared_node();
-    let (bucket, pk) = (bucket(&node), unique("life"));
+    let bucket = bucket(&node);
+    let pk = unique("life");
     assert!(matches!(bucket.read_item(&pk, "s").await, Err(Error::NoSuchKey(_))));
     bucket.insert_item(&pk, "s", "one", None).await.unwrap();
     let one = bucket.read_item(&pk, "s").await.unwrap();
@@ -40,7 +41,8 @@ async fn an_item_is_written_read_and_deleted() {
 #[tokio::test]
 async fn refusals_have_distinct_errors() {
     let node = shared_node();
-    let (own, pk) = (bucket(&node), unique("refused"));
+    let own = bucket(&node);
+    let pk = unique("refused");
     node.admin().allow_creating_buckets(&node.credentials);
     let elsewhere = own.client().bucket("no-such-bucket").read_item(&pk, "s").await;
     assert!(matches!(elsewhere, Err(Error::NoSuchBucket(_))), "{elsewhere:?}");
@@ -57,7 +59,8 @@ async fn refusals_have_distinct_errors() {
 #[tokio::test]
 async fn keys_of_any_content_come_back() {
     let node = shared_node();
-    let (bucket, own) = (bucket(&node), unique("key"));
+    let bucket = bucket(&node);
+    let own = unique("key");
     for key in
         ["a//b", "a/../b", "/x", "x/", "/", ".", "..", "%2F", "\"'\\", "line\nfeed", "🦀 é", "+&=?#;", "\0"]
     {
@@ -86,7 +89,8 @@ fn numbered(numbers: impl Iterator<Item = u32>) -> Vec<String> {
 #[tokio::test]
 async fn listings_come_page_by_page() {
     let node = shared_node();
-    let (bucket, pk) = (bucket(&node), unique("pages"));
+    let bucket = bucket(&node);
+    let pk = unique("pages");
     let ops: Vec<_> = (0..250).map(|n| BatchInsert::new(&pk, format!("{n:03}"), "v")).collect();
     bucket.insert_batch(&ops).await.unwrap();
     bucket.insert_item(&pk, "007", "another", None).await.unwrap();
@@ -108,7 +112,8 @@ async fn listings_come_page_by_page() {
 #[tokio::test]
 async fn concurrent_updates_lose_nothing() {
     let node = shared_node();
-    let (bucket, pk) = (bucket(&node), unique("updates"));
+    let bucket = bucket(&node);
+    let pk = unique("updates");
     let updates = (0..8).map(|n| {
         let partition = bucket.partition(&pk);
         let add_line = move |lines: Option<&Bytes>| {
@@ -126,7 +131,8 @@ async fn concurrent_updates_lose_nothing() {
 #[tokio::test]
 async fn a_watch_shows_the_content_then_each_change() {
     let node = shared_node();
-    let (bucket, pk) = (bucket(&node), unique("watched"));
+    let bucket = bucket(&node);
+    let pk = unique("watched");
     bucket.insert_item(&pk, "a1", "v", None).await.unwrap();
     let mut watch = bucket.watch(&pk).prefix("a");
     let content = watch.try_next().await.unwrap().unwrap();

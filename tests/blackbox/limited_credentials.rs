@@ -64,7 +64,8 @@ fn check_denied(client: &Client, calls: Vec<Request>, code: &str) {
 fn a_call_that_lacks_a_permission_changes_nothing_and_reveals_no_version() {
     let node = shared_node();
     let tenants = Tenants::new(&node);
-    let (master, before) = (&tenants.master, tenants.master.contents());
+    let master = &tenants.master;
+    let before = tenants.master.contents();
     let user = |changes| delegate(master, &changes);
     // Each of these may read, or write, everything except the partition.
     let [reads_all, writes_all] = [(READ, WRITE), (WRITE, READ)].map(|(wide, narrow)| {

@@ -72,7 +72,8 @@ fn the_log_for_programs_says_who_was_slow_and_where_the_time_went() {
 #[test]
 fn a_repeated_line_is_counted_instead_of_logged_and_every_change_is_logged() {
     let mut node = Node::dev();
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     for _ in 0..200 {
         client.call(client.raw("GET", "/no-such-bucket/pk", "sort_key=sk")).expect(404);
     }
@@ -93,11 +94,13 @@ fn a_repeated_line_is_counted_instead_of_logged_and_every_change_is_logged() {
 #[test]
 fn a_403_is_traced_by_reason_key_and_bucket_in_log_and_metrics() {
     let node = Node::dev();
-    let (client, own) = (node.client(), &node.credentials);
+    let client = node.client();
+    let own = &node.credentials;
     let put = || client.put_request("pk", "sk", None, "x");
     let check = |request: Request, reason: &str, logged: &str, counted: &str| {
         node.client().exchange(&request).expect(403);
-        let (bucket, log) = (&node.bucket, node.log());
+        let bucket = &node.bucket;
+        let log = node.log();
         assert!(
             log.contains(&format!("reason={reason} key={logged} bucket={bucket} prefix=-\n")),
             "{reason}: {log}"

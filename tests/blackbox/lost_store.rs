@@ -15,7 +15,8 @@ fn a_store_that_is_gone_is_neither_made_anew_nor_mapped() {
     let node = Node::dev();
     node.client().put("pk", "sk", None, "value").expect(204);
     let home = node.stop();
-    let (store, aside) = (home.path().join("node/store"), home.path().join("aside"));
+    let store = home.path().join("node/store");
+    let aside = home.path().join("aside");
     let data = store.join("lane-0-of-1/data.mdb");
     let image = fs::read(&data).unwrap();
 

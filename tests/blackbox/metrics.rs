@@ -48,7 +48,8 @@ fn every_metric_that_the_dashboard_and_the_alerts_name_exists() {
 
 #[test]
 fn the_operators_guide_says_of_every_alert_what_to_do() {
-    let (rules, guide) = (file("deploy/prometheus/alerts.yml"), file("docs/reference/metrics.md"));
+    let rules = file("deploy/prometheus/alerts.yml");
+    let guide = file("docs/reference/metrics.md");
     let alerts: BTreeSet<&str> =
         rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     // Name, meaning, what to do.

@@ -38,7 +38,8 @@ impl Player {
     }
 
     fn listing(&mut self) -> Listing {
-        let (prefix, end) = (self.maybe_cut(), self.maybe_cut());
+        let prefix = self.maybe_cut();
+        let end = self.maybe_cut();
         let mut start = self.maybe_cut();
         if let (Some(prefix), Some(start)) = (&prefix, &mut start) {
             *start = format!("{prefix}{start}");
@@ -68,7 +69,9 @@ impl Player {
     }
 
     fn write_one(&mut self) {
-        let (pk, sk, value) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS), self.value());
+        let pk = self.pick(&PARTITIONS);
+        let sk = self.pick(&SORT_KEYS);
+        let value = self.value();
         let token = self.token(pk, sk);
         self.client.put(pk, sk, token.as_deref(), &value).expect(204);
         self.model.write(pk, sk, token.as_deref(), Some(value));
@@ -87,7 +90,8 @@ impl Player {
     fn write_batch(&mut self) {
         let mut rows = Vec::new();
         for _ in 0..self.random.random_range(0..6) {
-            let (pk, sk) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS));
+            let pk = self.pick(&PARTITIONS);
+            let sk = self.pick(&SORT_KEYS);
             let value = self.random.random_bool(0.8).then(|| self.value());
             let token = self.token(pk, sk);
             rows.push(json!({ "pk": pk, "sk": sk, "ct": token, "v": value.as_ref().map(base64) }));
@@ -97,7 +101,8 @@ impl Player {
     }
 
     fn delete_one(&mut self) {
-        let (pk, sk) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS));
+        let pk = self.pick(&PARTITIONS);
+        let sk = self.pick(&SORT_KEYS);
         if let Some(token) = self.token(pk, sk) {
             self.client.delete(pk, sk, Some(&token)).expect(204);
             self.model.write(pk, sk, Some(&token), None);
@@ -114,7 +119,9 @@ impl Player {
     }
 
     fn write_on_a_condition(&mut self) {
-        let (pk, sk, value) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS), self.value());
+        let pk = self.pick(&PARTITIONS);
+        let sk = self.pick(&SORT_KEYS);
+        let value = self.value();
         let exists = self.model.values(pk, sk).is_some_and(|values| values.iter().any(Option::is_some));
         let (header, holds) =
             if self.random.random() { ("if-match", exists) } else { ("if-none-match", !exists) };
@@ -138,7 +145,8 @@ impl Player {
     }
 
     fn read_one(&mut self) {
-        let (pk, sk) = (self.pick(&PARTITIONS), self.pick(&SORT_KEYS));
+        let pk = self.pick(&PARTITIONS);
+        let sk = self.pick(&SORT_KEYS);
         let answer = self.client.get(pk, sk);
         match self.model.values(pk, sk) {
             None => assert_eq!(answer.status, 404, "{pk}/{sk}: {answer}"),
@@ -156,10 +164,13 @@ impl Player {
     }
 
     fn read_ranges(&mut self) {
-        let (mut queries, mut asked) = (Vec::new(), Vec::new());
+        let mut queries = Vec::new();
+        let mut asked = Vec::new();
         for _ in 0..self.random.random_range(1..4) {
-            let (pk, listing) = (self.pick(&PARTITIONS), self.listing());
-            let (conflicts_only, tombstones) = (self.random.random_bool(0.2), self.random.random_bool(0.4));
+            let pk = self.pick(&PARTITIONS);
+            let listing = self.listing();
+            let conflicts_only = self.random.random_bool(0.2);
+            let tombstones = self.random.random_bool(0.4);
             let mut query = listing.to_json();
             query["partitionKey"] = json!(pk);
             query["conflictsOnly"] = json!(conflicts_only);

@@ -95,7 +95,8 @@ fn connecting_comes_to_an_end_and_what_fails_leaves_no_node_behind() {
 
 #[test]
 fn a_thousand_strangers_cost_no_memory_and_keep_no_peer_out() {
-    let (a, b_addr) = (start(Home::new(), free_address(), RPC_SECRET, &[]), free_address());
+    let a = start(Home::new(), free_address(), RPC_SECRET, &[]);
+    let b_addr = free_address();
     let before_kib = anonymous_kib(a.node.pid());
     let watch = Watch::begin(a.node.pid());
     // They connect, begin a handshake, and stall.

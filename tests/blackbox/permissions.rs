@@ -136,7 +136,9 @@ fn a_missing_bucket_looks_like_a_forbidden_one_unless_the_key_may_create_buckets
 #[test]
 fn a_key_that_may_not_read_deletes_without_learning_what_existed() {
     let node = shared_node();
-    let (admin, owner, pk) = (node.admin(), node.client(), unique("blind"));
+    let admin = node.admin();
+    let owner = node.client();
+    let pk = unique("blind");
     let key = admin.create_key(&unique("key"), &node.credentials.region);
     admin.allow(&admin.bucket_id(&node.bucket), &key, &[WRITE]);
     owner.fill(&pk, &["a", "b"]);

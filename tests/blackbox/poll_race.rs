@@ -100,7 +100,8 @@ fn a_write_between_two_polls_of_a_range_always_wakes_the_second() {
         let mut tokens: Vec<_> = page_items(&page).into_iter().map(|(_, item)| item.token).collect();
         let mut marker = page["seenMarker"].clone();
         for round in 0..share {
-            let (which, value) = (round % 3, round.to_string());
+            let which = round % 3;
+            let value = round.to_string();
             let sk = ["a", "b", "c"][which];
             let body = json!({ "seenMarker": marker, "timeout": 600 });
             let poll = pair.client.poll_range_request(&pk, &body);

@@ -170,7 +170,8 @@ fn bodies_and_markers_that_do_not_parse_are_refused() {
 fn a_marker_of_another_partition_is_not_taken_for_this_ones() {
     let node = shared_node();
     let client = node.client();
-    let (one, two) = (unique("mine"), unique("yours"));
+    let one = unique("mine");
+    let two = unique("yours");
     client.fill(&one, &["a"]);
     client.fill(&two, &["a"]);
     let marker = marker_of(&client.poll_range(&one, &json!({})).expect(200).json());

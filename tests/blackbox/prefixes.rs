@@ -20,7 +20,8 @@ pub(crate) struct Tenants<'n> {
 
 impl Tenants<'_> {
     pub(crate) fn new(node: &Node) -> Tenants<'_> {
-        let (admin, name) = (node.admin(), unique("tenants"));
+        let admin = node.admin();
+        let name = unique("tenants");
         let id = admin.create_bucket(&name);
         let key = admin.create_key(&unique("master"), &node.credentials.region);
         admin.allow(&id, &key, &[READ, WRITE]);
@@ -135,7 +136,8 @@ fn the_index_reveals_no_other_partition_from_either_end() {
     let check = |query: &[(&str, &str)], keys: &[&str], next: Option<&str>| {
         assert_eq!(json!(listed(&ann, query)), json!([keys, next]), "{query:?}");
     };
-    let (reverse, [first, second, third]) = (("reverse", "true"), INSIDE);
+    let reverse = ("reverse", "true");
+    let [first, second, third] = INSIDE;
     check(&[("limit", "3")], &INSIDE, None);
     check(&[("limit", "3"), reverse], &[third, second, first], None);
     check(&[("limit", "0")], &[], Some(first));
@@ -207,7 +209,8 @@ fn a_long_answer_breaks_off_when_one_of_its_partitions_is_no_longer_permitted() 
 #[test]
 fn a_tool_that_knows_no_prefixes_cannot_widen_a_permission() {
     let node = shared_node();
-    let (tenants, admin) = (Tenants::new(&node), node.admin());
+    let tenants = Tenants::new(&node);
+    let admin = node.admin();
     let ann = tenants.restricted(&[READ], ANN);
     admin.allow(&tenants.id, &ann.credentials, &[READ, WRITE, "owner"]);
     tenants.check_rights(&ann, "u/bob/a", false, false);
@@ -221,10 +224,12 @@ fn a_tool_that_knows_no_prefixes_cannot_widen_a_permission() {
 #[test]
 fn the_admin_api_shows_prefixes_and_refuses_requests_that_are_ambiguous() {
     let node = shared_node();
-    let (tenants, admin) = (Tenants::new(&node), node.admin());
+    let tenants = Tenants::new(&node);
+    let admin = node.admin();
     let key = tenants.restricted(&[READ, WRITE], ANN).credentials.key_id;
     let change = |call: &str, mut body: Value| {
-        (body["bucketId"], body["accessKeyId"]) = (json!(tenants.id), json!(key));
+        body["bucketId"] = json!(tenants.id);
+        body["accessKeyId"] = json!(key);
         admin.post(&format!("/v2/{call}BucketKey"), &[], &body)
     };
     let read = json!({ "read": true });

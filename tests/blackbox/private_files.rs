@@ -44,7 +44,8 @@ fn only_the_owner_of_a_folder_opens_it() {
     }
     let config = Config::new(1);
     let home = Node::server(Home::new(), &config, PROVISIONED).stop();
-    let (file, dir) = (config.write(home.path()), home.path().join("meta"));
+    let file = config.write(home.path());
+    let dir = home.path().join("meta");
     // The folder of the build may be private. A file that this process wrote could be busy while another test forks.
     let copy = home.path().join("troupe");
     assert!(Command::new("install").arg(program()).arg(&copy).status().unwrap().success());
@@ -64,7 +65,8 @@ fn only_the_owner_of_a_folder_opens_it() {
     assert!(root.is_success(), "{root:?}");
     assert!(modes(&dir).iter().all(|(path, _)| path.metadata().unwrap().uid() == OWNER));
 
-    let (victim, lock) = (home.write("victim", "of root"), dir.join("store/lane-0-of-1/lock.mdb"));
+    let victim = home.write("victim", "of root");
+    let lock = dir.join("store/lane-0-of-1/lock.mdb");
     fs::remove_file(&lock).unwrap();
     symlink(&victim, &lock).unwrap();
     assert!(!new_cluster_as(0).is_success());

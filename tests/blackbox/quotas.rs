@@ -124,7 +124,8 @@ fn the_totals_of_a_bucket_are_those_of_its_index() {
 #[test]
 fn tombstones_and_keys_count_and_a_batch_is_refused_as_a_whole() {
     let node = Node::dev();
-    let (client, admin) = (node.client(), node.admin());
+    let client = node.client();
+    let admin = node.admin();
     admin.allow(&admin.create_bucket("other"), &node.credentials, &[READ, WRITE]);
     let tombstones = |count: usize, padding: usize| {
         let item = |n| json!({ "pk": format!("{n:padding$}"), "sk": format!("{n:padding$}"), "v": null });
@@ -210,7 +211,8 @@ fn concurrent_writes_through_one_node_do_not_exceed_the_quota_of_a_user() {
 #[test]
 fn the_quota_of_a_key_covers_where_it_may_write_and_raises_an_alarm() {
     let node = Node::dev();
-    let (admin, key) = (node.admin(), node.admin().create_key("app", &node.credentials.region));
+    let admin = node.admin();
+    let key = node.admin().create_key("app", &node.credentials.region);
     admin.allow(&admin.create_bucket("other"), &key, &[WRITE]);
     admin.allow_prefix(&admin.bucket_id(&node.bucket), &key, &[WRITE], "app/");
     node.cli.run(&["key", "set", "app", "--stored-bytes", "3300"]);

@@ -99,7 +99,8 @@ fn a_rate_of_requests_recovers_while_its_refusals_are_ignored() {
 fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
-    let (master, ann) = (&tenants.master, delegate(&tenants.master, &json!({ "prefix": ANN })));
+    let master = &tenants.master;
+    let ann = delegate(&tenants.master, &json!({ "prefix": ANN }));
     let mut follower = ann.watch(&[("partitions", r#"["u/ann/a"]"#)]);
     follower.until("ready");
     limit_key(&tenants, &json!({ "bytesPerSecond": 1 })).expect(200);
@@ -119,7 +120,8 @@ fn a_stream_follows_the_present_rate_of_its_key_and_loses_nothing() {
 fn a_change_of_one_limit_keeps_the_others() {
     let node = Node::dev();
     let tenants = Tenants::new(&node);
-    let (cli, key) = (&node.cli, &tenants.master.credentials.key_id);
+    let cli = &node.cli;
+    let key = &tenants.master.credentials.key_id;
     std::thread::scope(|threads| {
         for option in ["--requests-per-second", "--bytes-per-second", "--stored-bytes"] {
             threads.spawn(move || cli.run(&["key", "set", key, option, "7"]));
@@ -134,7 +136,8 @@ fn a_change_of_one_limit_keeps_the_others() {
 fn refused_requests_count_unless_their_credentials_have_expired() {
     let node = Node::dev();
     let user = |prefix: &str| delegate(&node.client(), &json!({ "prefix": prefix, "requestsPerSecond": 1 }));
-    let (bob, eve) = (user("u/bob/"), user("u/eve/"));
+    let bob = user("u/bob/");
+    let eve = user("u/eve/");
     wait_for_status("a foreign prefix counts", 429, || probe(&bob, OWN));
     wait_for_status("a wrong method counts", 429, || eve.call(eve.request("PATCH", Some("u/eve/a"), &[])));
     let expired = delegate(&node.client(), &json!({ "prefix": ANN, "requestsPerSecond": 1, "expires": 5 }));

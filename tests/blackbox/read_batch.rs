@@ -186,7 +186,8 @@ fn a_single_item_needs_a_start_and_forbids_a_range() {
 fn several_queries_are_answered_in_their_order() {
     let node = shared_node();
     let client = node.client();
-    let (one, two) = (unique("one"), unique("two"));
+    let one = unique("one");
+    let two = unique("two");
     client.fill(&one, &["x", "y"]);
     client.fill(&two, &["z"]);
     let queries = json!([
@@ -251,7 +252,8 @@ fn strings_come_without_needless_escapes() {
 fn only_reads_take_the_header_for_non_monotonic_reads() {
     const HEADER: &str = "x-garage-non-monotonic-read";
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("monotonic"));
+    let client = node.client();
+    let pk = unique("monotonic");
     client.fill(&pk, &["a"]);
     let batch = |keyword| client.request("POST", None, &[(keyword, "")]).with_body("[]");
     for (value, status) in [("true", 200), ("false", 200), ("yes", 400)] {
@@ -266,7 +268,9 @@ fn only_reads_take_the_header_for_non_monotonic_reads() {
 #[test]
 fn the_queries_of_a_partition_show_all_of_a_batch_or_nothing() {
     let node = shared_node();
-    let (client, pk, other) = (node.client(), unique("pair"), unique("other"));
+    let client = node.client();
+    let pk = unique("pair");
+    let other = unique("other");
     let write = |client: &Client, number: u32, condition: &str| {
         let entry = |sk| json!({ "pk": pk, "sk": sk, "v": base64(number.to_string()), "if": condition });
         client.insert_batch(&json!([entry("a"), entry("z")])).expect(204);
@@ -292,7 +296,8 @@ fn the_queries_of_a_partition_show_all_of_a_batch_or_nothing() {
 #[test]
 fn queries_that_are_read_together_are_answered_as_each_alone() {
     let node = shared_node();
-    let (client, pks) = (node.client(), [unique("a"), unique("b")]);
+    let client = node.client();
+    let pks = [unique("a"), unique("b")];
     // A partition is longer than a page, and one of its items is too.
     for pk in &pks {
         let value = |number| base64("x".repeat(if number == 7 { 300_000 } else { 20_000 }));
@@ -327,7 +332,8 @@ fn queries_that_are_read_together_are_answered_as_each_alone() {
 #[test]
 fn keys_only_leaves_out_the_values_and_nothing_else() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("keys"));
+    let client = node.client();
+    let pk = unique("keys");
     client.fill(&pk, &["a", "b"]);
     let query = |keys_only| json!({ "partitionKey": pk, "limit": 1, "etags": true, "keysOnly": keys_only });
     let mut pages = client.search(&json!([query(false), query(true)])).expect(200).json();

@@ -81,7 +81,8 @@ fn commands_work_through_the_admin_port_or_say_why_not() {
 #[test]
 fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
     let node = Node::dev();
-    let (remote, key) = (Workstation::with_scope(&node, "*"), &node.credentials.key_id);
+    let remote = Workstation::with_scope(&node, "*");
+    let key = &node.credentials.key_id;
     let asked = remote.run(&format!("key delete {key}"), 2);
     remote.run(asked.lines().find_map(|line| line.trim().strip_prefix("troupe ")).unwrap(), 0);
     let put = || node.client().put("pk", "sk", None, "value");
@@ -105,7 +106,8 @@ fn a_node_starts_from_a_downloaded_snapshot() {
     assert_eq!(fs::read_dir(node.home.path().join("node/snapshots")).unwrap().count(), 0);
     drop(node);
 
-    let (file, folder) = (remote.home.path().join("copy.tar"), remote.home.path().join("node"));
+    let file = remote.home.path().join("copy.tar");
+    let folder = remote.home.path().join("node");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     fs::create_dir(&folder).unwrap();
     assert!(Command::new("tar").arg("-xf").arg(file).current_dir(folder).status().unwrap().success());
@@ -120,12 +122,13 @@ fn a_download_excludes_others_and_ends_when_its_token_is_deleted() {
     for at in 0..STORED_MIB {
         node.client().put("pk", &at.to_string(), None, vec![7; 1 << 20]).expect(204);
     }
-    let (operator, thief) =
-        (Workstation::with_scope(&node, "*"), Workstation::with_scope(&node, "DownloadSnapshot"));
+    let operator = Workstation::with_scope(&node, "*");
+    let thief = Workstation::with_scope(&node, "DownloadSnapshot");
     let request = Request::new("POST", "/troupe/v1/DownloadSnapshot", "").with("host", "node");
     let mut connection = Connection::open_narrow(node.admin_addr()).unwrap();
     connection.send(&request.with("authorization", &format!("Bearer {}", thief.token)).to_bytes()).unwrap();
-    let (mut download, mut received) = (connection.into_stream(), vec![0; 12]);
+    let mut download = connection.into_stream();
+    let mut received = vec![0; 12];
     download.read_exact(&mut received).unwrap();
     assert_eq!(received, b"HTTP/1.1 200");
 

@@ -63,7 +63,8 @@ fn a_repetition_gets_the_first_outcome_and_changes_nothing_also_after_a_crash() 
 #[test]
 fn copies_that_race_count_once() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("copies"));
+    let client = node.client();
+    let pk = unique("copies");
     for sum in 1..=5 {
         let request = transaction(&client, &pk, &json!([{ "sk": "n", "add": 1 }]));
         for mut copy in [(); 6].map(|()| client.begin(request.clone())) {
@@ -75,7 +76,8 @@ fn copies_that_race_count_once() {
 #[test]
 fn an_id_belongs_to_one_request_of_one_key_in_one_partition() {
     let node = shared_node();
-    let (tenants, id) = (Tenants::new(&node), id_at(now_s()));
+    let tenants = Tenants::new(&node);
+    let id = id_at(now_s());
     let [client, other] = [(); 2].map(|()| tenants.restricted(&[READ, WRITE], "u/"));
     add(&client, "u/p", &id, 1).expect(200);
     check_error(&add(&client, "u/p", &id, 2), 400, "RequestIdReused");
@@ -100,7 +102,9 @@ fn an_id_belongs_to_one_request_of_one_key_in_one_partition() {
 #[test]
 fn an_id_that_would_protect_nothing_is_refused() {
     let node = shared_node();
-    let (client, pk, id) = (node.client(), unique("ids"), id_at(now_s()));
+    let client = node.client();
+    let pk = unique("ids");
+    let id = id_at(now_s());
     for malformed in ["", "7", &id[..30], &format!("+{id}"), &format!("{id}g"), &format!("99999999{id}")] {
         check_error(&add(&client, &pk, malformed, 1), 400, "InvalidRequest");
     }
@@ -119,7 +123,8 @@ fn an_id_that_would_protect_nothing_is_refused() {
 #[test]
 fn a_take_stops_waiting_before_its_id_expires() {
     let node = shared_node();
-    let (client, body) = (node.client(), json!({ "id": id_at(now_s() - 14 * 60), "wait": 600 }));
+    let client = node.client();
+    let body = json!({ "id": id_at(now_s() - 14 * 60), "wait": 600 });
     let take = client.request("POST", Some(&unique("late")), &[("take", "")]).with_body(body.to_string());
     assert_eq!(client.call(take).expect(200).json(), json!({ "items": [] }));
 }

@@ -62,7 +62,8 @@ fn expire(admin: &Admin, key: &Credentials) {
 
 /// Sends the head, waits until it is admitted, runs `revoke`, and sends the body.
 fn upload(addr: SocketAddr, request: Request, revoke: impl FnOnce()) -> Response {
-    let (mut connection, request) = (Connection::open(addr).unwrap(), request.with("expect", "100-continue"));
+    let mut connection = Connection::open(addr).unwrap();
+    let request = request.with("expect", "100-continue");
     connection.send(&request.head()).unwrap();
     connection.receive().unwrap().expect(100);
     revoke();

@@ -24,7 +24,8 @@ fn a_revocation_ends_the_calls_urls_polls_and_watches_of_one_prefix() {
     let master = &tenants.master;
     let user = |parent, prefix: &str| delegate(parent, &json!({ "prefix": prefix, "issued": now_ms() }));
     let other_key = tenants.restricted(&[READ], "u/");
-    let (ann, spared) = (user(master, ANN), [user(master, "u/"), user(master, OWN), user(&other_key, ANN)]);
+    let ann = user(master, ANN);
+    let spared = [user(master, "u/"), user(master, OWN), user(&other_key, ANN)];
     let url = ann.credentials.sign_as(ann.request("GET", None, &[]), &presigning(&ann));
     let polls = tenants.polls(&ann, OWN);
     wait_for_pollers(&node, 2);

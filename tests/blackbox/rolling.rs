@@ -45,7 +45,8 @@ async fn write_until(
 async fn a_rolling_restart_fails_no_call_and_repeats_no_write() {
     let addrs = [free_address(), free_address()];
     let mut nodes: Vec<_> = addrs.iter().map(|&addr| start(Home::new(), addr)).collect();
-    let (is_over, all) = (Arc::new(AtomicBool::new(false)), bucket(&addrs));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let all = bucket(&addrs);
     let at_work = Arc::new(Barrier::new(WRITERS + 1));
     let spawn =
         |writer| tokio::spawn(write_until(Arc::clone(&is_over), all.clone(), writer, Arc::clone(&at_work)));

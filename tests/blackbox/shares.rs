@@ -16,7 +16,8 @@ fn small_node() -> Node {
 }
 
 fn another_tenant(node: &Node) -> Client {
-    let (admin, client) = (node.admin(), node.client());
+    let admin = node.admin();
+    let client = node.client();
     let key = admin.create_key("another", &client.credentials.region);
     admin.allow(&admin.bucket_id(&client.bucket), &key, &["read", "write"]);
     client.with_key(&key)
@@ -47,7 +48,8 @@ fn unproven_put(client: &Client) -> Request {
 #[test]
 fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
     let node = small_node();
-    let (attacker, tenant) = (node.client(), another_tenant(&node));
+    let attacker = node.client();
+    let tenant = another_tenant(&node);
     let mut idle = Connection::open_at(node.addr).unwrap();
     idle.call(&index(&tenant)).unwrap().expect(200);
     let signed = attacker.credentials.sign(attacker.put_request("pk", "sk", None, "never"));
@@ -62,7 +64,8 @@ fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
 #[test]
 fn the_polls_of_one_key_leave_places_for_other_keys_and_for_its_own_writes() {
     let node = small_node();
-    let (greedy, tenant) = (node.client(), another_tenant(&node));
+    let greedy = node.client();
+    let tenant = another_tenant(&node);
     let seen = greedy.write("pk", "sk", None, "seen");
     let poll = |client: &Client| client.credentials.sign(client.poll_request("pk", "sk", &seen.token, "600"));
     let _polls = newcomers_during("polls", node.addr, &index(&tenant), || {
@@ -134,7 +137,8 @@ fn refusals_and_probes_of_http2_wait_for_no_body_and_no_window() {
 fn streams_without_bodies_or_windows_lock_nobody_out() {
     let signed = Signed::new();
     let secure = Secure::start(&signed, &format!("[troupe]\nconnections_max = {PLACES}\n"));
-    let (client, get) = (secure.client(), |path| Request::new("GET", path, "").with("host", "node"));
+    let client = secure.client();
+    let get = |path| Request::new("GET", path, "").with("host", "node");
     for (name, addr, hostile, honest) in [
         ("streams without bodies", secure.k2v, unproven_put(&client), index(&client)),
         ("streams without windows", secure.admin, get("/metrics"), get("/livez")),

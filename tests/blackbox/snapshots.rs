@@ -14,7 +14,8 @@ pub(crate) fn take(node: &Node) -> PathBuf {
 
 /// Replaces the store of a stopped node with a snapshot.
 pub(crate) fn restore(home: &Home, snapshot: &Path) {
-    let (dir, old) = (home.path().join("node"), home.path().join("old"));
+    let dir = home.path().join("node");
+    let old = home.path().join("old");
     fs::rename(&dir, &old).unwrap();
     fs::rename(old.join(snapshot.strip_prefix(&dir).unwrap()), &dir).unwrap();
 }
@@ -24,7 +25,8 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
     let node = Node::dev();
     let client = node.client();
     let kept = client.write("pk", "kept", None, "value");
-    let (acknowledged, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let acknowledged = AtomicUsize::new(0);
+    let is_over = AtomicBool::new(false);
     let snapshot = std::thread::scope(|scope| {
         scope.spawn(|| {
             let writer = node.client();

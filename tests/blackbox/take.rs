@@ -18,7 +18,8 @@ fn taken_keys(client: &Client, pk: &str, body: &Value) -> Vec<String> {
 #[test]
 fn a_take_returns_and_deletes_the_first_items_of_its_range() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("take"));
+    let client = node.client();
+    let pk = unique("take");
     client.fill(&pk, &["a", "b1", "b2", "b3", "c", "d", "e"]);
     let first = take(&client, &pk, &json!({})).expect(200).json();
     assert_eq!(first, json!({ "items": [{ "sk": "a", "v": [base64("a")] }] }));
@@ -38,7 +39,8 @@ fn a_take_returns_and_deletes_the_first_items_of_its_range() {
 #[test]
 fn all_values_of_an_item_go_to_the_same_client_without_its_tombstones() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("take-siblings"));
+    let client = node.client();
+    let pk = unique("take-siblings");
     client.insert_batch(&json!([{ "pk": pk, "sk": "k", "v": null }])).expect(204);
     client.put(&pk, "k", None, "a").expect(204);
     client.put(&pk, "k", None, "b").expect(204);
@@ -52,7 +54,8 @@ fn all_values_of_an_item_go_to_the_same_client_without_its_tombstones() {
 #[test]
 fn a_take_passes_over_expired_values_and_shows_the_expiry_of_others() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("take-expiring"));
+    let client = node.client();
+    let pk = unique("take-expiring");
     let far = 32_503_680_000_u64;
     let job = |sk, value, expires| json!({ "pk": pk, "sk": sk, "v": base64(value), "expires": expires });
     client
@@ -65,7 +68,8 @@ fn a_take_passes_over_expired_values_and_shows_the_expiry_of_others() {
 #[test]
 fn large_values_come_in_short_pages_and_none_is_left_behind() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("take-large"));
+    let client = node.client();
+    let pk = unique("take-large");
     let jobs = [("a", 200 << 10), ("b", 600 << 10), ("c", 100 << 10)];
     for (sk, bytes) in jobs {
         client.put(&pk, sk, None, vec![7; bytes]).expect(204);
@@ -79,7 +83,8 @@ fn large_values_come_in_short_pages_and_none_is_left_behind() {
 #[test]
 fn a_take_that_is_not_understood_deletes_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("take-refused"));
+    let client = node.client();
+    let pk = unique("take-refused");
     client.fill(&pk, &["a"]);
     check_error(&take(&client, &pk, &json!({ "prefix": "" })), 400, "InvalidRequest");
     let misspelt = json!({ "prefx": "b" });
@@ -101,7 +106,8 @@ fn a_take_that_is_not_understood_deletes_nothing() {
 #[test]
 fn a_take_needs_the_permissions_to_read_and_to_write() {
     let node = shared_node();
-    let (admin, bucket) = (node.admin(), unique("take"));
+    let admin = node.admin();
+    let bucket = unique("take");
     let id = admin.create_bucket(&bucket);
     for (permissions, status) in [(&[READ][..], 403), (&[WRITE], 403), (&[READ, WRITE], 200)] {
         let key = admin.create_key(&unique("key"), &node.credentials.region);
@@ -130,7 +136,8 @@ fn a_take_or_a_condition_needs_a_partition_within_the_prefixes_of_both_permissio
 #[test]
 fn racing_takers_share_a_queue_and_stop_only_when_it_is_empty() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("queue"));
+    let client = node.client();
+    let pk = unique("queue");
     let jobs: Vec<String> = (0..150).map(|job| format!("{job:03}")).collect();
     client.fill(&pk, &jobs.iter().map(String::as_str).collect::<Vec<_>>());
     let work = |client: Client, limit: usize| {

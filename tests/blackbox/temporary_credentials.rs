@@ -43,7 +43,8 @@ fn every_form_of_signature_carries_the_token_and_its_restriction() {
 #[test]
 fn the_rights_are_those_that_both_the_policy_and_the_key_have_now() {
     let node = shared_node();
-    let (tenants, admin) = (Tenants::new(&node), node.admin());
+    let tenants = Tenants::new(&node);
+    let admin = node.admin();
     let parent = tenants.restricted(&[READ, WRITE], ANN);
     let check = |changes, pk, may_read, may_write| {
         tenants.check_rights(&delegate(&parent, &changes), pk, may_read, may_write);
@@ -64,7 +65,9 @@ fn the_rights_are_those_that_both_the_policy_and_the_key_have_now() {
 #[test]
 fn other_buckets_of_the_key_look_like_missing_ones() {
     let node = shared_node();
-    let (tenants, admin, other) = (Tenants::new(&node), node.admin(), unique("other"));
+    let tenants = Tenants::new(&node);
+    let admin = node.admin();
+    let other = unique("other");
     admin.allow(&admin.create_bucket(&other), &tenants.master.credentials, &[READ, WRITE]);
     admin.allow_creating_buckets(&tenants.master.credentials);
     let user = delegate(&tenants.master, &json!({}));
@@ -86,7 +89,8 @@ fn the_holder_cannot_change_drop_or_pass_on_the_token() {
         check_error(&forger.get("u/ann/a", "sk"), 403, "AccessDenied");
     }
     check_error(&delegate(&ann, &json!({ "prefix": ANN })).get("u/ann/a", "sk"), 403, "AccessDenied");
-    let (wider, query) = (wider.unwrap(), [("sort_key", "sk")]);
+    let wider = wider.unwrap();
+    let query = [("sort_key", "sk")];
     let twice = ann.request("GET", Some("a"), &[query[0], ("X-Amz-Security-Token", &wider)]);
     check_error(&ann.call(twice), 400, "InvalidRequest");
     let repeated = ann.sign(ann.request("GET", Some("a"), &query)).with("x-amz-security-token", &wider);

@@ -32,7 +32,8 @@ pub(crate) struct Secure {
 
 impl Secure {
     pub(crate) fn start(signed: &Signed, extra: &str) -> Secure {
-        let (home, admin) = (Home::new(), free_address());
+        let home = Home::new();
+        let admin = free_address();
         let files = signed.install(home.path());
         let config = Config::new(1)
             .ending_with(&format!("{files}[admin]\napi_bind_addr = \"{admin}\"\n{files}{extra}"));
@@ -105,7 +106,8 @@ async fn the_client_library_speaks_https_with_an_authority_of_its_own() {
 
 #[test]
 fn a_new_certificate_is_taken_while_connections_go_on_and_a_bad_one_is_not() {
-    let (old, new) = (Signed::new(), Signed::new());
+    let old = Signed::new();
+    let new = Signed::new();
     let secure = Secure::start(&old, "");
     let mut open = connect(secure.admin, &old).unwrap();
     get(&mut open, "/livez").expect(200);
@@ -151,8 +153,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const ALERT_RECORD: u8 = 0x15;
 
 fn begin_handshake(config: ClientConfig, addr: SocketAddr) -> (ClientConnection, Vec<u8>) {
-    let (mut session, mut hello) =
-        (ClientConnection::new(Arc::new(config), addr.ip().into()).unwrap(), Vec::new());
+    let mut session = ClientConnection::new(Arc::new(config), addr.ip().into()).unwrap();
+    let mut hello = Vec::new();
     session.write_tls(&mut hello).unwrap();
     (session, hello)
 }
@@ -181,7 +183,8 @@ fn replayed_hellos_get_nothing_dearer_than_p256_and_leave_tenants_served() {
         let answers = [&x25519, &p256, &p384].map(|hello| first_byte(&flood::send(addr, hello, 1)[0]));
         assert_eq!(answers, [HANDSHAKE_RECORD, HANDSHAKE_RECORD, ALERT_RECORD]);
     }
-    let (client, mut open) = (secure.client(), connect(secure.k2v, &signed).unwrap());
+    let client = secure.client();
+    let mut open = connect(secure.k2v, &signed).unwrap();
     let index = client.credentials.sign(client.request("GET", None, &[]));
     let read = || drop(call(&mut open, &index).unwrap().expect(200));
     bystander::calling_during("replayed hellos", read, || {

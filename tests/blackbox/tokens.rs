@@ -95,8 +95,8 @@ fn every_write_adds_exactly_one_dot_and_time_only_grows() {
     for round in 1..20 {
         let after = context_of(&client.write(&pk, "sk", None, round.to_string()).token);
         assert_eq!(after.len(), 1);
-        let ((writer_before, time_before), (writer_after, time_after)) =
-            (before.first_key_value().unwrap(), after.first_key_value().unwrap());
+        let (writer_before, time_before) = before.first_key_value().unwrap();
+        let (writer_after, time_after) = after.first_key_value().unwrap();
         assert_eq!(writer_before, writer_after);
         assert!(time_after > time_before);
         before = after;
@@ -118,7 +118,8 @@ fn a_token_is_text_that_fits_into_a_header_and_a_query() {
 fn a_token_of_another_item_is_refused_and_changes_nothing() {
     let node = shared_node();
     let client = node.client();
-    let (pk, elsewhere) = (unique("own"), unique("elsewhere"));
+    let pk = unique("own");
+    let elsewhere = unique("elsewhere");
     client.put(&pk, "sk", None, "genuine").expect(204);
     let neighbour = client.write(&pk, "sk2", None, "x");
     check_refused_everywhere(&client, &pk, "of another sort key", &neighbour.token);
@@ -146,7 +147,8 @@ fn the_token_of_a_listing_or_a_poll_serves_its_item() {
 
 #[test]
 fn a_marker_shows_neither_a_writer_nor_the_time_of_a_write() {
-    let (node, pk) = (shared_node(), unique("hidden"));
+    let node = shared_node();
+    let pk = unique("hidden");
     let written = context_of(&node.client().write(&pk, "sk", None, "x").token);
     let page = node.client().poll_range(&pk, &json!({})).expect(200).json();
     let marker = URL_SAFE_NO_PAD.decode(page["seenMarker"].as_str().unwrap()).unwrap();

@@ -37,7 +37,8 @@ pub(crate) fn column(list: &Value, field: &str) -> Value {
 #[test]
 fn each_operation_has_a_result_that_agrees_with_a_later_read() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("transact"));
+    let client = node.client();
+    let pk = unique("transact");
     client.fill(&pk, &["a", "c", "d", "s"]);
     client.put(&pk, "c", None, "sibling").expect(204);
     let ops = json!([
@@ -69,7 +70,8 @@ fn each_operation_has_a_result_that_agrees_with_a_later_read() {
 #[test]
 fn a_refusal_names_each_reason_and_changes_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("reasons"));
+    let client = node.client();
+    let pk = unique("reasons");
     for (sk, value) in [("text", "1.0"), ("two", "1"), ("two", "2")] {
         client.put(&pk, sk, None, value).expect(204);
     }
@@ -98,7 +100,8 @@ fn a_refusal_names_each_reason_and_changes_nothing() {
 #[test]
 fn revisions_ascend_across_deletions_and_a_repetition_has_the_same() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("revisions"));
+    let client = node.client();
+    let pk = unique("revisions");
     let mut last = (now_s() - 3600) * 1_000_000;
     for sk in ["a", "a", "b"] {
         let set = transaction(&client, &pk, &json!([{ "sk": sk, "set": "" }]));
@@ -114,7 +117,8 @@ fn revisions_ascend_across_deletions_and_a_repetition_has_the_same() {
 #[test]
 fn a_counter_keeps_its_first_expiry_and_starts_anew_after_it() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("window"));
+    let client = node.client();
+    let pk = unique("window");
     let add = |expires: f64| result_of(&client, &pk, &json!({ "sk": "n", "add": 1, "expires": expires }));
     add(1.0);
     let sums = json!([add(FAR), add(FAR + 1.0)]);
@@ -124,7 +128,8 @@ fn a_counter_keeps_its_first_expiry_and_starts_anew_after_it() {
 #[test]
 fn racing_additions_all_succeed_with_different_sums() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("counter"));
+    let client = node.client();
+    let pk = unique("counter");
     let add =
         |client: &Client| result_of(client, &pk, &json!({ "sk": "n", "add": 1 }))["sum"].as_u64().unwrap();
     let mut sums: Vec<u64> = std::thread::scope(|scope| {
@@ -140,7 +145,8 @@ fn racing_additions_all_succeed_with_different_sums() {
 #[test]
 fn a_transaction_that_is_not_understood_does_nothing() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("misspelt"));
+    let client = node.client();
+    let pk = unique("misspelt");
     for (op, naming) in [
         (json!({ "sk": "first", "get": true }), "each item once"),
         (json!({ "sk": "k", "delete": false }), "or an action"),
@@ -218,7 +224,8 @@ fn the_operations_decide_which_permissions_a_transaction_needs() {
 #[test]
 fn a_presigned_url_must_cover_its_operations() {
     let node = shared_node();
-    let (client, pk) = (node.client(), unique("presigned"));
+    let client = node.client();
+    let pk = unique("presigned");
     let request = transaction(&client, &pk, &json!([{ "sk": "k", "set": "" }]));
     let open = client.exchange(&client.credentials.presign(request.clone()));
     assert!(check_error(&open, 400, "InvalidRequest").contains("hash of its body"));

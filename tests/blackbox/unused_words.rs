@@ -84,7 +84,8 @@ impl Sample {
     ) -> Request {
         let query: Vec<_> =
             self.query.iter().map(|(name, value)| (*name, value.as_str())).chain(parameter).collect();
-        let (request, mut body) = (client.request(self.method, self.pk, &query), self.body.clone());
+        let request = client.request(self.method, self.pk, &query);
+        let mut body = self.body.clone();
         if let Some((name, value)) = field {
             let object = if body.is_array() { &mut body[0] } else { &mut body };
             object[name] = value;
@@ -158,7 +159,8 @@ fn every_call_refuses_the_words_of_the_other_calls() {
     let node = shared_node();
     let client = in_own_bucket(&node, "words");
     client.fill("p", &["a", "b"]);
-    let (before, token) = (client.contents(), client.read("p", "a").token);
+    let before = client.contents();
+    let token = client.read("p", "a").token;
     for sample in samples(&token) {
         let with_token =
             (sample.method != "GET" || sample.pk.is_none()).then_some(("causality_token", &*token));

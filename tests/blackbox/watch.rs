@@ -15,9 +15,10 @@ const WHOLE: &[(&str, &str)] = &[];
 #[test]
 fn a_revoked_key_gets_an_error_instead_of_the_next_change() {
     let node = Node::fresh(&[]);
-    let (writer, admin) = (in_own_bucket(&node, "watched"), node.admin());
-    let (bucket, key) =
-        (admin.bucket_id(&writer.bucket), admin.create_key(&unique("key"), &node.credentials.region));
+    let writer = in_own_bucket(&node, "watched");
+    let admin = node.admin();
+    let bucket = admin.bucket_id(&writer.bucket);
+    let key = admin.create_key(&unique("key"), &node.credentials.region);
     admin.allow(&bucket, &key, &[READ]);
     let mut followers = [LISTED, WHOLE].map(|query| writer.with_key(&key).watch(query));
     followers.iter_mut().for_each(|follower| _ = follower.until("ready"));
@@ -32,9 +33,10 @@ fn a_revoked_key_gets_an_error_instead_of_the_next_change() {
 #[test]
 fn a_key_for_a_prefix_watches_only_that_and_its_stream_ends_when_the_prefix_is_narrowed() {
     let node = Node::fresh(&[]);
-    let (writer, admin) = (in_own_bucket(&node, "watched"), node.admin());
-    let (bucket, key) =
-        (admin.bucket_id(&writer.bucket), admin.create_key(&unique("key"), &node.credentials.region));
+    let writer = in_own_bucket(&node, "watched");
+    let admin = node.admin();
+    let bucket = admin.bucket_id(&writer.bucket);
+    let key = admin.create_key(&unique("key"), &node.credentials.region);
     admin.allow_prefix(&bucket, &key, &[READ], "u/");
     let reader = writer.with_key(&key);
     for query in [[("partitions", r#"["u/ann","v"]"#)], [("prefix", "v")]] {
@@ -161,7 +163,8 @@ fn nothing_is_queued_for_a_client_that_does_not_read() {
 #[test]
 fn a_browser_reads_a_presigned_stream_and_may_resume_it_from_another_origin() {
     let node = shared_node();
-    let (client, admin) = (in_own_bucket(&node, "watched"), node.admin());
+    let client = in_own_bucket(&node, "watched");
+    let admin = node.admin();
     let rule = json!([{ "AllowedOrigin": ["https://app.example"], "AllowedMethod": ["GET"] }]);
     admin.set_cors(&admin.bucket_id(&client.bucket), &rule);
     let url = client.credentials.presign(client.watch_request(LISTED)).with("origin", "https://app.example");

@@ -61,7 +61,8 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
 
     // The last write with a fresh token wins, whatever its node's clock shows.
     for round in 0..30 {
-        let (writer, reader) = (&locals[round % 3], &locals[(round + 1) % 3]);
+        let writer = &locals[round % 3];
+        let reader = &locals[(round + 1) % 3];
         // A node that has just started may report an unknown outcome. Then the item is read again.
         wait_until("the value is replaced", || {
             let current = writer.get("replaced");
@@ -82,7 +83,8 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
     // The operator's last change wins too, at any node.
     let bucket = cluster.admin(0).bucket_id(BUCKET);
     for (at, is_allowed) in [(1, false), (2, true), (2, false), (1, true), (0, false), (2, true)] {
-        let (admin, key) = (cluster.admin(at), &cluster.credentials);
+        let admin = cluster.admin(at);
+        let key = &cluster.credentials;
         if is_allowed {
             admin.allow(&bucket, key, &["write"]);
         } else {

@@ -28,8 +28,10 @@ fn fill(client: &Client) {
 /// Each partition gets one call, so that each call finds its pages absent.
 fn call_once_each(client: &Client) {
     for partition in 0..PARTITIONS {
-        let (pk, item) = (&format!("p{partition}"), partition / 8 % 8);
-        let (sk, range) = (&item.to_string(), json!({"partitionKey": pk, "reverse": item % 2 == 0}));
+        let pk = &format!("p{partition}");
+        let item = partition / 8 % 8;
+        let sk = &item.to_string();
+        let range = json!({"partitionKey": pk, "reverse": item % 2 == 0});
         match partition % 8 {
             0 | 1 => assert!(client.read(pk, sk).holds(&[Some(&value(item))])),
             2 => _ = client.put(pk, sk, None, "sibling").expect(204),

@@ -12,7 +12,8 @@ struct Copied {
 
 impl Copied {
     fn of(cluster: &Cluster, at: usize) -> Copied {
-        let (home, original) = (Home::new(), cluster.home(at).path());
+        let home = Home::new();
+        let original = cluster.home(at).path();
         let copied = Command::new("cp").arg("-a").arg(original.join("meta")).arg(home.path()).status();
         assert!(copied.expect("there is cp").success());
         Copied { home, config: cluster.config(at, free_address(), free_address(), free_address()) }

@@ -210,7 +210,8 @@ fn wrong_clocks_in_a_cluster_destroy_no_value() {
         clocked.trust(1);
         // The peers' clocks were ahead a moment ago, and a setback is believed only when it has lasted.
         wait_until("a time to live counts from the right time", || {
-            let (before, sk) = (now_s(), troupe_harness::unique("ttl"));
+            let before = now_s();
+            let sk = troupe_harness::unique("ttl");
             put(&client, &sk, "ttl", TTL_S);
             let answer = get(&client, &sk);
             let at: u64 =

@@ -24,7 +24,8 @@ pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
         }
     }
     let sum = |of: fn(&Promises) -> u64| promises.iter().map(of).sum::<u64>();
-    let (acknowledged, unknown) = (sum(|p| p.acknowledged), sum(|p| p.unknown));
+    let acknowledged = sum(|p| p.acknowledged);
+    let unknown = sum(|p| p.unknown);
     println!("{acknowledged} acknowledged, {unknown} unknown, {} reads", sum(|p| p.reads));
     assert!(acknowledged > 100, "hardly anything was acknowledged: {acknowledged}");
     promises
@@ -97,7 +98,8 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     let mut rng = StdRng::seed_from_u64(4);
     for_a_while(&mut rng);
     cluster.kill(2);
-    let (meta, image) = (cluster.home(2).path().join("meta"), cluster.home(2).path().join("image"));
+    let meta = cluster.home(2).path().join("meta");
+    let image = cluster.home(2).path().join("image");
     copy_dir(&meta, &image);
     cluster.start_node(2);
     cluster.wait_until_served(2);
@@ -122,7 +124,8 @@ fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     };
     write(&cluster, "before");
     cluster.stop(0);
-    let (meta, image) = (cluster.home(0).path().join("meta"), cluster.home(0).path().join("image"));
+    let meta = cluster.home(0).path().join("meta");
+    let image = cluster.home(0).path().join("image");
     copy_dir(&meta, &image);
     cluster.start_node(0);
     write(&cluster, "forgotten");
@@ -132,7 +135,8 @@ fn a_whole_disk_that_goes_back_to_a_clean_stop_costs_no_acknowledged_write() {
     std::fs::rename(&image, &meta).unwrap();
     let [data, witness] =
         ["data.mdb", "closed-cleanly"].map(|name| meta.join("store/lane-0-of-1").join(name));
-    let (data, nonce) = (data.metadata().unwrap(), std::fs::read(&witness).unwrap());
+    let data = data.metadata().unwrap();
+    let nonce = std::fs::read(&witness).unwrap();
     let changed_ns = i128::from(data.ctime()) * 1_000_000_000 + i128::from(data.ctime_nsec());
     std::fs::write(witness, [&nonce[..8], &data.ino().to_be_bytes(), &changed_ns.to_be_bytes()].concat())
         .unwrap();

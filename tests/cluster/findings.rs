@@ -48,9 +48,11 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
 
     // The node fetches single pages at intervals, not everything that is missing.
     let moved = || (0..3).map(|at| cluster.gauge(at, "anti_entropy_bytes_total")).sum::<u64>();
-    let (before, began) = (moved(), Instant::now());
+    let before = moved();
+    let began = Instant::now();
     std::thread::sleep(std::time::Duration::from_secs(20));
-    let (bytes, missing) = (moved() - before, 600 * VALUE_BYTES as u64 / 2);
+    let bytes = moved() - before;
+    let missing = 600 * VALUE_BYTES as u64 / 2;
     assert!(bytes < missing, "{bytes} bytes in {:?}, and {missing} are missing", began.elapsed());
 
     cluster.stop(2);
@@ -87,7 +89,8 @@ fn a_rejected_node_reports_the_reason() {
     let peers = [format!("{}@{}", cluster.members[0].id, cluster.members[0].rpc_addr)];
     // A node that formed its own cluster, and is then given peers.
     let alone = |secret: &str| {
-        let (k2v, rpc) = (free_address(), free_address());
+        let k2v = free_address();
+        let rpc = free_address();
         let start = |home: Home, peers: &[String]| {
             let config = Config::at(k2v, rpc, 1).with_peers(secret, peers);
             let mut node = Node::server_unawaited(home, &config, &["--single-node"], &[]);

@@ -116,7 +116,8 @@ impl Machine {
     /// Runs a script as root would. It must succeed.
     #[track_caller]
     pub(crate) fn run(&self, script: &str) -> String {
-        let (root, script) = (self.root.path(), self.here(script));
+        let root = self.root.path();
+        let script = self.here(script);
         let secret = root.join("secret");
         fs::write(&secret, SECRET).unwrap();
         let path = std::env::var("PATH").unwrap_or_default();
@@ -201,7 +202,8 @@ fn every_guide_with_marked_steps_is_followed_by_a_test() {
 #[test]
 fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
     let mut machines: Vec<Machine> = (1..=3).map(|number| Machine::new(Site::Operating, number)).collect();
-    let (mut snapshot, mut dead) = (String::new(), String::new());
+    let mut snapshot = String::new();
+    let mut dead = String::new();
     for Step { place, script } in steps() {
         if script.contains("layout replace DEAD NEW") {
             let new = Machine::new(Site::Operating, 4);

@@ -143,12 +143,14 @@ fn read_slowly(cluster: &Cluster, request: Request, begun: impl FnOnce(), may_hu
 
 /// Two clients read 16 MB slowly through node 0, while `change` takes the partition to other replicas.
 fn check_slow_readers(cluster: &Cluster, change: impl FnOnce()) {
-    let (client, value) = (cluster.client(0), vec![b'v'; 100_000]);
+    let client = cluster.client(0);
+    let value = vec![b'v'; 100_000];
     let keys: Vec<String> = (0..120).map(|at| format!("{at:03}")).collect();
     keys.iter().for_each(|key| _ = client.put("big", key, None, &value).expect(204));
     let search = client.request("POST", None, &[("search", "")]).with_body(r#"[{"partitionKey":"big"}]"#);
     let poll = client.poll_range_request("big", &json!({}));
-    let (may_hurry, (begun, have_begun)) = (&AtomicBool::new(false), std::sync::mpsc::channel());
+    let may_hurry = &AtomicBool::new(false);
+    let (begun, have_begun) = std::sync::mpsc::channel();
     let [search, poll] = std::thread::scope(|scope| {
         let readers = [(search, begun.clone()), (poll, begun)].map(|(request, begun)| {
             scope.spawn(move || read_slowly(cluster, request, move || begun.send(()).unwrap(), may_hurry))

@@ -4,14 +4,14 @@
 
 use std::net::SocketAddr;
 use std::time::Duration;
+use troupe_anti_entropy as anti_entropy;
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey, WriterId};
 use troupe_causality::{Context, Dot, Item, Value};
-use troupe_control::incarnation::{self, CommitReport, IncarnationId};
-use troupe_control::membership;
 use troupe_control::{ControlMessage, ControlState, Envelope, Lifetime};
 use troupe_harness::stranger::{Stranger, is_let_go};
+use troupe_membership as membership;
+use troupe_membership::incarnation::{self, CommitReport, IncarnationId};
 use troupe_replication as replication;
-use troupe_replication::anti_entropy;
 use troupe_shard::message::MergeRequest;
 use troupe_shard::{ItemState, States};
 use troupe_transport::{Refusal, Subsystem};
@@ -69,7 +69,9 @@ pub(crate) fn forge(addr: SocketAddr, secret: &str, bucket: &str) -> Option<Vec<
         // The subsystem's number is the request's id, too. The deadline is 16 s, and it is for no client.
         member.say(&[&[REQUEST, *subsystem as u8, 0xff, 0x7f, *subsystem as u8, 0, 0, 0][..], body].concat());
     }
-    let (mut wrongs, mut unanswered, mut has_layout) = (Vec::new(), requests.len(), false);
+    let mut wrongs = Vec::new();
+    let mut unanswered = requests.len();
+    let mut has_layout = false;
     while unanswered > 0 || !has_layout {
         // The layout comes after every answer to the messages above.
         tell(&mut member, ControlMessage::LayoutWanted { after: 0 });
@@ -102,7 +104,8 @@ fn control_message(frame: &[u8]) -> Option<Envelope> {
 
 fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     let partition = Partition::new(bucket, PartitionKey::new(FORGED).expect("a short key"));
-    let (shard, hash) = (partition.shard(), partition.hash.0);
+    let shard = partition.shard();
+    let hash = partition.hash.0;
     let mut item = Item::empty();
     item.write(
         Dot { writer: WriterId(66), time: 1 },
@@ -114,7 +117,7 @@ fn requests(bucket: BucketId) -> [(Subsystem, Vec<u8>); 4] {
     let read = replication::message::Message::ItemDigest { partition: hash, sort_key: FORGED };
     [
         (Subsystem::Merge, MergeRequest::encode(shard, &states)),
-        (Subsystem::AntiEntropy, anti_entropy::EntropyRequest::Push(shard, states).encode()),
+        (Subsystem::AntiEntropy, anti_entropy::AntiEntropyRequest::Push(shard, states).encode()),
         (Subsystem::Replication, read.encode()),
         (Subsystem::Operator, br#""CreateMetadataSnapshot""#.to_vec()),
     ]

@@ -67,7 +67,8 @@ fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
     let written = cluster.client(0);
     (0..50).for_each(|at| _ = written.put(&format!("pk-{at}"), "sk", None, "kept").expect(204));
     cluster.kill(2);
-    let (dead, fourth) = (cluster.members[2].id.clone(), cluster.add_node());
+    let dead = cluster.members[2].id.clone();
+    let fourth = cluster.add_node();
     cluster.command(0, &["layout", "remove", &dead]);
     cluster.assign(&[fourth]);
     let history = cluster.admin(0).get("/v2/GetClusterLayoutHistory", &[]).expect(200).json();
@@ -78,7 +79,8 @@ fn a_dead_node_is_replaced_and_nobody_waits_for_it() {
     wait_until_settled_at(&cluster, fourth);
     cluster.kill(1);
     for at in 0..50 {
-        let (client, key) = (cluster.client(fourth), format!("pk-{at}"));
+        let client = cluster.client(fourth);
+        let key = format!("pk-{at}");
         // A node that has just lost a replica may return an error for a moment.
         wait_until("the item is read", || match client.get_accepting(&key, "sk", "application/json") {
             answer if answer.status == 503 => Err(answer.to_string()),

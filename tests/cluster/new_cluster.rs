@@ -106,7 +106,8 @@ fn nodes_that_all_go_back_to_their_snapshots_serve_again() {
     (0..3).for_each(|at| cluster.stop(at));
     for (at, snapshot) in snapshots.iter().enumerate() {
         let home = cluster.home(at).path().to_owned();
-        let (meta, old) = (home.join("meta"), home.join("old"));
+        let meta = home.join("meta");
+        let old = home.join("old");
         std::fs::rename(&meta, &old).unwrap();
         std::fs::rename(old.join(Path::new(snapshot).strip_prefix(&meta).unwrap()), &meta).unwrap();
     }

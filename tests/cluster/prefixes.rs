@@ -37,7 +37,8 @@ fn prefixes_and_temporary_credentials_hold_at_every_node() {
 
     // Reading gets the whole bucket or the prefix, depending on the order. Writing never gets more than its prefix.
     std::thread::scope(|scope| {
-        let (admin, id) = (cluster.admin(1), cluster.admin(0).bucket_id(BUCKET));
+        let admin = cluster.admin(1);
+        let id = cluster.admin(0).bucket_id(BUCKET);
         let key = &key;
         scope.spawn(move || admin.allow(&id, key, &["read"]));
         bucket_command(&cluster, 0, "allow", &["--write", "--prefix", "u/ann/"]);

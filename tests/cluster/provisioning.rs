@@ -19,7 +19,9 @@ fn cluster() -> Cluster {
 }
 
 fn client(cluster: &Cluster, at: usize) -> Client {
-    let (key_id, secret, region) = (KEY.to_owned(), SECRET.to_owned(), "garage".to_owned());
+    let key_id = KEY.to_owned();
+    let secret = SECRET.to_owned();
+    let region = "garage".to_owned();
     Client::new(cluster.members[at].k2v_addr, Credentials { key_id, secret, region }, DEFAULT)
 }
 

@@ -7,8 +7,9 @@ fn writes_at_one_node_and_reads_at_the_others(cluster: &Cluster, nodes: &[usize]
     for round in 0..writes {
         let writer = &clients[round % clients.len()];
         let reader = &clients[(round + 1) % clients.len()];
-        let (pk, sk, value) =
-            (format!("{name}-{}", round % 50), format!("{}", round / 50), round.to_string());
+        let pk = format!("{name}-{}", round % 50);
+        let sk = format!("{}", round / 50);
+        let value = round.to_string();
         writer.put(&pk, &sk, None, &value).expect(204);
         let item = reader.read(&pk, &sk);
         assert!(item.holds(&[Some(&value)]), "write {round} is not read: {item:?}");

@@ -90,7 +90,8 @@ fn an_item_whose_key_is_damaged_comes_back_by_itself() {
         (items, log) => Err(format!("{items} items, {log}")),
     });
     // The orphaned row does not delay the node that gains the shard.
-    let (leaver, fourth) = (cluster.members[2].id.clone(), cluster.add_node());
+    let leaver = cluster.members[2].id.clone();
+    let fourth = cluster.add_node();
     cluster.command(0, &["layout", "remove", &leaver]);
     cluster.assign(&[fourth]);
     wait_until_settled(&cluster);

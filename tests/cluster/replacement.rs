@@ -38,7 +38,8 @@ fn replace_with_interruptions(cluster: &Cluster, arguments: &[&str]) -> u32 {
         let mut command = cluster.members[0].cli.command(arguments);
         command.stdout(Stdio::null());
         let mut process = Process::start(command, &home.path().join("replace.log"));
-        let (began, timeout) = (Instant::now(), Duration::from_millis(50) * round);
+        let began = Instant::now();
+        let timeout = Duration::from_millis(50) * round;
         while began.elapsed() < timeout.min(TIMEOUT) {
             if let Some(status) = process.has_ended() {
                 assert!(status.success(), "round {round}: {}", process.log());
@@ -86,7 +87,8 @@ fn a_node_that_lost_its_disk_and_its_key_is_replaced_by_one_command_whatever_int
 
     cluster.kill(1);
     for at in 0..50 {
-        let (client, key) = (cluster.client(new), format!("pk-{at}"));
+        let client = cluster.client(new);
+        let key = format!("pk-{at}");
         wait_until("the item is read", || match client.get_accepting(&key, "sk", "application/json") {
             answer if answer.status == 503 => Err(answer.to_string()),
             answer => {

@@ -25,7 +25,8 @@ fn add_up_to(cluster: &Cluster, at: usize, began_s: u64, count: usize) {
 
 #[test]
 fn a_repetition_through_another_node_counts_once_after_the_leader_is_killed() {
-    let (mut cluster, began_s) = (Cluster::start(3), now_s());
+    let mut cluster = Cluster::start(3);
+    let began_s = now_s();
     for at in 0..3 {
         add_up_to(&cluster, at, began_s, at + 1);
         cluster.kill(at);
@@ -37,7 +38,8 @@ fn a_repetition_through_another_node_counts_once_after_the_leader_is_killed() {
 
 #[test]
 fn a_repetition_counts_once_after_each_disk_was_wiped_in_turn() {
-    let (mut cluster, began_s) = (Cluster::start(3), now_s());
+    let mut cluster = Cluster::start(3);
+    let began_s = now_s();
     add_up_to(&cluster, 0, began_s, 2);
     for at in 0..3 {
         cluster.wait_until_incarnation_is_persisted(at);
@@ -52,7 +54,8 @@ fn a_repetition_counts_once_after_each_disk_was_wiped_in_turn() {
 
 #[test]
 fn a_repetition_counts_once_after_all_nodes_were_replaced() {
-    let (mut cluster, began_s) = (Cluster::start(3), now_s());
+    let mut cluster = Cluster::start(3);
+    let began_s = now_s();
     add_up_to(&cluster, 0, began_s, 2);
     let new = [(); 3].map(|()| cluster.add_node());
     (0..3).for_each(|at| _ = cluster.command(0, &["layout", "remove", &cluster.members[at].id]));

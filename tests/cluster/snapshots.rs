@@ -31,7 +31,8 @@ fn a_node_that_is_restored_from_a_snapshot_costs_no_write_and_revives_nothing() 
     std::fs::rename(&meta, &old).unwrap();
     std::fs::rename(old.join(Path::new(snapshot).strip_prefix(&meta).unwrap()), &meta).unwrap();
     let data = find(&meta.join("store"), "data.mdb").unwrap();
-    let (intact, mut flipped) = (std::fs::read(&data).unwrap(), std::fs::read(&data).unwrap());
+    let intact = std::fs::read(&data).unwrap();
+    let mut flipped = std::fs::read(&data).unwrap();
     flipped[intact.len() / 2] ^= 1;
     std::fs::write(&data, flipped).unwrap();
     assert!(cluster.members[2].cli.fail(&["server"]).err.contains("data.mdb has changed"));

@@ -7,7 +7,8 @@ use troupe_harness::{Cluster, Home, wait_for_text, wait_until};
 
 /// Starts `nodes` nodes. The last one's syncs hang while the returned file exists.
 pub(crate) fn start_with_a_disk_that_stalls(nodes: usize, tools: &Home) -> (Cluster, PathBuf) {
-    let (library, sign) = (tools.path().join("stalled_disk.so"), tools.path().join("stalled"));
+    let library = tools.path().join("stalled_disk.so");
+    let sign = tools.path().join("stalled");
     let source = tools.write("stalled_disk.c", include_str!("stalled_disk.c"));
     let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
     assert!(built.unwrap().success());

@@ -6,7 +6,8 @@ use troupe_harness::{Cluster, wait_until};
 #[test]
 fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
     let mut cluster = Cluster::start_under(3, "", &[("TROUPE_SLOW_REQUEST_MS", "0")]);
-    let (writer, reader) = (cluster.client(1), cluster.client(2));
+    let writer = cluster.client(1);
+    let reader = cluster.client(2);
     let item = |pk: &str, sk: &str| json!({ "pk": pk, "sk": sk, "v": "eA==" });
     let batch =
         |sk: &str| json!([item("hot\u{1b}", sk), item("hot\u{1b}", &format!("{sk}+")), item("warm", sk)]);
@@ -39,7 +40,8 @@ fn top_and_the_slow_log_name_the_partition_that_makes_the_load() {
 
     // With one replica away, every request needs the other one.
     cluster.kill(2);
-    let (client, peer) = (cluster.client(0), format!("peer={}", &cluster.members[1].id[..16]));
+    let client = cluster.client(0);
+    let peer = format!("peer={}", &cluster.members[1].id[..16]);
     for call in ["ReadItem", "InsertItem"] {
         wait_until("a slow request names its partition and its peer", || {
             match call {

@@ -25,7 +25,8 @@ fn a_hostile_node_changes_nothing_and_learns_only_the_layout() {
 fn a_machine_with_the_secret_and_a_fresh_key_gets_nothing_until_it_has_a_role() {
     let mut cluster = Cluster::start(3);
     let new = cluster.add_node();
-    let (id, key) = (&cluster.members[new].id, &cluster.credentials.key_id);
+    let id = &cluster.members[new].id;
+    let key = &cluster.credentials.key_id;
     wait_for_text("this node has no role", || cluster.command(new, &["status"]));
     for command in [&["admin-token", "create", "mine"][..], &["layout", "assign", "-z", "z", "-g", id]] {
         let output = cluster.try_command(new, command);

@@ -64,7 +64,7 @@ check_manuals() {
 # Checks that the release has the compose files, rules, dashboards and scripts that the guides name.
 check_examples() { # FOLDER
     local file
-    for file in $(grep -rhoE '(deploy|client/examples)/[a-z/.-]+\.(yml|json|sh)' "$root/docs/how-to" | sort -u); do
+    for file in $(grep -rhoE '(deploy|examples/shell)/[a-z/.-]+\.(yml|json|sh)' "$root/docs/how-to" | sort -u); do
         [[ $file == deploy/release* ]] || inside test -s "$1/$file" || fail "$1 lacks $file"
     done
     ! inside grep -rE 'build:|--build|Dockerfile' "$1/deploy" || fail "the compose files need the source"

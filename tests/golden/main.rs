@@ -93,7 +93,8 @@ fn check_kept(place: &str, recorded: &Value, now: &Value) {
 
 #[test]
 fn every_version_in_the_changelog_has_golden_files() {
-    let (folders, listed) = (versions(), changelog());
+    let folders = versions();
+    let listed = changelog();
     assert!(!listed.is_empty());
     for (version, _) in listed {
         assert!(folders.iter().any(|folder| folder.ends_with(&version)), "{version}: see CONTRIBUTING.md");

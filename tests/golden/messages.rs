@@ -7,10 +7,12 @@ use crate::{check_kept, read, sampler, text, versions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use troupe_admin::{LocalAnswer, LocalCall, LocalServing};
+use troupe_anti_entropy as anti_entropy;
 use troupe_control as control;
-use troupe_control::{Latest, Lifetime, layout, membership};
+use troupe_control::{Latest, Lifetime, layout};
+use troupe_membership as membership;
 use troupe_replication as replication;
-use troupe_replication::{anti_entropy, message};
+use troupe_replication::message;
 use troupe_shard as shard;
 use troupe_transport::Subsystem;
 
@@ -74,8 +76,8 @@ fn formats_of(subsystem: Subsystem) -> Vec<Format> {
             binary::<Option<shard::Verdict>>("verdict"),
         ],
         Subsystem::AntiEntropy => vec![
-            binary::<anti_entropy::EntropyRequest>("anti-entropy"),
-            binary::<anti_entropy::EntropyResponse>("anti-entropy answer"),
+            binary::<anti_entropy::AntiEntropyRequest>("anti-entropy"),
+            binary::<anti_entropy::AntiEntropyResponse>("anti-entropy answer"),
         ],
         // The other answers are those of the admin API, whose fields are public names.
         Subsystem::Operator => vec![

@@ -30,7 +30,8 @@ const JSON_COMMANDS: &[&str] = &[
 ];
 
 pub(crate) fn all() -> Names {
-    let (mut names, node) = (Names::new(), Node::dev());
+    let mut names = Names::new();
+    let node = Node::dev();
     add_api("k2v", "docs/k2v-openapi.json", &mut names);
     add_api("admin", "docs/openapi.json", &mut names);
     add_admin_errors(&mut names);

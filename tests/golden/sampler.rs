@@ -17,7 +17,9 @@ const ITEM: &[u8] = b"\x01\x08\x07\x06\x05\x04\x03\x02\x01\x00\x01\xad\x02\x01\x
 const LETTERS: &str = "abcdefghijklmnopqrstuvwxyz";
 
 pub(crate) fn samples<T: Deserialize<'static>>() -> Vec<T> {
-    let (mut samples, mut known, mut plans) = (Vec::new(), BTreeSet::new(), VecDeque::from([Vec::new()]));
+    let mut samples = Vec::new();
+    let mut known = BTreeSet::new();
+    let mut plans = VecDeque::from([Vec::new()]);
     while let Some(choices) = plans.pop_front() {
         let mut sampler = Sampler { choices, enums: Vec::new(), count: 0 };
         let sample = T::deserialize(&mut sampler);

@@ -165,7 +165,8 @@ fn a_repeated_request_gets_its_recorded_outcome_and_a_job_is_delivered() {
 #[test]
 fn a_node_starts_from_a_snapshot() {
     for version in versions() {
-        let ((files, answers), home) = (unpack(&version), Home::new());
+        let (files, answers) = unpack(&version);
+        let home = Home::new();
         let unpacked = home.path().join("unpacked");
         tar::Archive::new(File::open(files.path().join("snapshot.tar")).unwrap()).unpack(&unpacked).unwrap();
         fs::rename(find(&unpacked, "node_key").unwrap().parent().unwrap(), home.path().join("meta")).unwrap();

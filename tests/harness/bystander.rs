@@ -15,7 +15,8 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// Every call must succeed. The ratio is not asserted, because other tests share the machine. What `attack` returns
 /// (its connections, for example) lives until the measurement ends.
 pub fn during<T>(name: &str, tenant: &Client, attack: impl FnOnce() -> T) -> T {
-    let (tenant, partition) = (tenant.clone(), unique("bystander"));
+    let tenant = tenant.clone();
+    let partition = unique("bystander");
     let mut count = 0;
     let call = move || {
         let sort_key = (count / 2).to_string();

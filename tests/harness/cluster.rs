@@ -316,7 +316,8 @@ impl Member {
 
     /// Creates the node's id before its first start.
     fn new(program: &Path) -> Member {
-        let (home, config) = (Home::for_build(program), Config::new(3));
+        let home = Home::for_build(program);
+        let config = Config::new(3);
         let cli = home.configure(&config);
         Member {
             id: cli.node_id(),

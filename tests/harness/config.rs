@@ -43,7 +43,8 @@ impl Config {
     /// Writes `troupe.toml` into `dir`, for a node that keeps its data in `meta` beside it.
     pub fn write(&self, dir: &Path) -> PathBuf {
         let Config { k2v, rpc, top, end } = self;
-        let (meta, file) = (dir.join("meta"), dir.join("troupe.toml"));
+        let meta = dir.join("meta");
+        let file = dir.join("troupe.toml");
         let text = format!(
             "metadata_dir = {meta:?}\nrpc_bind_addr = \"{rpc}\"\n{top}[k2v_api]\napi_bind_addr = \"{k2v}\"\n{end}"
         );

@@ -55,7 +55,8 @@ impl Follower {
         connection.send(&signed.to_bytes()).unwrap();
         let mut reader = connection.into_reader();
         let head = Response::read(&mut reader, true).ok().filter(|head| head.status == 200)?;
-        let (unparsed, events) = (Vec::new(), Vec::new());
+        let unparsed = Vec::new();
+        let events = Vec::new();
         Some(Follower { reader, unparsed, head, copy: Contents::new(), last_id: None, events })
     }
 
@@ -94,7 +95,10 @@ impl Follower {
 
     /// Applies the next event and returns its data; `None` at the end of the stream, or after two minutes of comments.
     pub fn next_event(&mut self) -> Option<Value> {
-        let (mut name, mut data, mut id, mut comments) = (String::new(), None, None, 0);
+        let mut name = String::new();
+        let mut data = None;
+        let mut id = None;
+        let mut comments = 0;
         while comments < 8 {
             let line = self.line()?;
             match line.split_once(": ") {

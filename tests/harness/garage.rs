@@ -27,8 +27,10 @@ impl Garage {
             println!("skipped: the program `garage` is not installed");
             return None;
         }
-        let (home, [rpc, s3_addr, k2v_addr, admin_addr]) = (Home::new(), [(); 4].map(|()| free_address()));
-        let (folder, token) = (home.path().display(), Garage::TOKEN);
+        let home = Home::new();
+        let [rpc, s3_addr, k2v_addr, admin_addr] = [(); 4].map(|()| free_address());
+        let folder = home.path().display();
+        let token = Garage::TOKEN;
         let config = format!(
             "metadata_dir = '{folder}/meta'\ndata_dir = '{folder}/data'\nreplication_factor = 1\n\
              rpc_bind_addr = '{rpc}'\nrpc_public_addr = '{rpc}'\nrpc_secret = '{RPC_SECRET}'\n\

@@ -39,7 +39,8 @@ impl Watch {
         let kib = Arc::new(AtomicU64::new(0));
         let is_over = Arc::new(AtomicBool::new(false));
         let watcher = std::thread::spawn({
-            let (kib, is_over) = (Arc::clone(&kib), Arc::clone(&is_over));
+            let kib = Arc::clone(&kib);
+            let is_over = Arc::clone(&is_over);
             move || {
                 while !is_over.load(Ordering::Relaxed)
                     && let Some(now) = kib_while_running(pid)

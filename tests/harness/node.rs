@@ -107,7 +107,9 @@ impl Node {
         let cli = home.configure(config);
         let mut command = cli.command(&["server"]);
         command.args(arguments).envs(environment.iter().cloned()).stdout(Stdio::null());
-        let (process, credentials, bucket) = (home.start(command), Credentials::of(KEY), BUCKET.to_owned());
+        let process = home.start(command);
+        let credentials = Credentials::of(KEY);
+        let bucket = BUCKET.to_owned();
         Node { process, home, cli, addr: config.k2v, credentials, bucket, exports: BTreeMap::new() }
     }
 

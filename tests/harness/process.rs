@@ -142,12 +142,14 @@ pub fn run_with_input(mut command: Command, input: &[u8], timeout: Duration) -> 
     let mut process =
         Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()));
     let child = &mut process.child;
-    let (mut stdin, stdout, stderr) =
-        (child.stdin.take().unwrap(), child.stdout.take().unwrap(), child.stderr.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let stdout = child.stdout.take().unwrap();
+    let stderr = child.stderr.take().unwrap();
     std::thread::scope(|scope| {
         // A program that refuses its arguments does not read.
         scope.spawn(move || drop(stdin.write_all(input)));
-        let (out, err) = (scope.spawn(|| read_all(stdout)), scope.spawn(|| read_all(stderr)));
+        let out = scope.spawn(|| read_all(stdout));
+        let err = scope.spawn(|| read_all(stderr));
         let status = poll(timeout, PAUSE, || process.has_ended());
         process.kill();
         let ran = Ran {

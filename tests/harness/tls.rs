@@ -41,7 +41,8 @@ impl Signed {
 
     /// Writes both files into `folder`. Returns the lines of a configuration that name them.
     pub fn install(&self, folder: &Path) -> String {
-        let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+        let certificate = folder.join("cert.pem");
+        let key = folder.join("key.pem");
         fs::write(&certificate, &self.certificate).unwrap();
         fs::write(&key, &self.key).unwrap();
         fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();

@@ -7,7 +7,7 @@
 //! | [`network`] | the sockets between nodes |
 //! | [`no_peers`] | the sockets of a node that is alone |
 //!
-//! The contracts in `actors/tests/store` and `actors/tests/transport` check that each behaves like the real one.
+//! The contracts in `actors/engine/tests/store` and `actors/engine/tests/transport` check that each behaves like the real one.
 
 pub mod layouts;
 pub mod network;

@@ -287,7 +287,9 @@ impl Transport for MemoryNode {
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent> {
         let went_down = self.link_to(to, &body)?.notified_owned();
-        let (network, from, origin) = (self.network.clone(), self.id, RequestOrigin::current());
+        let network = self.network.clone();
+        let from = self.id;
+        let origin = RequestOrigin::current();
         // A separate task: the peer keeps working even if the link or the caller goes away.
         let carried = self.network.runtime.spawn(async move {
             let delivered = async {
@@ -313,7 +315,8 @@ impl Transport for MemoryNode {
 
     fn tell(&self, to: NodeId, subsystem: Subsystem, body: Bytes) -> Result<(), NotSent> {
         self.link_to(to, &body)?;
-        let (network, from) = (self.network.clone(), self.id);
+        let network = self.network.clone();
+        let from = self.id;
         self.network.runtime.spawn(async move {
             network.travel(from, to, subsystem, body.len()).await?;
             let services = network.services(to)?;

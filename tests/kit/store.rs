@@ -38,13 +38,15 @@ pub struct MemoryFile(Mutex<Vec<u8>>);
 
 impl JournalFile for MemoryFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        let (file, at) = (lock(&self.0), offset as usize);
+        let file = lock(&self.0);
+        let at = offset as usize;
         bytes.copy_from_slice(file.get(at..at + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (mut file, at) = (lock(&self.0), offset as usize);
+        let mut file = lock(&self.0);
+        let at = offset as usize;
         file.get_mut(at..at + bytes.len()).ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
         Ok(())
     }

@@ -50,7 +50,8 @@ fn two_nodes_serve_collect_restart_and_replace_a_third_that_never_returns() {
     let load = writers::start(&cluster, &[0, 1], 1);
     writers::wait_for_progress(&load);
     cluster.kill(2);
-    let (died, pid) = (Instant::now(), cluster.node(0).pid());
+    let died = Instant::now();
+    let pid = cluster.node(0).pid();
     let files = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let before = (files(), anonymous_kib(pid));
     delete_and_collect(&cluster.client(0));
@@ -73,7 +74,9 @@ fn two_nodes_serve_collect_restart_and_replace_a_third_that_never_returns() {
 #[test]
 fn a_node_that_wakes_after_minutes_acts_on_no_deleted_key_item_or_etag() {
     let mut cluster = cluster();
-    let (sleeper, revoked, awake) = (cluster.client(2), new_key(&cluster, 2), cluster.client(0));
+    let sleeper = cluster.client(2);
+    let revoked = new_key(&cluster, 2);
+    let awake = cluster.client(0);
     // With so many shards, the node leads some.
     let locks: Vec<String> = (0..16).map(|at| format!("lock-{at}")).collect();
     let create = |lock: &String| {

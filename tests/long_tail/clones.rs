@@ -10,7 +10,8 @@ use troupe_harness::{
 /// Copies the third node's folder at one instant. The node goes on, so the image gets outdated.
 fn image(cluster: &Cluster, load: &Load) -> (Home, Config) {
     writers::wait_for_progress(load);
-    let (home, meta) = (Home::new(), cluster.node(2).home.path().join("meta"));
+    let home = Home::new();
+    let meta = cluster.node(2).home.path().join("meta");
     cluster.signal(2, "STOP");
     wait_until("the folder is copied", || {
         // A thread may still finish a system call, and rename a file under `cp`.

@@ -121,7 +121,9 @@ impl Image {
     }
 
     fn start(&self, cluster: &Cluster, arguments: &[&str]) -> Machine {
-        let (home, k2v, shell) = (Home::new(), free_address(), free_address());
+        let home = Home::new();
+        let k2v = free_address();
+        let shell = free_address();
         let mut qemu = Command::new("qemu-system-x86_64");
         qemu.args([
             "-S",
@@ -186,7 +188,8 @@ impl Machine {
     }
 
     fn read_to_prompt(&mut self) -> String {
-        let (mut answer, mut bytes) = (String::new(), [0; 4096]);
+        let mut answer = String::new();
+        let mut bytes = [0; 4096];
         while !answer.ends_with("(qemu) ") {
             let count = self.monitor.read(&mut bytes).unwrap();
             assert!(count > 0, "QEMU has ended: {answer}");

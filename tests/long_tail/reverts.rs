@@ -61,7 +61,8 @@ fn a_machine_that_is_reverted_to_a_memory_snapshot_ends_and_loses_no_write() {
     resume_until_it_refuses_to_start(&cluster, &image);
 
     // As the message asks.
-    let (meta, old) = (cluster.home(2).path().join("meta"), cluster.home(2).path().join("old"));
+    let meta = cluster.home(2).path().join("meta");
+    let old = cluster.home(2).path().join("old");
     std::fs::rename(&meta, &old).unwrap();
     std::fs::create_dir(&meta).unwrap();
     std::fs::rename(old.join("node_key"), meta.join("node_key")).unwrap();

@@ -29,8 +29,10 @@ fn send_batch(client: &Client) -> bool {
 
 /// Writes through all nodes in turn for a second. Returns the acknowledged partitions, and the number of failures.
 fn write_for_a_second(cluster: &Cluster) -> (Vec<String>, usize) {
-    let (clients, began) = ([0, 1, 2].map(|at| cluster.client(at)), Instant::now());
-    let (mut acknowledged, mut failed) = (Vec::new(), 0);
+    let clients = [0, 1, 2].map(|at| cluster.client(at));
+    let began = Instant::now();
+    let mut acknowledged = Vec::new();
+    let mut failed = 0;
     for client in clients.iter().cycle().take_while(|_| began.elapsed().as_secs() < 1) {
         let pk = unique("steady");
         match client.put(&pk, "sk", None, "value").status {

@@ -22,7 +22,8 @@ pub(crate) fn wait_for_progress(load: &Load) {
 /// Stops the writers, and checks their writes through these nodes.
 pub(crate) fn check(cluster: &Cluster, nodes: &[usize], load: Load) {
     wait_for_progress(&load);
-    let (mut acknowledged, mut unknown) = (0, 0);
+    let mut acknowledged = 0;
+    let mut unknown = 0;
     for writer in load.finish() {
         for &at in nodes {
             cluster.wait_until_served(at);

@@ -100,7 +100,8 @@ async fn the_library_has_the_behaviours_of_every_client() {
 
 async fn kill_the_first_node_under_load(cluster: &mut Cluster, bucket: &Bucket) {
     let (kill, is_time) = tokio::sync::mpsc::channel(2);
-    let (calls, watched) = (bucket.partition("calls"), bucket.partition("watched"));
+    let calls = bucket.partition("calls");
+    let watched = bucket.partition("watched");
     let (killed, is_killed) = tokio::sync::watch::channel(false);
     let half_way = HalfWay { kill, is_killed };
     let both = async {
@@ -341,7 +342,8 @@ async fn lock_is_renewed_or_known_lost(partition: &Partition) {
 
 async fn queue_redelivers_until_acknowledged(partition: &Partition) {
     let queue = Queue::new(partition).lease(MOMENT);
-    let (name, mut jobs) = (queue.put("v").await.unwrap(), queue.jobs());
+    let name = queue.put("v").await.unwrap();
+    let mut jobs = queue.jobs();
     let mut first = jobs.try_next().await.unwrap().unwrap();
     let mut second = jobs.try_next().await.unwrap().unwrap();
     assert!(!first.extend(HOUR).await.unwrap() && !first.ack().await.unwrap());
@@ -550,7 +552,8 @@ async fn until_seen(events: &mut BoxStream<'_, Result<Event, Error>>, wanted: &[
 
 async fn watch_follows_several_partitions(_: &Partition, bucket: &Bucket) {
     bucket.insert_item("notes", "old", "v", None).await.unwrap();
-    let (mut two, mut all) = (bucket.watch_partitions(["notes", "tags"]), bucket.watch_all_partitions());
+    let mut two = bucket.watch_partitions(["notes", "tags"]);
+    let mut all = bucket.watch_all_partitions();
     for events in [&mut two, &mut all] {
         assert!(matches!(events.try_next().await.unwrap(), Some(Event::Reset { .. })));
         until_seen(events, &["notes old"]).await;
@@ -570,8 +573,8 @@ async fn presigned_urls_need_no_credentials(partition: &Partition, bucket: &Buck
             bucket.client().http_client().send(request.body(Full::from(body)).unwrap()).await.unwrap();
         (answer.status().as_u16(), answer.into_body().collect().await.unwrap().to_bytes())
     };
-    let (put, get) =
-        (partition.presign_put("a b/+", HOUR).unwrap(), partition.presign_get("a b/+", HOUR).unwrap());
+    let put = partition.presign_put("a b/+", HOUR).unwrap();
+    let get = partition.presign_get("a b/+", HOUR).unwrap();
     assert_eq!(send("PUT", &put, "uploaded").await.0, 204);
     assert_eq!(send("GET", &get, "").await, (200, "uploaded".into()));
     assert_eq!(send("PUT", &get, "forged").await.0, 403);
@@ -693,7 +696,8 @@ async fn garbled_answer_is_applied_once(partition: &Partition, cluster: &Cluster
 
 async fn request_can_be_followed(partition: &Partition, cluster: &Cluster) {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    let (key, endpoint) = (&cluster.credentials, format!("http://{}", cluster.members[1].k2v_addr));
+    let key = &cluster.credentials;
+    let endpoint = format!("http://{}", cluster.members[1].k2v_addr);
     let builder = K2vClient::builder(&key.region, endpoint, &key.key_id, &key.secret);
     let client = builder.traceparent(|| Some(PARENT.into())).build().unwrap();
     let request = client.signed_request(&Call::read_item(BUCKET, "p", "s").unwrap()).unwrap();
@@ -761,8 +765,8 @@ async fn refusal_after_a_lost_answer_is_unknown(partition: &Partition, cluster: 
 }
 
 async fn update_stops_at_an_unknown_outcome(partition: &Partition, cluster: &Cluster) {
-    let (key, proxy) =
-        (&cluster.credentials, LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::LoseAnswer).await);
+    let key = &cluster.credentials;
+    let proxy = LossyProxy::start(cluster.members[1].k2v_addr, |_| Fate::LoseAnswer).await;
     let policy = RetryPolicy { deadline: Duration::from_secs(3), ..RetryPolicy::default() };
     let client = K2vClient::builder(&key.region, &proxy.endpoint, &key.key_id, &key.secret).retry(policy);
     let lossy = client.build().unwrap().bucket(BUCKET).partition(partition.key());
@@ -951,7 +955,8 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
     let is_killed = half_way.is_killed.clone();
     // Each writer goes on until it has counted three times after the kill.
     let writer = async |_| {
-        let (mut sums, mut since_the_kill) = (Vec::new(), 0);
+        let mut sums = Vec::new();
+        let mut since_the_kill = 0;
         while since_the_kill < 3 {
             sums.push(partition.incr("count", 1).await.unwrap());
             since_the_kill += u64::from(*is_killed.borrow());
@@ -970,7 +975,8 @@ async fn calls_survive_a_killed_node(partition: &Partition, mut half_way: HalfWa
 }
 
 async fn watch_survives_a_killed_node(partition: &Partition, bucket: &Bucket, mut half_way: HalfWay) {
-    let (mut watch, mut events) = (partition.watch(), bucket.watch_partitions([partition.key()]));
+    let mut watch = partition.watch();
+    let mut events = bucket.watch_partitions([partition.key()]);
     watch.try_next().await.unwrap();
     while events.try_next().await.unwrap() != Some(Event::Ready) {}
     partition.set("before", "v").await.unwrap();

@@ -8,9 +8,11 @@ const PARTITIONS: usize = 40;
 
 /// Every hundredth item has two values, or a value beside a tombstone.
 fn lines() -> (String, BTreeSet<(String, String)>) {
-    let (mut lines, mut conflicts) = (String::new(), BTreeSet::new());
+    let mut lines = String::new();
+    let mut conflicts = BTreeSet::new();
     for number in 0..ITEMS {
-        let (pk, sk) = (format!("p{:02}", number % PARTITIONS), format!("{number:05}"));
+        let pk = format!("p{:02}", number % PARTITIONS);
+        let sk = format!("{number:05}");
         let values = match (number % 100, number % 200) {
             (7, 7) => r#""b25l","dHdv""#,
             (7, _) => r#"null,"dHdv""#,

@@ -9,7 +9,8 @@ use troupe_harness::Process;
 fn start_sleeper(program: &Program, arguments: &str) -> (Process, BufReader<ChildStdout>) {
     let command = ["--", "sh", "-c", "(echo started; sleep 60; echo survived) & wait"];
     let mut process = program.start(&arguments.split(' ').chain(command).collect::<Vec<_>>());
-    let (mut output, mut line) = (BufReader::new(process.child.stdout.take().unwrap()), String::new());
+    let mut output = BufReader::new(process.child.stdout.take().unwrap());
+    let mut line = String::new();
     output.read_line(&mut line).unwrap();
     assert_eq!(line, "started\n");
     (process, output)

@@ -11,7 +11,8 @@ fn plant(program: &Program, sk: &str) {
 
 #[test]
 fn a_conflict_is_resolved_in_the_editor_with_every_sibling_in_sight() {
-    let (program, home) = (Program::shared("editor"), Home::new());
+    let program = Program::shared("editor");
+    let home = Home::new();
     let seen = home.path().join("seen");
     let editor = |script: &str| {
         let script = format!("cp \"$1\" '{}'; {script}", seen.display());

@@ -28,7 +28,8 @@ fn library(addrs: &[SocketAddr], policy: RetryPolicy) -> Bucket {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_healthy_endpoint_is_asked_and_one_that_failed_again_later() {
     let addrs = [free_address(), free_address()];
-    let (first, second) = (start(Home::new(), addrs[0]), start(Home::new(), addrs[1]));
+    let first = start(Home::new(), addrs[0]);
+    let second = start(Home::new(), addrs[1]);
     for (node, name) in [(&first, "first"), (&second, "second")] {
         library(&[node.addr], RetryPolicy::default()).insert_item("pk", "who", name, None).await.unwrap();
     }
@@ -57,7 +58,8 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     let writer = tokio::spawn({
         let is_over = Arc::clone(&is_over);
         async move {
-            let (mut kept, mut failed) = (Vec::new(), 0);
+            let mut kept = Vec::new();
+            let mut failed = 0;
             for number in 0.. {
                 if is_over.load(Ordering::Relaxed) {
                     break;
@@ -97,12 +99,16 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     let builder = K2vClient::builder(region, format!("http://{}", addrs[0]), key_id, secret);
     let builder = builder.also_at(&format!("http://{}", addrs[1])).also_at(&format!("http://{}", addrs[2]));
     let bucket = builder.request_timeout(Duration::from_secs(5)).build().unwrap().bucket(BUCKET);
-    let (written, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicUsize::new(0));
+    let is_over = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let (bucket, written, is_over) = (bucket.clone(), Arc::clone(&written), Arc::clone(&is_over));
+            let bucket = bucket.clone();
+            let written = Arc::clone(&written);
+            let is_over = Arc::clone(&is_over);
             tokio::spawn(async move {
-                let (mut failed, mut number) = (0, 0);
+                let mut failed = 0;
+                let mut number = 0;
                 while !is_over.load(Ordering::Relaxed) {
                     number += 1;
                     match bucket.insert_item("pk", &format!("{writer} {number}"), "x", None).await {

@@ -9,7 +9,8 @@ const PAGE: &str = include_str!("../../docs/how-to/migrate.md");
 #[test]
 fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
     let Some(garage) = Garage::start() else { return };
-    let (node, key) = (Node::dev(), garage.create_key("app"));
+    let node = Node::dev();
+    let key = garage.create_key("app");
     garage.allow(&garage.create_bucket("mail"), &key, &[READ, WRITE, OWNER]);
     let page = PAGE
         .replace(

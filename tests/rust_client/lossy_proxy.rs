@@ -111,7 +111,9 @@ async fn relay(
 ) -> std::io::Result<()> {
     let mut node = TcpStream::connect(address).await?;
     client.set_nodelay(true).and(node.set_nodelay(true))?;
-    let (mut request, mut answer, mut fate) = (vec![0; 65_536], vec![0; 65_536], Fate::Pass);
+    let mut request = vec![0; 65_536];
+    let mut answer = vec![0; 65_536];
+    let mut fate = Fate::Pass;
     let mut to_repeat = Vec::new();
     loop {
         tokio::select! {
@@ -139,7 +141,8 @@ async fn relay(
                     return client.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n<html>").await;
                 }
                 if fate == Fate::LoseAnswerAndRepeat {
-                    (node, fate) = (TcpStream::connect(address).await?, Fate::Pass);
+                    node = TcpStream::connect(address).await?;
+                    fate = Fate::Pass;
                     node.write_all(&std::mem::take(&mut to_repeat)).await?;
                 } else {
                     client.write_all(&rewritten(chunk, rewrite)).await?;

@@ -79,7 +79,8 @@ fn the_two_examples_of_each_command_work_one_after_the_other() {
         put,get,ls,du,conflicts,conflicts ls,resolve,export,import,profile,profile add,profile ls,\
         profile use,doctor,copy,completions,man,insert,read,list,poll-item,poll-range,read-index,read-range,delete,\
         delete-range,rm,take";
-    let (node, home) = (Node::dev(), Home::new());
+    let node = Node::dev();
+    let home = Home::new();
     Program::at(&node, "archive");
     let program = Program::at(&node, "examples").with("HOME", home.path().to_str().unwrap());
     home.write("ann.jpg", "a photo");

@@ -6,7 +6,8 @@ use troupe_harness::{Home, shared_node, unique};
 
 #[test]
 fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {
-    let (node, home) = (shared_node(), Home::new());
+    let node = shared_node();
+    let home = Home::new();
     let here = Program::at(&node, &unique("profile")).with("XDG_CONFIG_HOME", home.path().to_str().unwrap());
     here.ok("put pk sk value");
     let added = here.ok("profile add home");
@@ -53,7 +54,8 @@ fn a_profile_keeps_what_dev_prints_and_is_used_without_a_variable() {
 
 #[test]
 fn settings_are_cleaned_alike_wherever_they_come_from() {
-    let (node, home) = (shared_node(), Home::new());
+    let node = shared_node();
+    let home = Home::new();
     let program = Program::at(&node, &unique("untidy"));
     program.ok("put pk sk value");
     let untidy = |text: &str| [format!("{text}\n"), format!(" {text}\r\n"), format!("\"{text}\"")];

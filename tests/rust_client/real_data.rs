@@ -13,7 +13,7 @@ fn the_debian_package_list_comes_back_byte_for_byte() {
     let node = Node::dev();
     // The lists of all installable packages are a hundred times as long, which is too slow for a test.
     let program = Program::at(&node, "another").with("DEBIAN_INSTALLED_ONLY", "1");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("client/examples/debian-packages.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/shell/debian-packages.sh");
     let program = program
         .with("K2V_CLI", binary().to_str().unwrap())
         .with("TROUPE", env!("CARGO_BIN_EXE_troupe"))
@@ -27,5 +27,5 @@ fn the_debian_package_list_comes_back_byte_for_byte() {
     }
     let again = program.shell(&format!("sh '{}'", script.display()));
     assert!(again.code == 1 && again.err.contains("is not empty: `"), "{again:?}");
-    assert!(include_str!("../../docs/how-to/sample-data.md").contains("client/examples/debian-packages.sh"));
+    assert!(include_str!("../../docs/how-to/sample-data.md").contains("examples/shell/debian-packages.sh"));
 }

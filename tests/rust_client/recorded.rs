@@ -85,10 +85,14 @@ impl Script {
     }
 }
 
-/// The output with `<TOK>` for every token and marker. No other word of their alphabet is that long.
+/// The output with `<TOK>` for every token and marker, and `<COMMIT>` for the program's commit. No other word of the tokens'
+/// alphabet is that long.
 fn normalised(out: &[u8]) -> String {
     const TOKEN_LENGTH_MIN: usize = 32;
     let text = String::from_utf8_lossy(out);
+    if let Some((version, _)) = text.split_once(" (commit ") {
+        return format!("{version} (commit <COMMIT>)\n");
+    }
     let in_token = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let mut normal = String::new();
     let mut rest = &*text;
@@ -145,8 +149,8 @@ fn every_deviation_is_of_a_recorded_call_and_documented() {
     let calls = calls();
     for deviation in DEVIATIONS {
         assert!(calls.iter().any(|call| call.args == deviation.args), "{:?}", deviation.args);
-        let guide = include_str!("../../client/README.md");
-        assert!(guide.contains(deviation.reason), "client/README.md does not say: {}", deviation.reason);
+        let guide = include_str!("../../client/rust/README.md");
+        assert!(guide.contains(deviation.reason), "client/rust/README.md does not say: {}", deviation.reason);
     }
 }
 

@@ -18,7 +18,8 @@ impl Terminal {
         }
         let script = home.write("environment.sh", &format!("{}PS1='ready> '\n", program.exports()));
         let terminal = Self { socket: home.path().join("tmux.sock").display().to_string() };
-        let (width, shell) = (width.to_string(), format!("ENV={} exec sh -i", script.display()));
+        let width = width.to_string();
+        let shell = format!("ENV={} exec sh -i", script.display());
         terminal.tmux(&["-f", "/dev/null", "new-session", "-d", "-x", &width, "-y", "50", &shell]);
         terminal.wait_for("ready>");
         Some(terminal)
@@ -66,7 +67,8 @@ impl Drop for Terminal {
 
 #[test]
 fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
-    let (program, home) = (Program::shared("table"), Home::new());
+    let program = Program::shared("table");
+    let home = Home::new();
     program.ok_args(&["put", "pk", "key-1", &"wide ".repeat(100)]);
     program.ok_args(&["put", "pk", "key-2", "\x1b[31mred\x1b[0m\x07"]);
     let Some(terminal) = Terminal::open(&program, &home, 60) else { return };
@@ -91,7 +93,8 @@ fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
 
 #[test]
 fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
-    let (program, home) = (Program::shared("wide"), Home::new());
+    let program = Program::shared("wide");
+    let home = Home::new();
     let key = |last: &str| format!("{}{last}", "long-key-".repeat(20));
     for last in ["1", "2"] {
         program.ok_args(&["put", &key(last), &key(last), "x"]);
@@ -129,7 +132,8 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
 
 #[test]
 fn a_deletion_is_asked_for_at_a_terminal() {
-    let (program, home) = (Program::shared("ask"), Home::new());
+    let program = Program::shared("ask");
+    let home = Home::new();
     program.ok("put pk a x");
     program.ok("put pk b x");
     let Some(terminal) = Terminal::open(&program, &home, 100) else { return };
@@ -161,7 +165,8 @@ fn a_deletion_is_asked_for_at_a_terminal() {
 
 #[test]
 fn a_conflict_is_resolved_by_an_answer_at_the_terminal() {
-    let (program, home) = (Program::shared("answer"), Home::new());
+    let program = Program::shared("answer");
+    let home = Home::new();
     program.ok("put pk sk pear");
     program.ok("put --blind pk sk apple");
     let Some(terminal) = Terminal::open(&program, &home, 100) else { return };
@@ -179,7 +184,8 @@ fn a_conflict_is_resolved_by_an_answer_at_the_terminal() {
 
 #[test]
 fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
-    let (program, home) = (Program::shared("progress"), Home::new());
+    let program = Program::shared("progress");
+    let home = Home::new();
     let line = |number: usize| {
         format!("{{\"pk\":\"p{}\",\"sk\":\"{number:06}\",\"v\":[\"{}\"]}}\n", number % 50, "A".repeat(400))
     };

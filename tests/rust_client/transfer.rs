@@ -10,7 +10,8 @@ use troupe_harness::{Home, Node, shared_node, unique};
 fn variety(items: usize) -> String {
     let values = [r#""b25l""#, r#""/wA=""#, r#""""#, r#""b25l","dHdv""#, r#"null,"dHdv""#];
     let line = |number: usize| {
-        let (partition, value) = (number % 7, values[number % values.len()]);
+        let partition = number % 7;
+        let value = values[number % values.len()];
         format!("{{\"pk\":\"a//b {partition} \\\"🦀\\n\",\"sk\":\"/{number:05}\",\"v\":[{value}]}}\n")
     };
     (0..items).map(line).collect()
@@ -26,7 +27,8 @@ fn content(program: &Program) -> Vec<String> {
 #[test]
 fn an_import_restores_the_export_and_is_idempotent() {
     let node = shared_node();
-    let (one, two) = (Program::at(&node, &unique("one")), Program::at(&node, &unique("two")));
+    let one = Program::at(&node, &unique("one"));
+    let two = Program::at(&node, &unique("two"));
     let lines = variety(2_000);
     let first = one.run_with_input(&["import"], lines.as_bytes());
     assert!(first.code == 0 && first.err.contains("2000 written, 0 the same"), "{first:?}");
@@ -171,7 +173,8 @@ fn an_export_that_was_interrupted_goes_on_and_never_mixes_with_another() {
 
 #[test]
 fn an_export_without_items_replaces_no_earlier_one() {
-    let (program, home) = (Program::shared("export-nothing"), Home::new());
+    let program = Program::shared("export-nothing");
+    let home = Home::new();
     let file = home.path().join("dump.jsonl");
     let arguments = ["export", "mistyped", "--file", file.to_str().unwrap()];
     program.ok_args(&arguments);
@@ -248,7 +251,8 @@ fn what_the_server_refuses_is_named_and_only_the_rest_is_counted() {
 fn a_key_that_comes_twice_is_treated_alike_however_far_apart() {
     let node = shared_node();
     let filler: String = (0..1_200).map(|number| line(&format!("filler-{number:04}"), "b25l")).collect();
-    let (first, second) = (line("k", "b25l"), line("k", "dHdv"));
+    let first = line("k", "b25l");
+    let second = line("k", "dHdv");
     for (how, expected) in [("replace", &["dHdv"] as &[_]), ("keep", &["b25l"]), ("merge", &["b25l", "dHdv"])]
     {
         for between in ["", filler.as_str()] {
@@ -264,7 +268,8 @@ fn a_key_that_comes_twice_is_treated_alike_however_far_apart() {
 
 #[test]
 fn a_copy_to_another_server_keeps_siblings_and_tombstones_and_is_verified() {
-    let (here, there) = (shared_node(), Node::dev());
+    let here = shared_node();
+    let there = Node::dev();
     let source = Program::at(&here, &unique("source"));
     let target = Program::at(&there, "target");
     assert_eq!(source.run_with_input(&["import"], variety(3_000).as_bytes()).code, 0);

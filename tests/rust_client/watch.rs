@@ -28,7 +28,8 @@ fn base64_of(text: &str) -> String {
 #[test]
 fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
     let node = Node::dev();
-    let (addr, bucket) = (node.addr, unique("watch"));
+    let addr = node.addr;
+    let bucket = unique("watch");
     let program = Program::at(&node, &bucket);
     program.ok("put pk w-early x");
     program.ok("put pk other x");
@@ -67,7 +68,8 @@ fn every_keys_final_state_is_printed_though_the_node_is_killed_and_restarted() {
         let line = receiver.recv_timeout(Duration::from_secs(120));
         let line = line.unwrap_or_else(|_| panic!("these final states never came: {missing:?}"));
         let event: serde_json::Value = serde_json::from_str(&line).unwrap();
-        let (sk, value) = (event["sk"].as_str().unwrap(), event["v"][0].as_str().unwrap());
+        let sk = event["sk"].as_str().unwrap();
+        let value = event["v"][0].as_str().unwrap();
         assert!(sk.starts_with('w'), "{event}");
         // An older state after the final one would make it missing again.
         if let Some((sk, state)) = expected.get_key_value(sk) {

@@ -12,7 +12,7 @@ type Rule = fn(&Source) -> Vec<String>;
 #[test]
 fn the_sources_are_tidy() {
     let sources = source::all();
-    assert!(sources.iter().any(|source| source.path == "actors/src/lib.rs"), "the scan found no sources");
+    assert!(sources.iter().any(|source| source.path == "actors/engine/lib.rs"), "the scan found no sources");
     let complaints = rules::complaints(&sources);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }

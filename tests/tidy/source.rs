@@ -38,7 +38,8 @@ impl Source {
         let is_word =
             |byte: Option<&u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
         let continues_word = |at: usize| {
-            let (first, last) = (needle.as_bytes().first(), needle.as_bytes().last());
+            let first = needle.as_bytes().first();
+            let last = needle.as_bytes().last();
             let before = at.checked_sub(1).and_then(|before| code.as_bytes().get(before));
             let after = code.as_bytes().get(at + needle.len());
             (is_word(first) && is_word(before)) || (is_word(last) && is_word(after))

@@ -363,7 +363,8 @@ impl Arena {
             .filter(|other| !other.id.is_empty())
             .map(|other| format!("{}@{}:{RPC_PORT}", other.id, other.addr))
             .collect();
-        let (dir, address) = (&self.members[at].dir, |port| self.network.address(at, port));
+        let dir = &self.members[at].dir;
+        let address = |port| self.network.address(at, port);
         let admin = format!("[admin]\napi_bind_addr = \"{}\"", address(ADMIN_PORT));
         Config::at(address(K2V_PORT), address(RPC_PORT), REPLICAS)
             .with(&format!("rpc_public_addr = \"{}\"", address(RPC_PORT)))

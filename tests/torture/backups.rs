@@ -36,7 +36,8 @@ struct Batch {
 }
 
 pub(crate) fn run() {
-    let (home, mut options) = (Home::new(), Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() }));
+    let home = Home::new();
+    let mut options = Options::given(60, Pace { calm_ms: 2000..5000, ..Pace::fast() });
     let repository = home.path().join("backups").display().to_string();
     if options.faults.is_empty() {
         let faults = ALL.iter().filter(|fault| !fault.is_on_request && fault.name != LEFT_OUT);
@@ -65,7 +66,8 @@ pub(crate) fn run() {
         arena.command(0, &["backup", "verify", &repository, "--max-age", "3s"]).map(drop)
     });
     arena.findings.check("the repository", recovered);
-    let (mut rng, span) = (StdRng::seed_from_u64(options.seed), Duration::from_secs(options.seconds));
+    let mut rng = StdRng::seed_from_u64(options.seed);
+    let span = Duration::from_secs(options.seconds);
     let mut times = BTreeSet::new();
     for at in (0..RESTORES).map(|_| first + span.mul_f64(rng.random())).chain([Timestamp::now()]) {
         let checked = check(&arena, &repository, at, &history);
@@ -83,7 +85,8 @@ pub(crate) fn run() {
 /// Inserts batches, and deletes a third of them later.
 fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> {
     let call = |caller: &mut Caller, request: Request, body: [Value; 3]| {
-        let (began, node) = (Timestamp::now(), caller.pick());
+        let began = Timestamp::now();
+        let node = caller.pick();
         let answer = caller.call(node, request.with_body(json!(body).to_string()));
         // A damaged row may fail any call, and a refused batch may be stored in part.
         let is_done = answer.is_some_and(|answer| answer.status < 300);
@@ -119,7 +122,8 @@ fn check(
     at: Timestamp,
     history: &BTreeMap<String, Batch>,
 ) -> Result<Timestamp, String> {
-    let (node, name) = (arena.replicas()[0], format!("at-{}", at.as_nanosecond()));
+    let node = arena.replicas()[0];
+    let name = format!("at-{}", at.as_nanosecond());
     let line = format!("-o json backup restore {repository} --bucket {BUCKET} --into {name} --at {at} --yes");
     let report: Value =
         serde_json::from_str(&arena.command(node, &line.split(' ').collect::<Vec<_>>())?).expect("JSON");

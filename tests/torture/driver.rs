@@ -130,7 +130,8 @@ fn run(options: &Options) -> Report {
         return report;
     }
     let mut run = Run::start(options, chosen, report);
-    let (service, findings) = (Arc::clone(&run.arena.service), run.arena.findings.clone());
+    let service = Arc::clone(&run.arena.service);
+    let findings = run.arena.findings.clone();
     let at_rest = Holdings::of(&run.arena);
     let clients = Clients::start(&run.arena, &service, &findings, options.seed, options.pace.client_rest);
     let hostile = HostileUser::start(&run.arena, options.seed, options.pace.client_rest);
@@ -149,8 +150,9 @@ fn run(options: &Options) -> Report {
     report.gap = service.longest();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     report.load = load.split(' ').next().unwrap_or_default().to_owned();
-    (report.operations, report.acknowledged, report.unknown) =
-        (books.count.operations, books.count.acknowledged, books.count.unknown);
+    report.operations = books.count.operations;
+    report.acknowledged = books.count.acknowledged;
+    report.unknown = books.count.unknown;
     report.equal_after = checker::check(&mut arena, books, &at_rest);
     if let Some(course) = course {
         course.verdict().into_iter().for_each(|grown| findings.add(grown));

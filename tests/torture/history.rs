@@ -161,7 +161,8 @@ impl Batch {
                 return Err(format!("{sk} holds {values:?}, which nobody wrote there"));
             }
         }
-        let (some, all) = (held.len(), self.items.len());
+        let some = held.len();
+        let all = self.items.len();
         match (self.inserted, self.deleted) {
             (_, Some(Outcome::Done)) if some > 0 => Err(format!("{some} items are back that were deleted")),
             (Outcome::Refused, _) if some > 0 => Err(format!("{some} items of a batch that was refused")),

@@ -84,7 +84,9 @@ fn shown(items: &[(&str, &str)]) -> BTreeMap<String, Values> {
 
 #[test]
 fn a_batch_that_is_torn_lost_back_or_mixed_up_is_found() {
-    let (all, one, none) = (shown(&[("1", "x"), ("2", "y")]), shown(&[("1", "x")]), shown(&[]));
+    let all = shown(&[("1", "x"), ("2", "y")]);
+    let one = shown(&[("1", "x")]);
+    let none = shown(&[]);
     let done = batch(Outcome::Done, None);
     assert_eq!(done.check(&all, false), Ok(()));
     assert!(done.check(&one, false).is_err());

@@ -31,7 +31,8 @@ pub(crate) fn run() {
     println!(
         "| scenario | flushes | cuts | of them at a flush | acknowledged writes |\n|---|---|---|---|---|"
     );
-    let (waiting, broken) = (Mutex::new(chosen), Mutex::new(Vec::new()));
+    let waiting = Mutex::new(chosen);
+    let broken = Mutex::new(Vec::new());
     let next = || waiting.lock().expect("no panic").pop();
     let work = || {
         while let Some(scenario) = next() {
@@ -59,7 +60,8 @@ fn sweep(scenario: &Scenario, seed: u64) -> Result<(), String> {
     let flushes = round(u64::MAX, rng.random())?;
     let mut aims: Vec<u64> = (0..flushes).collect();
     aims.shuffle(&mut rng);
-    let (mut cuts, mut hits) = (1, 0);
+    let mut cuts = 1;
+    let mut hits = 0;
     for &completed in aims.iter().cycle().take(number("CUTS", flushes) as usize) {
         let begun =
             round(completed, rng.random()).map_err(|error| format!("flush {}: {error}", completed + 1))?;

@@ -74,13 +74,15 @@ fn mixture(seed: u64) -> Vec<String> {
 }
 
 fn setup(arena: &Arena, racer: u64, seed: u64) -> RacerSetup {
-    let (key_id, secret) = (arena.credentials.key_id.clone(), arena.credentials.secret.clone());
+    let key_id = arena.credentials.key_id.clone();
+    let secret = arena.credentials.secret.clone();
     RacerSetup { racer, seed, nodes: arena.addrs(), key_id, secret, has_true_clocks: !arena.fakes_clocks }
 }
 
 /// Starts each round when all racers have finished the one before. Returns the number of rounds, and their records.
 fn race(mut racers: Vec<RacerProcess>, end: Instant) -> (u64, Vec<Record>) {
-    let (mut rounds, mut records) = (0, Vec::new());
+    let mut rounds = 0;
+    let mut records = Vec::new();
     while rounds < ROUNDS_MIN || Instant::now() < end {
         racers.iter_mut().for_each(|racer| racer.begin(rounds));
         records.extend(racers.iter_mut().flat_map(RacerProcess::records));

@@ -33,7 +33,8 @@ struct Upgrade {
 pub(crate) fn run() {
     let new = set("NEW_PROGRAM").expect("TROUPE_TORTURE_NEW_PROGRAM names the program to upgrade to").into();
     let Options { seed, extra, pace, .. } = Options::given(0, Pace::fast());
-    let (service, findings) = (Arc::new(Service::new()), Findings::default());
+    let service = Arc::new(Service::new());
+    let findings = Findings::default();
     let plan = Plan {
         nodes: SPARE,
         seed,
@@ -64,7 +65,8 @@ pub(crate) fn run() {
 impl Upgrade {
     /// Returns whether the new program has a newer format version.
     fn under_load(&mut self) -> Result<bool, String> {
-        let (old, new) = (self.old.clone(), self.new.clone());
+        let old = self.old.clone();
+        let new = self.new.clone();
         (0..SPARE).try_for_each(|at| self.install(at, &new))?;
         // The new program makes this store, and the old one must be able to take it over.
         self.arena.stop(&[SPARE]);

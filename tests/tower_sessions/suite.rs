@@ -47,7 +47,8 @@ async fn a_slow_request_does_not_undo_a_logout() {
 
 #[tokio::test]
 async fn concurrent_requests_leave_one_whole_session() {
-    let (store, record) = (store(), created(Id::default(), "ann").await);
+    let store = store();
+    let record = created(Id::default(), "ann").await;
     let [one, two] = [1, 2].map(|page| Record { data: [("page".into(), page.into())].into(), ..record });
     tokio::try_join!(store.save(&one), store.save(&two)).unwrap();
     assert!([Some(one), Some(two)].contains(&store.load(&record.id).await.unwrap()));

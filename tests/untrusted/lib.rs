@@ -8,17 +8,18 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use link::{admits_first_bytes, feed_peer_bytes};
 use std::collections::BTreeMap;
 use std::path::Path;
+use troupe_anti_entropy as anti_entropy;
 use troupe_base::ids::PartitionHash;
 use troupe_causality::{Item, TokenKey};
 use troupe_config::Config;
-use troupe_control::{ControlState, Envelope, membership};
+use troupe_control::{ControlState, Envelope};
 use troupe_gateway::http::delegation::Policy;
 use troupe_gateway::http::sigv4::{
     Authentication, BodyHash, HeaderSource, RequestHead, SESSION_TOKEN_BYTES_MAX, SignerKey, VerifierConfig,
     authenticate, claimed_key_id, diagnose,
 };
+use troupe_membership as membership;
 use troupe_replication as replication;
-use troupe_replication::anti_entropy;
 use troupe_shard::message::MergeRequest;
 
 mod control;
@@ -165,7 +166,9 @@ pub fn frames(input: &[u8]) {
 pub fn peer_message(input: &[u8]) {
     let merges = MergeRequest::decode(&input.to_vec().into()).unwrap_or_default();
     let mut states: Vec<_> = merges.into_iter().flat_map(|merge| merge.states.items).collect();
-    if let Ok(anti_entropy::EntropyRequest::Push(_, pushed)) = anti_entropy::EntropyRequest::decode(input) {
+    if let Ok(anti_entropy::AntiEntropyRequest::Push(_, pushed)) =
+        anti_entropy::AntiEntropyRequest::decode(input)
+    {
         states.extend(pushed.items);
     }
     states.iter().for_each(|state| item(state.encoded()));

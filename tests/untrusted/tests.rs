@@ -110,7 +110,7 @@ fn the_seeds_are_valid_inputs() {
     assert!(Item::decode(seed!("item/siblings")).is_some_and(|item| item.sibling_count() == 3));
     assert_eq!(seed!("frames/each")[..4], [0, 0, 0, 11], "frames begin with their length");
     assert!(MergeRequest::decode(&seed!("peer_message/merge").to_vec().into()).is_ok());
-    assert!(anti_entropy::EntropyRequest::decode(seed!("peer_message/repair")).is_ok());
+    assert!(anti_entropy::AntiEntropyRequest::decode(seed!("peer_message/repair")).is_ok());
     assert!(
         Envelope::decode(seed!("peer_message/rows"))
             .and(Envelope::decode(seed!("peer_message/wanted")))

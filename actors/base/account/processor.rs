@@ -83,7 +83,8 @@ impl<F: Future + Unpin> Future for InTurns<F> {
             let _ = ready!(Pin::new(turn).poll(context));
         }
         // Work within this slice finds no scheduler, so it does not queue again.
-        let (has_waited, mut scheduler) = (turn.take().is_some(), Restore(SCHEDULER.take()));
+        let has_waited = turn.take().is_some();
+        let mut scheduler = Restore(SCHEDULER.take());
         let Some(scheduler) = &mut scheduler.0 else { return Pin::new(work).poll(context) };
         let began = monotonic_now();
         let polled = Pin::new(work).poll(context);
@@ -127,7 +128,8 @@ impl Scheduler {
     /// at least half as much, so that a flood of short requests cannot starve the long ones.
     fn begin_round(&mut self, others_us: u64) {
         let usual_us = (self.spent_us / self.slices.max(1)).max(*PROCESSOR_SLICE_US.start());
-        (self.slices, self.spent_us) = (0, 0);
+        self.slices = 0;
+        self.spent_us = 0;
         let mut left_us = PROCESSOR_ROUND_US.max(others_us / 2);
         while left_us > 0
             && let Some((_, (last_slice_us, begin))) = self.waiting.pop()

@@ -14,6 +14,8 @@
 use super::Account;
 use crate::limits::IDLE_DEBTORS_MAX;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
 
 /// A queue that is first in, first out for each account, and fair between accounts. Its owner bounds its length.
 #[derive(Debug)]
@@ -159,7 +161,8 @@ impl<T> Branch<T> {
         let Some(&((start, _), label)) = self.ready.first() else {
             return self.items.pop_front().inspect(|_| self.len -= 1);
         };
-        (self.now, self.serial) = (self.now.max(start), self.serial + 1);
+        self.now = self.now.max(start);
+        self.serial = self.serial + 1;
         let serial = self.serial;
         self.update(label, |branch| {
             branch.turn.1 = serial;
@@ -208,9 +211,96 @@ impl<T> Branch<T> {
     }
 }
 
+/// Bounds the work that runs at once. Clones share the capacity.
+#[derive(Clone)]
+pub struct FairSemaphore(Arc<Mutex<State>>);
+
+/// A part of a semaphore's capacity, until it is dropped.
+#[must_use]
+pub struct FairPermit {
+    semaphore: FairSemaphore,
+    size: usize,
+}
+
+struct State {
+    capacity: usize,
+    taken: usize,
+    waiters: FairQueue<Waiter>,
+}
+
+struct Waiter {
+    size: usize,
+    cost: u64,
+    answer: oneshot::Sender<FairPermit>,
+}
+
+impl FairSemaphore {
+    /// A semaphore with all of `capacity` free.
+    pub fn new(capacity: usize) -> FairSemaphore {
+        FairSemaphore(Arc::new(Mutex::new(State { capacity, taken: 0, waiters: FairQueue::default() })))
+    }
+
+    /// Waits for `size` of the capacity, or for all of it if that is less. An account that has to wait is charged `cost`.
+    pub async fn acquire(&self, account: Option<Account>, size: usize, cost: u64) -> FairPermit {
+        let answered = {
+            let mut state = self.state();
+            if state.waiters.is_empty() && state.has_room(size) {
+                state.taken += size;
+                return FairPermit { semaphore: self.clone(), size };
+            }
+            let (answer, answered) = oneshot::channel();
+            state.waiters.push(account, Waiter { size, cost, answer });
+            answered
+        };
+        // The newcomer may be first in the queue, and fit.
+        self.release(0);
+        answered.await.expect("only a waiter that has gone gets no permit")
+    }
+
+    fn release(&self, size: usize) {
+        let mut state = self.state();
+        let mut admitted = Vec::new();
+        state.taken -= size;
+        while state
+            .waiters
+            .peek()
+            .is_some_and(|(_, next)| next.answer.is_closed() || state.has_room(next.size))
+        {
+            if let Some((account, waiter)) = state.waiters.pop().filter(|(_, next)| !next.answer.is_closed())
+            {
+                state.taken += waiter.size;
+                state.waiters.charge(account, waiter.cost);
+                admitted.push(waiter);
+            }
+        }
+        drop(state);
+        for Waiter { size, answer, .. } in admitted {
+            // If the waiter has gone meanwhile, the permit is dropped and goes to the next one.
+            let _ = answer.send(FairPermit { semaphore: self.clone(), size });
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn has_room(&self, size: usize) -> bool {
+        self.taken == 0 || self.taken + size <= self.capacity
+    }
+}
+
+impl Drop for FairPermit {
+    fn drop(&mut self) {
+        self.semaphore.release(self.size);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use proptest::prelude::*;
 
     const KEY: Account = Account::of_key([1; 12]);
@@ -259,7 +349,8 @@ mod tests {
 
     #[test]
     fn a_stream_of_new_accounts_starves_no_old_one_and_is_forgotten() {
-        let (mut queue, mut served) = (FairQueue::default(), Vec::new());
+        let mut queue = FairQueue::default();
+        let mut served = Vec::new();
         (0..3).for_each(|_| queue.push(user(0), 11));
         for number in 1..20 {
             queue.push(user(number), 10);
@@ -285,7 +376,8 @@ mod tests {
         #[test]
         fn each_account_is_a_plain_queue(steps in prop::collection::vec((0..7_u8, 0..5_usize, 0..99_u64), 0..60)) {
             let accounts = [None, Some(KEY), Some(OTHER_KEY), user(0), user(1)];
-            let (mut queue, mut model) = (FairQueue::default(), BTreeMap::<_, VecDeque<u64>>::new());
+            let mut queue = FairQueue::default();
+            let mut model = BTreeMap::<_, VecDeque<u64>>::new();
             for (step, account, number) in steps {
                 let account = accounts[account];
                 match step {
@@ -316,5 +408,21 @@ mod tests {
                 prop_assert_eq!(queue.len_of(account), model.entry(account).or_default().len());
             }
         }
+    }
+
+    #[test]
+    fn a_newcomer_passes_a_backlog_and_a_waiter_that_has_gone_keeps_nothing() {
+        let semaphore = FairSemaphore::new(4);
+        let acquire = |key, size| Box::pin(semaphore.acquire(Some(Account::of_key([key; 12])), size, 1));
+        let oversized = acquire(1, 9).now_or_never().unwrap();
+        let mut waiters = [1, 1, 1, 2].map(|key| acquire(key, 3));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let [admitted_and_gone, gone, mut last, newcomer] = waiters;
+        drop((gone, oversized, admitted_and_gone));
+        let permit = newcomer.now_or_never().unwrap();
+        assert!(last.as_mut().now_or_never().is_none());
+        drop(permit);
+        assert!(last.now_or_never().is_some());
+        assert_eq!(semaphore.state().taken, 0);
     }
 }

@@ -3,7 +3,6 @@
 //! Every wall clock is kept as its *offset* from this node's monotonic clock. So what is known of a peer stays true when
 //! this node's wall clock jumps, and when the peer falls silent.
 
-use super::majority::{majority_of, majority_time, ranked};
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
@@ -167,13 +166,15 @@ impl ClockCore {
     /// time, the node cannot tell a long stop from a wrong clock. Its clock then counts for deletions as if the node had
     /// never stopped, until its peers confirm the time or it has run for [`CLOCK_DISTRUST_MS`] in all.
     pub fn resume(&mut self, now: ClockReading, saved: SavedTime) {
-        let (own, before) = (offset(now.wall, now), offset(saved.trusted, now));
+        let own = offset(now.wall, now);
+        let before = offset(saved.trusted, now);
         let until_ms = now.monotonic_ms + CLOCK_DISTRUST_MS.saturating_sub(saved.doubted_ms);
         let has_jumped = saved.jump_ms > 0 && !is_on(Mutation::ClockJumpForgottenAtRestart);
         let without_jump = own.saturating_sub_unsigned(saved.jump_ms);
         // Otherwise the clock was set back during the stop.
         if has_jumped && !is_ahead(before, without_jump) {
-            (self.trusted, self.jump) = (without_jump, Some((own, until_ms)));
+            self.trusted = without_jump;
+            self.jump = Some((own, until_ms));
         }
         let is_far_ahead = self.trusted > before.saturating_add_unsigned(CLOCK_START_GAP_MS_MAX)
             && !is_on(Mutation::ClockTrustedAtStart);
@@ -185,7 +186,8 @@ impl ClockCore {
     /// What the next run needs.
     pub fn to_save(&self, now: ClockReading) -> SavedTime {
         let estimate = self.estimate();
-        let (time, report) = (estimate.at(now), estimate.own_report(now));
+        let time = estimate.at(now);
+        let report = estimate.own_report(now);
         let in_an_hour_ms = now.monotonic_ms + CLOCK_DISTRUST_MS;
         let of_jump = time.jump_ms.map(|_| self.jump.map_or(in_an_hour_ms, |(_, until_ms)| until_ms));
         let of_gap = time.start_gap_ms.and(self.resumed).map(|resumed| resumed.until_ms);
@@ -210,7 +212,8 @@ impl ClockCore {
         if is_jump(self.trusted, own) && now.monotonic_ms < until_ms {
             self.jump = Some((own, until_ms));
         } else {
-            (self.trusted, self.jump) = (own, None);
+            self.trusted = own;
+            self.jump = None;
         }
         self.clocks.retain(|node, clock| {
             let is_silent = now.monotonic_ms.saturating_sub(clock.reported_ms) >= CLOCK_DISTRUST_MS;
@@ -236,7 +239,9 @@ impl ClockCore {
 
     /// Takes this node's wall clock as right, whether or not it has jumped.
     pub fn trust(&mut self, now: ClockReading) {
-        (self.trusted, self.jump, self.resumed) = (offset(now.wall, now), None, None);
+        self.trusted = offset(now.wall, now);
+        self.jump = None;
+        self.resumed = None;
     }
 
     /// A peer's message has arrived, with the peer's clock when it was sent.
@@ -284,7 +289,8 @@ impl ClockEstimate {
         let jump_ms = is_jump(self.trusted, own).then(|| own - self.trusted);
         // After a jump, this node's time may be either of the two.
         let other = if jump_ms.is_some() { self.trusted } else { own };
-        let (early, late) = (own.min(other), own.max(other));
+        let early = own.min(other);
+        let late = own.max(other);
         let time = |offset: i64| WallMs(now.monotonic_ms.saturating_add_signed(offset));
         let known = self.peers.len() + 1;
         let resumed = self.resumed.filter(|resumed| *resumed < early);
@@ -326,4 +332,44 @@ fn is_jump(from: i64, to: i64) -> bool {
 /// Whether `offset` is later than `other` by more than right clocks differ.
 fn is_ahead(offset: i64, other: i64) -> bool {
     offset > other.saturating_add_unsigned(CLOCK_JUMP_MS_MIN)
+}
+
+/// The latest time that the clocks of a majority of `nodes` nodes have reached; `None` if too few clocks are known.
+///
+/// `peers` are the known clocks of other nodes, ascending. `own` is this node's clock, if the node is one of `nodes`.
+/// A minority of wrong clocks cannot move the result beyond the right ones, if all right ones are known.
+pub fn majority_time<T: Ord + Copy>(nodes: usize, peers: &[T], own: Option<T>) -> Option<T> {
+    let rank = (peers.len() + usize::from(own.is_some())).checked_sub(majority_of(nodes))?;
+    Some(own.map_or_else(|| peers[rank], |own| ranked(peers, rank, own)))
+}
+
+fn majority_of(nodes: usize) -> usize {
+    nodes / 2 + 1
+}
+
+/// The clock at `rank`, counted from the earliest, among `own` and the ascending `peers`.
+fn ranked<T: Ord + Copy>(peers: &[T], rank: usize, own: T) -> T {
+    let not_below = rank.checked_sub(1).map_or(own, |below| own.max(peers[below]));
+    peers.get(rank).map_or(not_below, |above| not_below.min(*above))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn it_is_the_latest_time_that_more_than_half_of_the_nodes_have_reached(
+            mut peers in prop::collection::vec(0..9_u64, 0..7),
+            own in prop::option::of(0..9_u64),
+            silent in 0..4_usize,
+        ) {
+            peers.sort_unstable();
+            let clocks = || peers.iter().copied().chain(own);
+            let nodes = clocks().count() + silent;
+            let is_reached = |time: &u64| 2 * clocks().filter(|clock| clock >= time).count() > nodes;
+            prop_assert_eq!(majority_time(nodes, &peers, own), (0..9).rfind(is_reached));
+        }
+    }
 }

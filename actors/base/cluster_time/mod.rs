@@ -3,13 +3,95 @@
 //! [`majority_time`] defines it, [`ClockCore`] keeps the clocks, and [`ClusterClock`] is the handle that reads this machine's clocks for it.
 
 mod core;
-mod handle;
-mod majority;
 #[cfg(test)]
 mod tests;
 
 pub use self::core::{
     ClockCore, ClockEstimate, ClockReading, ClockReport, ClusterTime, ExpiryTime, SavedTime, TtlStart,
+    majority_time,
 };
-pub use handle::ClusterClock;
-pub use majority::majority_time;
+
+use super::clock::{monotonic_now, wall_now};
+use super::ids::NodeId;
+use arc_swap::ArcSwap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+/// Tells the cluster's time without a lock. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ClusterClock {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    started: Instant,
+    core: Mutex<ClockCore>,
+    estimate: ArcSwap<ClockEstimate>,
+}
+
+impl ClusterClock {
+    /// The clock of a node that has no peers yet.
+    pub fn start() -> ClusterClock {
+        let started = monotonic_now();
+        let core = ClockCore::new(read(started));
+        let estimate = ArcSwap::from_pointee(core.estimate());
+        ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
+    }
+
+    /// The times by which a request judges values.
+    pub fn now(&self) -> ExpiryTime {
+        self.read().for_values()
+    }
+
+    /// The cluster's time for each purpose.
+    pub fn read(&self) -> ClusterTime {
+        self.shared.estimate.load().at(read(self.shared.started))
+    }
+
+    /// See [`ClockEstimate::own_report`].
+    pub fn own_report(&self) -> ClockReport {
+        self.shared.estimate.load().own_report(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::resume`].
+    pub fn resume(&self, saved: SavedTime) {
+        self.change(|core, now| core.resume(now, saved));
+    }
+
+    /// See [`ClockCore::to_save`].
+    pub fn to_save(&self) -> SavedTime {
+        self.shared.core.lock().unwrap_or_else(PoisonError::into_inner).to_save(read(self.shared.started))
+    }
+
+    /// See [`ClockCore::set_peers`].
+    pub fn set_peers(&self, peers: impl IntoIterator<Item = NodeId>) {
+        self.change(|core, _| core.set_peers(peers));
+    }
+
+    /// See [`ClockCore::tick`]. The hour after a jump begins with the first call after it.
+    pub fn tick(&self) {
+        self.change(ClockCore::tick);
+    }
+
+    /// See [`ClockCore::trust`].
+    pub fn trust(&self) {
+        self.change(ClockCore::trust);
+    }
+
+    /// See [`ClockCore::report`].
+    pub fn report(&self, peer: NodeId, report: ClockReport) {
+        self.change(|core, now| core.report(now, peer, report));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut ClockCore, ClockReading)) {
+        let mut core = self.shared.core.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut core, read(self.shared.started));
+        self.shared.estimate.store(Arc::new(core.estimate()));
+    }
+}
+
+fn read(started: Instant) -> ClockReading {
+    let elapsed = monotonic_now().saturating_duration_since(started);
+    ClockReading { wall: wall_now(), monotonic_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX) }
+}

@@ -306,7 +306,8 @@ fn a_report_that_is_hardly_behind_counts_at_once() {
 #[test]
 fn the_clock_of_a_member_without_a_role_is_kept_until_it_has_been_silent_for_long() {
     for (silent_ms, ahead_ms) in [(CLOCK_DISTRUST_MS - 1, DAY), (CLOCK_DISTRUST_MS, 0)] {
-        let (mut core, now) = (node(0, &[]), reading(silent_ms, 0));
+        let mut core = node(0, &[]);
+        let now = reading(silent_ms, 0);
         core.report(reading(0, 0), peer(0), trusted(0, DAY));
         core.tick(now);
         core.set_peers([peer(0)]);

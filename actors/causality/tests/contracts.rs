@@ -151,7 +151,8 @@ fn a_write_discards_only_the_equal_values_that_end_no_later() {
 
 #[test]
 fn stripping_removes_all_that_filling_added() {
-    let (stored, clock) = (item([(1, 5, bytes("a"))]), context(&[(1, 9), (2, 9)]));
+    let stored = item([(1, 5, bytes("a"))]);
+    let clock = context(&[(1, 9), (2, 9)]);
     let mut state = stored.clone();
     state.fill(&clock);
     state.strip(&clock);

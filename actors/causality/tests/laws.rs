@@ -71,7 +71,8 @@ fn the_bound_of_an_item_holds_for_the_longest_numbers_too() {
         }
     }
     let values = item.sibling_count() as u64;
-    let (taken, bound) = (item.encoded_bytes() as u64, Item::encoded_bytes_max(values, 3 * values));
+    let taken = item.encoded_bytes() as u64;
+    let bound = Item::encoded_bytes_max(values, 3 * values);
     assert!(taken <= bound && bound < 2 * taken, "{taken} of {bound}");
 }
 

@@ -161,9 +161,11 @@ impl World {
             }
             Step::Arrive { .. } => {}
             Step::Round { a, b } => {
-                let (of_a, of_b) = (self.message_of(*a), self.message_of(*b));
+                let of_a = self.message_of(*a);
+                let of_b = self.message_of(*b);
                 let own = |replica: &Replica| (replica.writer, replica.disk.clock.time_of(replica.writer));
-                let (own_a, own_b) = (own(&self.replicas[*a]), own(&self.replicas[*b]));
+                let own_a = own(&self.replicas[*a]);
+                let own_b = own(&self.replicas[*b]);
                 for (at, state, (writer, committed)) in [(*a, of_b, own_b), (*b, of_a, own_a)] {
                     self.replicas[at].take_in(&state);
                     self.replicas[at].disk.clock.raise(writer, committed);

@@ -1,9 +1,8 @@
 use crate::command::ControlError;
 use crate::entities::{ItemPermission, KeyState, Limits, PermissionState};
-use crate::key_id::KeyId;
 use crate::limits::KEY_REVOCATIONS_MAX;
 use crate::merge::{Latest, Lifetime, Stamp};
-use crate::names::{FreeText, SecretKey};
+use crate::names::{FreeText, KeyId, SecretKey};
 use crate::revocation::Revocation;
 use crate::snapshot::{Permissions, Prefixes};
 use crate::state::ControlState;
@@ -159,7 +158,8 @@ fn set_registers(
         PermissionState { read: denied(), write: denied(), owner: Latest::unset(false) }
     };
     let before = state.permissions.get(&who).cloned().unwrap_or_else(nothing);
-    let (read, write) = (before.read.get(), before.write.get());
+    let read = before.read.get();
+    let write = before.write.get();
     let mut after = before.clone();
     if change.read {
         after.read.set(stamp, ItemPermission::new(allowed, prefix(read, write)));
@@ -180,7 +180,8 @@ fn set_registers(
 impl PermissionState {
     /// The current permissions.
     pub fn get(&self) -> Permissions {
-        let (read, write) = (self.read.get().is_allowed(), self.write.get().is_allowed());
+        let read = self.read.get().is_allowed();
+        let write = self.write.get().is_allowed();
         Permissions { read, write, owner: *self.owner.get() }
     }
 

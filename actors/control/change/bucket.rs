@@ -1,10 +1,9 @@
-use super::{access_key, alias};
+use super::access_key;
 use crate::command::ControlError;
 use crate::cors::{CorsRule, check_cors_rules};
 use crate::entities::{BucketNames, BucketState, Closing, Quotas};
-use crate::key_id::KeyId;
 use crate::merge::{Latest, Lifetime, Merge, Stamp};
-use crate::names::Alias;
+use crate::names::{Alias, KeyId};
 use crate::snapshot::{DeletedBucket, Permissions};
 use crate::state::ControlState;
 use troupe_base::ids::BucketId;
@@ -29,10 +28,10 @@ pub(super) fn create(
     let mut delta = ControlState::default();
     delta.buckets.insert(id, Lifetime::Live(bucket));
     if let Some(alias) = global_alias {
-        delta.merge_with(&alias::link_global(state, stamp, id, alias)?);
+        delta.merge_with(&link_global(state, stamp, id, alias)?);
     }
     if let Some((key, alias, permissions)) = local_alias {
-        delta.merge_with(&alias::link_local(state, stamp, id, key, alias)?);
+        delta.merge_with(&link_local(state, stamp, id, key, alias)?);
         delta.merge_with(&access_key::set_permissions(state, stamp, (key, id), permissions, true));
     }
     Ok(delta)
@@ -49,7 +48,8 @@ pub(super) fn delete(
     if closed.is_some_and(|closed| state.closed_at(id) != Some(closed)) {
         return Err(ControlError::NotClosed(id));
     }
-    let (mut delta, mut names) = (ControlState::default(), BucketNames::default());
+    let mut delta = ControlState::default();
+    let mut names = BucketNames::default();
     for (alias, target) in &state.global_aliases {
         if *target.get() == Some(id) {
             names.global.push(alias.clone());
@@ -82,9 +82,9 @@ pub(super) fn undelete(
         state.deleted_buckets().find(|deleted| deleted.id == id && deleted.can_return(stamp.time_ms));
     let DeletedBucket { names, .. } = deleted.ok_or(ControlError::NoSuchBucket(id))?;
     let mut delta = set_closing(state, stamp, id, Closing::Open);
-    let global = names.global.into_iter().map(|name| alias::link_global(state, stamp, id, name));
-    for linked in global
-        .chain(names.local.into_iter().map(|(key, name)| alias::link_local(state, stamp, id, key, name)))
+    let global = names.global.into_iter().map(|name| link_global(state, stamp, id, name));
+    for linked in
+        global.chain(names.local.into_iter().map(|(key, name)| link_local(state, stamp, id, key, name)))
     {
         match linked {
             Err(ControlError::NoSuchKey(_)) => {}
@@ -93,7 +93,7 @@ pub(super) fn undelete(
         }
     }
     if let Some(alias) = alias {
-        delta.merge_with(&alias::link_global(state, stamp, id, alias)?);
+        delta.merge_with(&link_global(state, stamp, id, alias)?);
     }
     Ok(delta)
 }
@@ -179,13 +179,140 @@ impl ControlState {
     }
 }
 
+pub(super) fn add_global(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    state.live_bucket(id)?;
+    link_global(state, stamp, id, alias)
+}
+
+/// Adds a global alias without checking that the bucket exists, as it may be new.
+fn link_global(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    let mut delta = ControlState::default();
+    match state.global_target(&alias) {
+        Some(target) if target == id => {}
+        Some(_) => return Err(ControlError::AliasTaken(alias)),
+        None => {
+            let before = state.global_aliases.get(&alias);
+            let target = Latest::after(before, stamp, Some(id));
+            delta.global_aliases.insert(alias, target);
+        }
+    }
+    Ok(delta)
+}
+
+pub(super) fn remove_global(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    state.live_bucket(id)?;
+    if state.global_target(&alias) != Some(id) {
+        return Err(ControlError::NoSuchAlias(alias));
+    }
+    if state.name_count(id) == 1 {
+        return Err(ControlError::LastAlias(alias));
+    }
+    let mut delta = ControlState::default();
+    let target = Latest::after(state.global_aliases.get(&alias), stamp, None);
+    delta.global_aliases.insert(alias, target);
+    Ok(delta)
+}
+
+pub(super) fn add_local(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    key: KeyId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    state.live_bucket(id)?;
+    link_local(state, stamp, id, key, alias)
+}
+
+/// Adds a local alias without checking that the bucket exists, as it may be new.
+fn link_local(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    key: KeyId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    state.live_key(key)?;
+    let mut delta = ControlState::default();
+    match state.local_target(key, &alias) {
+        Some(target) if target == id => {}
+        Some(_) => return Err(ControlError::AliasTaken(alias)),
+        None => {
+            let before = state.local_aliases.get(&(key, alias.clone()));
+            let target = Latest::after(before, stamp, Some(id));
+            delta.local_aliases.insert((key, alias), target);
+        }
+    }
+    Ok(delta)
+}
+
+pub(super) fn remove_local(
+    state: &ControlState,
+    stamp: Stamp,
+    id: BucketId,
+    key: KeyId,
+    alias: Alias,
+) -> Result<ControlState, ControlError> {
+    state.live_bucket(id)?;
+    state.live_key(key)?;
+    if state.local_target(key, &alias) != Some(id) {
+        return Err(ControlError::NoSuchAlias(alias));
+    }
+    if state.name_count(id) == 1 {
+        return Err(ControlError::LastAlias(alias));
+    }
+    let mut delta = ControlState::default();
+    let name = (key, alias);
+    let target = Latest::after(state.local_aliases.get(&name), stamp, None);
+    delta.local_aliases.insert(name, target);
+    Ok(delta)
+}
+
+impl ControlState {
+    /// The existing bucket with this global alias.
+    pub(super) fn global_target(&self, alias: &Alias) -> Option<BucketId> {
+        let target = self.global_aliases.get(alias).and_then(|target| *target.get());
+        target.filter(|id| self.live_bucket(*id).is_ok())
+    }
+
+    /// The existing bucket that has this local alias of `key`.
+    pub(super) fn local_target(&self, key: KeyId, alias: &Alias) -> Option<BucketId> {
+        let target = self.local_aliases.get(&(key, alias.clone())).and_then(|target| *target.get());
+        target.filter(|id| self.live_bucket(*id).is_ok())
+    }
+
+    /// The number of aliases of a bucket. Aliases of deleted keys do not count.
+    fn name_count(&self, id: BucketId) -> usize {
+        let global = self.global_aliases.values().filter(|target| *target.get() == Some(id)).count();
+        let has_owner = |key: &KeyId| self.keys.get(key).and_then(Lifetime::live).is_some();
+        let local = self.local_aliases.iter();
+        global + local.filter(|((key, _), target)| *target.get() == Some(id) && has_owner(key)).count()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn no_two_buckets_share_the_rows_of_an_index() {
-        let (mut id, mut state) = (BucketId([1; 32]), ControlState::default());
+        let mut id = BucketId([1; 32]);
+        let mut state = ControlState::default();
         state.merge_with(&create(&state, Stamp::ZERO, id, None, None).unwrap());
         id.0[BUCKET_TAG_BYTES] = 2;
         assert_eq!(create(&state, Stamp::ZERO, id, None, None), Err(ControlError::BucketIdTaken(id)));
@@ -195,7 +322,9 @@ mod tests {
 
     #[test]
     fn a_bucket_returns_for_a_day_and_takes_no_name_from_another() {
-        let (old, new, mut state) = (BucketId([1; 32]), BucketId([2; 32]), ControlState::default());
+        let old = BucketId([1; 32]);
+        let new = BucketId([2; 32]);
+        let mut state = ControlState::default();
         let at = |hours: u64| Stamp { time_ms: hours * 3_600_000, ..Stamp::ZERO };
         let name = |text: &str| text.parse::<Alias>().unwrap();
         state.merge_with(&create(&state, at(1), old, Some(name("mail")), None).unwrap());

@@ -39,19 +39,18 @@
 //! This is safe as long as fewer than half of the voters lack their state at a time, and no voter loses its state while
 //! another one recovers. With up to five voters the second condition is not needed.
 
-mod acceptor;
 mod proposer;
-mod recovery;
 #[cfg(test)]
 mod tests;
 
-pub use acceptor::{Accepted, Acceptor};
 pub use proposer::{Proposer, ProposerPhase};
-pub use recovery::{AcceptorRecovery, RecoveredPromise};
 
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
+use troupe_base::mutation::{Mutation, is_on};
 use troupe_store::ControlRows;
 
 /// One change of the control plane.
@@ -142,4 +141,236 @@ pub enum DecreeMessage {
         /// The ballot that was promised instead.
         promised: Ballot,
     },
+}
+
+/// A decree that was accepted under a ballot.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct Accepted {
+    /// The greatest ballot under which something was accepted.
+    pub ballot: Ballot,
+    /// What was accepted.
+    pub decree: Box<Decree>,
+}
+
+/// A node's promise and accepted decree. The state is durable before a reply is sent.
+///
+/// Only the newest number is kept: a request for it implies that all earlier numbers are decided, and they are refused
+/// from then on. Persisted as postcard, fields in this order.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct Acceptor {
+    number: u64,
+    promised: Ballot,
+    accepted: Option<Accepted>,
+    /// Promises for this number and later ones may have been lost.
+    forgotten_from: Option<u64>,
+}
+
+impl Default for Acceptor {
+    fn default() -> Acceptor {
+        Acceptor { number: 0, promised: Ballot::ZERO, accepted: None, forgotten_from: None }
+    }
+}
+
+impl Acceptor {
+    /// The reply to a proposer's request, to be sent once this state is durable. `None` if the message is not a
+    /// request, or if promises for its number may have been lost.
+    pub fn answer(&mut self, message: DecreeMessage) -> Option<DecreeMessage> {
+        match message {
+            DecreeMessage::Prepare { number, ballot } => {
+                self.knows_promises(number).then(|| self.prepare(number, ballot))
+            }
+            DecreeMessage::Accept { ballot, decree } => {
+                self.knows_promises(decree.number).then(|| self.accept(ballot, decree))
+            }
+            DecreeMessage::Promise { .. }
+            | DecreeMessage::Accepted { .. }
+            | DecreeMessage::Refused { .. } => None,
+        }
+    }
+
+    /// The decree that was accepted for a number and may have been chosen.
+    pub fn accepted(&self, number: u64) -> Option<&Accepted> {
+        self.accepted.as_ref().filter(|_| self.number == number)
+    }
+
+    /// Records that this state may be older than the node's promises, because its disk was lost or restored from a
+    /// copy.
+    pub fn mark_lost(&mut self) {
+        self.forgotten_from = Some(0);
+    }
+
+    /// Whether all promises and accepted decrees for this number are known.
+    pub fn knows_promises(&self, number: u64) -> bool {
+        self.forgotten_from.is_none_or(|from| number < from) || is_on(Mutation::RecoveringAcceptorPromises)
+    }
+
+    /// Restores the state for one decree number from a finished recovery.
+    pub fn restore(&mut self, recovered: RecoveredPromise) {
+        coverage::reach(Situation::AcceptorRecallsPromises);
+        let RecoveredPromise { number, ballot, accepted } = recovered;
+        self.advance_to(number);
+        if number < self.number {
+            return;
+        }
+        // If nothing was accepted, nothing was chosen, so no proposer can have asked for a promise about the next
+        // number.
+        self.forgotten_from = accepted.is_some().then(|| number + 1);
+        self.promised = self.promised.max(ballot);
+        self.accepted =
+            self.accepted.take().into_iter().chain(accepted).max_by_key(|accepted| accepted.ballot);
+    }
+
+    fn prepare(&mut self, number: u64, ballot: Ballot) -> DecreeMessage {
+        self.advance_to(number);
+        if number < self.number || ballot < self.promised {
+            return DecreeMessage::Refused { number, ballot, promised: self.promised };
+        }
+        self.promised = ballot;
+        let accepted = if is_on(Mutation::AcceptedDecreeNotReported) { None } else { self.accepted.clone() };
+        DecreeMessage::Promise { number, ballot, accepted }
+    }
+
+    fn accept(&mut self, ballot: Ballot, decree: Box<Decree>) -> DecreeMessage {
+        let number = decree.number;
+        self.advance_to(number);
+        if number < self.number || ballot < self.promised {
+            return DecreeMessage::Refused { number, ballot, promised: self.promised };
+        }
+        self.promised = ballot;
+        self.accepted = Some(Accepted { ballot, decree });
+        DecreeMessage::Accepted { number, ballot }
+    }
+
+    fn advance_to(&mut self, number: u64) {
+        if number > self.number {
+            *self = Acceptor { number, forgotten_from: self.forgotten_from, ..Acceptor::default() };
+        }
+    }
+}
+
+/// Recovers an acceptor that lost its state, for the decree of one number.
+///
+/// It first asks for the greatest promised ballot, then for promises under a ballot of a new era. The parent module
+/// explains why that is safe.
+#[derive(Clone, Hash, Debug)]
+pub struct AcceptorRecovery {
+    node: NodeId,
+    number: u64,
+    others: BTreeSet<NodeId>,
+    /// The number of other voters that must reply: enough to intersect every majority without this node.
+    needed: usize,
+    /// The greatest ballot that another voter has promised.
+    greatest: Ballot,
+    /// [`Ballot::ZERO`] while it asks for the greatest promised ballot.
+    ballot: Ballot,
+    answers: BTreeMap<NodeId, Option<Accepted>>,
+}
+
+/// The result of an acceptor's recovery.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RecoveredPromise {
+    /// The number of the decree.
+    pub number: u64,
+    /// A ballot above every ballot that the acceptor can have promised.
+    pub ballot: Ballot,
+    /// The decree that the acceptor may have accepted, or a later one that supersedes it.
+    pub accepted: Option<Accepted>,
+}
+
+impl AcceptorRecovery {
+    /// Starts asking the other voters about the decree with this number.
+    pub fn new(node: NodeId, voters: &BTreeSet<NodeId>, number: u64) -> AcceptorRecovery {
+        let others: BTreeSet<NodeId> = voters.iter().copied().filter(|other| *other != node).collect();
+        let mut recovery = AcceptorRecovery {
+            node,
+            number,
+            needed: voters.len().div_ceil(2).min(others.len()),
+            others,
+            greatest: Ballot::ZERO,
+            ballot: Ballot::ZERO,
+            answers: BTreeMap::new(),
+        };
+        recovery.advance();
+        recovery
+    }
+
+    /// The number of the decree that it asks about.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// The requests to send now, and to resend periodically.
+    pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
+        let request = DecreeMessage::Prepare { number: self.number, ballot: self.ballot };
+        let silent = self.others.iter().filter(|other| !self.answers.contains_key(other));
+        silent.map(|other| (*other, request.clone())).collect()
+    }
+
+    /// Handles another acceptor's reply. Returns `true` if there are new [`AcceptorRecovery::requests`], or
+    /// [`AcceptorRecovery::recovered`] has a result.
+    pub fn on_reply(&mut self, from: NodeId, answer: &DecreeMessage) -> bool {
+        match answer {
+            DecreeMessage::Promise { number, ballot, accepted }
+                if self.is_current(from, *number, *ballot) =>
+            {
+                self.answers.insert(from, accepted.clone());
+            }
+            // An acceptor that knows the number to be decided refuses without a greater promise. That reply does not
+            // count.
+            DecreeMessage::Refused { number, ballot, promised }
+                if self.is_current(from, *number, *ballot) && promised > ballot =>
+            {
+                self.greatest = self.greatest.max(*promised);
+                if self.ballot == Ballot::ZERO {
+                    self.answers.insert(from, None);
+                } else {
+                    self.ask_above();
+                    return true;
+                }
+            }
+            DecreeMessage::Promise { .. }
+            | DecreeMessage::Refused { .. }
+            | DecreeMessage::Accepted { .. }
+            | DecreeMessage::Prepare { .. }
+            | DecreeMessage::Accept { .. } => return false,
+        }
+        self.advance()
+    }
+
+    /// Stops waiting, because an operator declared that the voters which have not replied lost their state too.
+    pub fn accept_losses(&mut self) {
+        if self.ballot == Ballot::ZERO {
+            self.ballot = Ballot::of_next_era(self.greatest, self.node);
+        }
+        self.needed = 0;
+    }
+
+    /// The result, once enough voters have replied.
+    pub fn recovered(&self) -> Option<RecoveredPromise> {
+        let is_known = self.ballot != Ballot::ZERO && self.answers.len() >= self.needed;
+        is_known.then(|| {
+            let accepted = self.answers.values().flatten().max_by_key(|accepted| accepted.ballot).cloned();
+            RecoveredPromise { number: self.number, ballot: self.ballot, accepted }
+        })
+    }
+
+    fn is_current(&self, from: NodeId, number: u64, ballot: Ballot) -> bool {
+        self.others.contains(&from) && number == self.number && ballot == self.ballot
+    }
+
+    fn advance(&mut self) -> bool {
+        let is_enough = self.answers.len() >= self.needed;
+        if is_enough && self.ballot == Ballot::ZERO {
+            self.ask_above();
+        }
+        is_enough
+    }
+
+    fn ask_above(&mut self) {
+        self.ballot = Ballot::of_next_era(self.greatest, self.node);
+        if is_on(Mutation::RecoveryWithoutANewBallot) {
+            self.ballot = self.greatest;
+        }
+        self.answers.clear();
+    }
 }

@@ -40,7 +40,8 @@ impl Cluster {
         let proposers = (1..).map(node).zip(proposers).collect();
         let mine = (1..).map(node).zip(mine).collect();
         let random = StdRng::seed_from_u64(seed);
-        let (messages, chosen) = (Vec::new(), Vec::new());
+        let messages = Vec::new();
+        let chosen = Vec::new();
         let mut cluster = Cluster { random, acceptors, proposers, messages, chosen, mine };
         for number in 1..=nodes {
             cluster.ask(node(number));
@@ -145,7 +146,8 @@ fn operators_who_change_something_at_once_get_one_decree() {
 #[test]
 fn two_first_decrees_that_share_a_founder_are_never_both_chosen() {
     let groups: [&[u8]; 6] = [&[1, 2, 3], &[3, 4, 5], &[1], &[2, 4], &[1, 2, 3, 4, 5], &[5, 1]];
-    let (mut decided, mut apart) = (0, 0);
+    let mut decided = 0;
+    let mut apart = 0;
     for seed in 0..500_u64 {
         let mut random = StdRng::seed_from_u64(seed);
         let proposers = (1..=3).map(|number| {
@@ -184,7 +186,8 @@ fn every_decree_mutation_is_detected() {
 
 #[test]
 fn a_later_proposer_completes_the_accepted_decree_instead_of_its_own() {
-    let (first, second) = (decree(2, "first", &[]), decree(2, "second", &[]));
+    let first = decree(2, "first", &[]);
+    let second = decree(2, "second", &[]);
     let mut acceptors: BTreeMap<NodeId, Acceptor> =
         (1..=3).map(|number| (node(number), Acceptor::default())).collect();
     let mut early = Proposer::new(node(1), voters(3), 2, 0);
@@ -295,7 +298,8 @@ fn a_proposer_counts_only_replies_to_its_ballot_and_number_and_needs_more_than_h
 
 #[test]
 fn an_accepted_decree_is_adopted_unless_it_is_a_first_one_that_a_founder_lacks() {
-    let (mine, theirs) = (decree(1, "mine", &[1, 2]), decree(1, "theirs", &[1, 2]));
+    let mine = decree(1, "mine", &[1, 2]);
+    let theirs = decree(1, "theirs", &[1, 2]);
     for (is_founding, of_first, expected) in [
         (false, None, &theirs),
         (true, None, &mine),

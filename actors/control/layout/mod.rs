@@ -30,22 +30,19 @@
 //! Only nodes with a role plan reads and writes, because a layout change waits only for them.
 
 mod assignment;
-mod live;
 mod parameters;
 mod progress;
-mod role;
 mod routes;
-mod shard_set;
 #[cfg(test)]
 pub(crate) mod tests;
 mod version;
 
 pub use assignment::{Assignment, AssignmentError};
-pub use parameters::{Consistency, LayoutParameters, ParameterChanges, ZoneRedundancy};
-pub use progress::{Incarnation, LayoutsInUse, NodeProgress, Skipped, Tracker};
-pub use role::{NodeRole, RoleError, StagedRole};
+pub use parameters::{
+    Consistency, LayoutParameters, NodeRole, ParameterChanges, RoleError, StagedRole, ZoneRedundancy,
+};
+pub use progress::{Incarnation, LayoutsInUse, NodeProgress, ShardSet, Skipped, Tracker};
 pub use routes::{Layout, LayoutUse, ReplicaSet};
-pub use shard_set::ShardSet;
 pub use version::{LayoutId, LayoutVersion};
 
 /// Returns the current layout.

@@ -1,6 +1,5 @@
 use super::assignment::{Assignment, AssignmentError};
-use super::parameters::{LayoutParameters, ParameterChanges};
-use super::role::{NodeRole, StagedRole};
+use super::parameters::{LayoutParameters, NodeRole, ParameterChanges, StagedRole};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};

@@ -195,7 +195,8 @@ fn a_new_version_keeps_the_copies_and_the_mode_of_the_one_before_whatever_is_con
     let parameters = |plane: &Plane| plane.snapshot.layout.version().parameters;
     assert_eq!(parameters(&plane), LayoutParameters::replicated(1));
 
-    let (consistency, zone_redundancy) = (Consistency::Dangerous, ZoneRedundancy::AtLeast(1));
+    let consistency = Consistency::Dangerous;
+    let zone_redundancy = ZoneRedundancy::AtLeast(1);
     let mode = ParameterChanges { consistency: Some(consistency), ..ParameterChanges::default() };
     let zones = ParameterChanges { zone_redundancy: Some(zone_redundancy), ..ParameterChanges::default() };
     plane.run(stage_parameters(mode)).unwrap();
@@ -270,10 +271,12 @@ fn a_command_that_waited_behind_the_revocation_of_its_token_changes_nothing() {
     let by_token =
         |command| Command::ByToken { token: id, endpoint: "CreateBucket", command: Box::new(command) };
     let update = |expires_ms, scope| Command::UpdateAdminToken { id, name: None, expires_ms, scope };
-    let (expire, narrow) = (update(Some(Some(NOW.0)), None), update(None, Some(vec!["ListKeys".to_owned()])));
+    let expire = update(Some(Some(NOW.0)), None);
+    let narrow = update(None, Some(vec!["ListKeys".to_owned()]));
     for revocation in [Command::DeleteAdminToken { id, with_descendants: false }, expire, narrow] {
         let mut plane = Plane::new();
-        let (name, scope) = ("token".parse().unwrap(), vec!["CreateBucket".to_owned()]);
+        let name = "token".parse().unwrap();
+        let scope = vec!["CreateBucket".to_owned()];
         plane
             .run(Command::CreateAdminToken { id, secret_sha256: [0; 32], name, expires_ms: None, scope })
             .unwrap();

@@ -122,7 +122,9 @@ impl Cluster {
         if let Some(key) = self.node_keys.get(&node) {
             core = core.signing_with(key);
         }
-        let (asked, readiness, stored) = (BTreeMap::new(), Readiness::Joining, std::cell::OnceCell::new());
+        let asked = BTreeMap::new();
+        let readiness = Readiness::Joining;
+        let stored = std::cell::OnceCell::new();
         let member = Member {
             core,
             disk,
@@ -180,7 +182,8 @@ impl Cluster {
     /// A node without a role forges an admin token, and a node with a role sets an alias with the highest possible
     /// stamp.
     fn attack(&mut self, from: NodeId) {
-        let (to, mut change) = (self.any_member(), ControlState::default());
+        let to = self.any_member();
+        let mut change = ControlState::default();
         if self.strangers.contains(&from) {
             change.admin_tokens.insert(FORGED_TOKEN, Lifetime::Deleted);
             self.forge(from, to, ControlMessage::Wanted { buckets: (0..=u8::MAX).collect() });
@@ -247,7 +250,8 @@ impl Cluster {
         for effect in member.core.step(WallMs(now_ms.unsigned_abs()), event) {
             match effect {
                 Effect::Persist { rows, raise_to, .. } => {
-                    (member.writing, member.raising) = (Some(rows), raise_to);
+                    member.writing = Some(rows);
+                    member.raising = raise_to;
                 }
                 Effect::Publish(snapshot) => {
                     let durable =
@@ -526,7 +530,8 @@ impl Cluster {
         let asked = self.promises.len() + self.members.len() - self.strangers.len();
         for node in self.members.keys().copied().collect::<Vec<_>>() {
             self.next += 1;
-            let (request, id) = (RequestId(self.next), self.fresh_bucket());
+            let request = RequestId(self.next);
+            let id = self.fresh_bucket();
             let member = self.members.get_mut(&node).unwrap();
             member.asked.insert(request, Promise::Bucket(id));
             let command = Command::CreateBucket { id, global_alias: None, local_alias: None };
@@ -602,7 +607,8 @@ fn run(seed: u64, steps: usize, is_calmed: bool) -> RunSummary {
 
 #[test]
 fn nodes_agree_in_the_end_and_keep_what_they_promised() {
-    let (mut promises, mut versions) = (0, 0);
+    let mut promises = 0;
+    let mut versions = 0;
     for seed in 0..9 {
         let summary = run(seed, 3_000, true);
         assert_eq!(summary.broken, None, "seed {seed}");

@@ -5,8 +5,7 @@ use crate::layout::{
     Consistency, Incarnation, NodeRole, ParameterChanges, ShardSet, Skipped, StagedRole, Tracker,
     ZoneRedundancy,
 };
-use crate::position::DecreePosition;
-use crate::rows::{acceptor_row, position_row, read_acceptor, read_position};
+use crate::rows::{DecreePosition, acceptor_row, position_row, read_acceptor, read_position};
 use troupe_base::ids::ShardIndex;
 
 /// `bb` stands for a stamp at 1,000 ms by node `aa…`.
@@ -117,7 +116,9 @@ fn the_limits_and_a_revocation_of_a_key() {
 #[test]
 fn a_permission() {
     let permission = |read, write| {
-        let (read, write, owner) = (Latest::new(AT, read), Latest::new(AT, write), Latest::new(AT, true));
+        let read = Latest::new(AT, read);
+        let write = Latest::new(AT, write);
+        let owner = Latest::new(AT, true);
         with(|d| _ = d.permissions.insert((KEY, BUCKET), PermissionState { read, write, owner }))
     };
     let prefix = || troupe_base::ids::PartitionKey::new("u/").unwrap();
@@ -170,7 +171,8 @@ fn staged_layout_changes() {
 
 #[test]
 fn how_far_nodes_are_with_a_layout() {
-    let (node, incarnation) = ("aa".repeat(32), Incarnation(7));
+    let node = "aa".repeat(32);
+    let incarnation = Incarnation(7);
     check(
         with(|d| _ = d.incarnations.insert(NODE, Latest::new(AT, incarnation))),
         &format!("0b {node}"),

@@ -68,7 +68,8 @@ fn view(snapshot: &ControlSnapshot) -> Vec<String> {
         lines.push(format!("{} {:?} {:?}", bucket.id, bucket.global_aliases, bucket.local_aliases));
         for key in snapshot.keys() {
             let names: BTreeSet<_> = key.local_aliases().collect();
-            let (permissions, buckets) = (key.permissions(bucket.id), key.buckets().collect::<BTreeSet<_>>());
+            let permissions = key.permissions(bucket.id);
+            let buckets = key.buckets().collect::<BTreeSet<_>>();
             lines.push(format!("{} {} {permissions:?} {names:?} {buckets:?}", key.id, key.name));
         }
     }
@@ -148,7 +149,8 @@ proptest! {
             }
             ControlState::from_rows(&listed(&plane.rows)).unwrap()
         };
-        let (mut here, mut there) = (run(here, NodeId([1; 32])), run(there, NodeId([2; 32])));
+        let mut here = run(here, NodeId([1; 32]));
+        let mut there = run(there, NodeId([2; 32]));
         let before = here.clone();
         here.merge_with(&there);
         there.merge_with(&before);

@@ -276,7 +276,8 @@ proptest! {
         let all = merged(a.clone(), &b);
         prop_assert_eq!(merged(a.clone(), &gain), all.clone());
         let rows = |state: &ControlState| state.to_rows().into_iter().collect::<BTreeMap<_, _>>();
-        let (before, after) = (rows(&a), rows(&all));
+        let before = rows(&a);
+        let after = rows(&all);
         let changed: BTreeMap<_, _> =
             after.into_iter().filter(|(key, value)| before.get(key) != Some(value)).collect();
         prop_assert_eq!(rows(&gain), changed);

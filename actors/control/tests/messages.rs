@@ -43,7 +43,8 @@ fn the_bytes_of_messages_never_change() {
 fn the_bytes_of_messages_about_decrees_never_change() {
     let decree = Box::new(Decree { number: 2, ..Decree::default() });
     let content = "02 00 00";
-    let (number, ballot) = (3, Ballot { round: 300, node: NODE });
+    let number = 3;
+    let ballot = Ballot { round: 300, node: NODE };
     let node = "aa".repeat(32);
     let check = |message, expected: &str| check(ControlMessage::Decree(message), &format!("07 {expected}"));
     check(DecreeMessage::Prepare { number, ballot }, &format!("00 03 ac02 {node}"));

@@ -51,7 +51,8 @@ pub(super) fn create_key(id: KeyId, name: &str) -> Command {
 
 /// Gives a node all shards.
 pub(super) fn stage(node: NodeId, zone: &str) -> Command {
-    let (zone, capacity_bytes) = (zone.to_owned(), Some(1_000_000));
+    let zone = zone.to_owned();
+    let capacity_bytes = Some(1_000_000);
     let role = StagedRole::Assign(NodeRole { zone, capacity_bytes, tags: Vec::new() });
     Command::StageLayout { roles: vec![(node, role)], parameters: None }
 }

@@ -1,7 +1,6 @@
 use super::*;
 use crate::layout::{Incarnation, LayoutParameters, LayoutsInUse};
-use crate::position::DecreePosition;
-use crate::rows::position_row;
+use crate::rows::{DecreePosition, position_row};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::CONTROL_QUEUE_MAX;
 use troupe_store::CommitError;

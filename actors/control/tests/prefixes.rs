@@ -42,7 +42,8 @@ fn founded() -> ControlState {
 /// The prefixes for reading and writing: empty for the whole bucket, `None` without the permission.
 fn extents(state: &ControlState) -> [Option<String>; 2] {
     let Some(row) = state.permissions.get(&(KEY, BUCKET)) else { return [None, None] };
-    let (permissions, prefixes) = (row.get(), row.prefixes());
+    let permissions = row.get();
+    let prefixes = row.prefixes();
     [(permissions.read, prefixes.read), (permissions.write, prefixes.write)].map(|(is_allowed, prefix)| {
         is_allowed.then(|| prefix.as_ref().map_or("", PartitionKey::as_str).to_owned())
     })
@@ -97,7 +98,8 @@ proptest! {
         right in commands(),
     ) {
         let common = after(founded(), 1, &common);
-        let (left, right) = (after(common.clone(), 2, &left), after(common, 3, &right));
+        let left = after(common.clone(), 2, &left);
+        let right = after(common, 3, &right);
         let mut merged = left.clone();
         merged.merge_with(&right);
         for (at, extent) in extents(&merged).iter().enumerate() {

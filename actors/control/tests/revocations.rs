@@ -10,7 +10,8 @@ use std::num::NonZeroU64;
 use troupe_base::ids::PartitionKey;
 
 pub(super) fn revocation(prefix: &str, up_to_ms: u64) -> Revocation {
-    let (prefix, aliases) = (PartitionKey::new(prefix).ok(), BTreeSet::from([alias("app")]));
+    let prefix = PartitionKey::new(prefix).ok();
+    let aliases = BTreeSet::from([alias("app")]);
     Revocation { prefix, bucket: BUCKET, aliases, up_to_ms, displaced_ms: None }
 }
 
@@ -56,7 +57,8 @@ fn a_flood_that_waits_as_it_is_told_cannot_fill_the_slots_with_young_revocations
 fn limits_and_revocations_outlast_an_import_of_their_key_and_a_restart() {
     let limits = Limits { requests_per_second: NonZeroU64::new(5), ..Limits::default() };
     let import = |revision, name: &str| {
-        let (secret, name) = (SecretKey::from_random([3; 32]), name.parse().unwrap());
+        let secret = SecretKey::from_random([3; 32]);
+        let name = name.parse().unwrap();
         let key = ImportChange::Key { id: KEY, secret, name, expires_ms: None, may_create_buckets: false };
         Command::Import { revision, changes: vec![key] }
     };

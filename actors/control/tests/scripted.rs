@@ -8,8 +8,7 @@ use super::cluster::OLD;
 use super::*;
 use crate::decree::{Ballot, Decree, DecreeMessage};
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
-use crate::position::DecreePosition;
-use crate::rows::{position_row, read_position};
+use crate::rows::{DecreePosition, position_row, read_position};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use troupe_base::ids::ClusterId;
@@ -107,7 +106,8 @@ impl Voter {
         rows.push(position_row(DecreePosition { cluster: state.cluster_id(), decided }));
         let core = ControlCore::load(node(ME), LayoutParameters::replicated(1), &rows).unwrap();
         let core = core.of_program(OLD.next()).signing_with(&[ME; 32]);
-        let (disk, effects) = (rows.into_iter().collect(), Vec::new());
+        let disk = rows.into_iter().collect();
+        let effects = Vec::new();
         let mut voter =
             Voter { core, disk, is_disk_held: false, writing: None, uptime_ms: 0, status: None, effects };
         voter.step(Event::Start { token_key: [9; 32], incarnation: Incarnation(1), has_peers: true });

@@ -13,7 +13,8 @@ const BEGIN_MS: u64 = 1_700_000_000_000;
 
 /// Nodes with the keys `[1; 32]`, `[2; 32]`, … and the given clock offsets. The first three have a role.
 fn founded<const N: usize>(clocks_ms: [i64; N]) -> (Cluster, [NodeId; N]) {
-    let (mut cluster, mut numbers) = (Cluster::new(0, 0), 1..);
+    let mut cluster = Cluster::new(0, 0);
+    let mut numbers = 1..;
     let nodes = clocks_ms.map(|clock_ms| cluster.add([numbers.next().unwrap(); 32], clock_ms));
     nodes[..3].iter().for_each(|node| cluster.command(nodes[0], stage(*node, "here")));
     cluster.command(nodes[0], Command::ApplyLayout { version: 1 });

@@ -37,7 +37,8 @@ fn check(cluster: &Cluster) -> Result<(), String> {
 
 /// Returns whether the new version came into use amid the faults.
 fn run(seed: u64) -> Result<bool, String> {
-    let (mut cluster, mut random) = (upgraded(seed), StdRng::seed_from_u64(!seed));
+    let mut cluster = upgraded(seed);
+    let mut random = StdRng::seed_from_u64(!seed);
     for step in 0..3_000 {
         let node = NODES[random.random_range(0..NODES.len())];
         match random.random_range(0..1_000) {

@@ -171,7 +171,8 @@ impl WatchTable {
         if !covers(&|head| watcher.cursors.contains_key(&head.log)) {
             let is_silent = is_on(Mutation::NewLogsTakenForOld) && !watcher.cursors.is_empty();
             watcher.cursors = heads.values().map(|head| (head.log, Cursor::at(head.offset))).collect();
-            (watcher.joining, watcher.is_caught_up) = (BTreeMap::new(), false);
+            watcher.joining = BTreeMap::new();
+            watcher.is_caught_up = false;
             return if is_silent { self.plan(id) } else { WatchPlan::Reset };
         }
         watcher.forget_ended(&known, self.sources.len() - heads.len());

@@ -4,9 +4,9 @@
 //! present state of an item, so their order does not matter.
 
 use super::{EmitEvent, Feed, FeedEvent};
-use crate::bucket_watch::shell::{BucketWatch, LoggedItems, WatchStep};
-use crate::index::shell::IndexEntry;
-use crate::range_poll::shell::{RangeChange, RangeChanges};
+use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep};
+use crate::index::IndexEntry;
+use crate::range_poll::{RangeChange, RangeChanges};
 use crate::{ReadError, Replicas};
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
@@ -92,8 +92,9 @@ impl BucketFeed {
             match step {
                 WatchStep::Reset => {
                     emit(FeedEvent::Reset(None, &BucketPosition::default()));
-                    (self.listing, self.owes_ready, self.emitted) =
-                        (Some(BucketListing::default()), true, None);
+                    self.listing = Some(BucketListing::default());
+                    self.owes_ready = true;
+                    self.emitted = None;
                     return Ok(false);
                 }
                 WatchStep::Changed(keys) => {
@@ -148,7 +149,8 @@ impl BucketFeed {
                 Err(error) => return Err(error),
             };
             if !self.watch.confirm_readers(partition.shard(), logged, &changes.readers()) {
-                (self.changed, self.is_listings_turn) = (None, true);
+                self.changed = None;
+                self.is_listings_turn = true;
                 return Ok(());
             }
             if is_one_gone {
@@ -158,7 +160,8 @@ impl BucketFeed {
         }
         if changed.keys.is_empty() {
             self.watch.delivered();
-            (self.changed, self.is_listings_turn) = (None, true);
+            self.changed = None;
+            self.is_listings_turn = true;
             self.emit_position(emit);
         }
         Ok(())
@@ -178,7 +181,8 @@ impl BucketFeed {
         let Some(listing) = &mut self.listing else { return Ok(()) };
         listing.next.extend(next);
         let Some(partition) = listing.next.front().cloned() else {
-            (self.listing, self.is_listings_turn) = (None, false);
+            self.listing = None;
+            self.is_listings_turn = false;
             return Ok(());
         };
         let mut changes = match listing.reading.take() {
@@ -210,7 +214,9 @@ impl BucketFeed {
         if !after.is_empty() {
             range.pass(after);
         }
-        let (mut index, mut keys, mut bytes) = (self.replicas.index(self.bucket, range, None), Vec::new(), 0);
+        let mut index = self.replicas.index(self.bucket, range, None);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while bytes < WATCH_INDEX_BYTES_MAX
             && let IndexEntry::Partition(key, _, _) = index.next().await?
         {
@@ -247,7 +253,8 @@ impl Feed for BucketFeed {
             // An item of a log is gone: its tombstone was collected before the client received it.
             Err(ReadError::Poll(PollError::MarkerExpired)) => {
                 self.watch = self.replicas.watch_bucket(self.bucket, self.prefix.clone(), &[]);
-                (self.changed, self.listing) = (None, None);
+                self.changed = None;
+                self.listing = None;
                 Ok(false)
             }
             is_last => is_last,

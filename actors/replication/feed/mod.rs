@@ -7,6 +7,7 @@ mod bucket;
 mod partitions;
 
 pub use bucket::{BucketFeed, BucketPosition};
+pub use partitions::ReadSetSubscription;
 pub use partitions::{PartitionMarkers, PartitionsFeed};
 
 use super::ReadError;

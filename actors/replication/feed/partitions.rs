@@ -2,12 +2,13 @@
 
 use super::{EmitEvent, Feed, FeedEvent};
 use crate::poll::core::Event;
-use crate::poll::read_set::ReadSetSubscription;
-use crate::range_poll::shell::{RangeChange, RangeChanges};
+use crate::poll::{QuorumSubscription, WakeReason};
+use crate::range_poll::{RangeChange, RangeChanges};
 use crate::{ReadError, Replicas};
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -99,7 +100,8 @@ impl PartitionsFeed {
     ) -> Result<Box<Reading>, ReadError> {
         if self.partitions[at].copy == ClientCopy::Unknown {
             emit(FeedEvent::Reset(Some(&self.partitions[at].partition.key), &self.position()));
-            (self.owes_ready, self.owes_position) = (true, true);
+            self.owes_ready = true;
+            self.owes_position = true;
         }
         let WatchedPartition { partition, copy, subscribed, .. } = &mut self.partitions[at];
         let seen = match copy {
@@ -149,7 +151,8 @@ impl PartitionsFeed {
         match is_last {
             Ok(true) => {
                 *readers = reading.changes.readers();
-                (*copy, *is_due) = (ClientCopy::Seen(reading.marker), false);
+                *copy = ClientCopy::Seen(reading.marker);
+                *is_due = false;
                 if reading.has_items {
                     emit(FeedEvent::Position(&self.position()));
                 }
@@ -174,7 +177,8 @@ impl PartitionsFeed {
 
     /// Waits until a partition is due. All signalled ones become due together, so a busy one cannot starve the others.
     async fn signalled(&mut self) {
-        let (replicas, is_woken) = (&self.replicas, Cell::new(false));
+        let replicas = &self.replicas;
+        let is_woken = Cell::new(false);
         let waits = self.partitions.iter_mut().map(async |watched| {
             let range = Watched::Range(watched.partition.hash, KeyRange::all());
             if let Some(subscribed) = &mut watched.subscribed
@@ -231,7 +235,8 @@ impl Feed for PartitionsFeed {
             biased;
             () = sleep_until(self.renews_at), if !is_on(Mutation::QuietMarkerNotRenewed) => {
                 self.partitions.iter_mut().for_each(|watched| watched.is_due = true);
-                (self.renews_at, self.owes_position) = (next_renewal(&self.replicas), true);
+                self.renews_at = next_renewal(&self.replicas);
+                self.owes_position = true;
             }
             () = self.signalled() => {}
         }
@@ -245,4 +250,54 @@ impl Feed for PartitionsFeed {
 fn next_renewal(replicas: &Replicas) -> Instant {
     let [shortest, longest] = WATCH_MARKER_RENEWAL_S.map(Duration::from_secs);
     Instant::from_std(monotonic_now()) + replicas.marker_renewal().clamp(shortest, longest)
+}
+
+/// Subscriptions, and the read set that they were made for.
+pub struct ReadSetSubscription {
+    subscription: QuorumSubscription,
+    read_set: Arc<[NodeId]>,
+    layout_changes: watch::Receiver<()>,
+}
+
+impl ReadSetSubscription {
+    /// Subscribes at a read quorum. `layout_changes` signals each new layout.
+    ///
+    /// # Errors
+    /// As [`Replicas::subscribe`].
+    pub async fn new(
+        replicas: &Replicas,
+        layout_changes: watch::Receiver<()>,
+        watched: &Watched,
+    ) -> Result<ReadSetSubscription, ReadError> {
+        let read_set = read_set_of(replicas, watched);
+        let subscription = replicas.subscribe(watched.clone()).await?;
+        Ok(ReadSetSubscription { subscription, read_set, layout_changes })
+    }
+
+    /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts as lost: writes will soon
+    /// stop reaching the old one. Cancelling it loses nothing.
+    pub async fn next_event(&mut self, replicas: &Replicas, watched: &Watched, readers: &[NodeId]) -> Event {
+        if read_set_of(replicas, watched) == self.read_set {
+            replicas.subscribe_at_readers(&mut self.subscription, watched, readers).await;
+        }
+        let moved = async {
+            while read_set_of(replicas, watched) == self.read_set {
+                if self.layout_changes.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.subscription.wait() => match reason {
+                WakeReason::Signalled => Event::Signalled,
+                WakeReason::Lost => Event::Lost,
+            },
+            () = moved => Event::Lost,
+        }
+    }
+}
+
+fn read_set_of(replicas: &Replicas, watched: &Watched) -> Arc<[NodeId]> {
+    Arc::clone(&replicas.layout().read_set(watched.shard()).nodes)
 }

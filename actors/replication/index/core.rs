@@ -1,7 +1,7 @@
 //! Lists a bucket's partitions from several nodes, so that a read quorum of every shard takes part.
 //!
 //! Replicas with the same digest for a partition hold the same live values, and so the same counters. Where digests
-//! differ, the partition is counted over merged keys ([`super::outline`]). A replica omits a partition without values.
+//! differ, the partition is counted over merged keys ([`super::local`]). A replica omits a partition without values.
 //! If all replicas omit it, their join has no values either.
 
 use crate::range_read::cursor::ResultLimit;
@@ -9,7 +9,7 @@ use crate::range_read::merge::order;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use troupe_base::ids::{BucketId, NodeId, PartitionHash, PartitionKey, ShardIndex};
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_store::counters::PartitionCounters;
+use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
 /// One node's entry for a partition.
@@ -98,13 +98,16 @@ impl IndexRead {
         range: KeyRange,
         limit: Option<u64>,
     ) -> IndexRead {
-        let (sources, spare) = (BTreeMap::new(), nodes.into());
+        let sources = BTreeMap::new();
+        let spare = nodes.into();
         IndexRead { bucket, sets, sources, spare, rest: range, limit: ResultLimit(limit), counted: None }
     }
 
     /// Continues at the replicas of another layout version.
     pub fn move_to(&mut self, sets: ReadSets, nodes: Vec<NodeId>) {
-        (self.sets, self.sources, self.spare) = (sets, BTreeMap::new(), nodes.into());
+        self.sets = sets;
+        self.sources = BTreeMap::new();
+        self.spare = nodes.into();
     }
 
     /// The next step. A partition is emitted only when every source has returned its next partition or its end.

@@ -23,12 +23,12 @@
 //! replicas, which may have synced before the value reached the current ones. An incomplete version is asked but not
 //! required ([`troupe_control::layout::Layout::other_sets`]), so the death of new nodes takes no data offline.
 
-use crate::item_read::state::ReplicaItem;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use troupe_base::coverage::{self, Situation};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::ids::NodeId;
 use troupe_base::mutation::{Mutation, is_on};
-use troupe_causality::Item;
+use troupe_causality::{Context, Item};
 use troupe_control::layout::ReplicaSet;
 
 /// What the shell must do.
@@ -207,7 +207,8 @@ impl ItemRead {
         if effects.last() == Some(&Effect::Unavailable) {
             return;
         }
-        let (expected, has_answered) = (self.expected(), |known: &&Known| **known != Known::Asked);
+        let expected = self.expected();
+        let has_answered = |known: &&Known| **known != Known::Asked;
         if self.replicas.values().filter(has_answered).count() < expected {
             return;
         }
@@ -313,4 +314,32 @@ impl ItemRead {
 
 fn is_held(set: &ReplicaSet, holders: &BTreeSet<NodeId>) -> bool {
     set.count(holders) >= set.repair_quorum
+}
+
+/// A replica's state of an item and the shard clock that the state was stripped by.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReplicaItem {
+    /// The state as it is stored; empty if the replica has no row of it.
+    pub item: Item<'static>,
+    /// The replica's shard clock, read before its state.
+    pub clock: Context,
+}
+
+impl ReplicaItem {
+    /// The join of the states, each filled with its clock; `None` if there is none. No value is copied.
+    pub fn merge_all<'r>(states: impl IntoIterator<Item = &'r ReplicaItem>) -> Option<Item<'r>> {
+        let filled = states.into_iter().map(|state| filled(state.item.borrowed(), &state.clock));
+        filled.reduce(|mut merged, other| {
+            merged.merge(&other);
+            merged
+        })
+    }
+}
+
+/// The state with the clock in its context: the form in which it may be merged.
+pub(crate) fn filled<'a>(mut item: Item<'a>, clock: &Context) -> Item<'a> {
+    if !is_on(Mutation::MergeWithoutTheClock) {
+        item.fill(clock);
+    }
+    item
 }

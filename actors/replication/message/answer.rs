@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
 use troupe_causality::{Context, Item};
-use troupe_store::counters::PartitionCounters;
+use troupe_store::partition::PartitionCounters;
 
 /// The answer to [`super::Message::ItemDigest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

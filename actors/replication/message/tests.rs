@@ -1,10 +1,12 @@
-use super::*;
+use super::{decode, encode, *};
 use crate::range_read::cursor::Selection;
+use crate::transact::request::ItemAction;
 use proptest::prelude::*;
 use troupe_base::ids::{Partition, PartitionKey, SortKey};
 use troupe_causality::{Context, Dot, ETag, Item, Value};
-use troupe_shard::{ItemWrite, Receipt};
-use troupe_store::counters::PartitionCounters;
+use troupe_shard::{Condition, ItemWrite, Receipt};
+use troupe_store::outcomes::TransactionId;
+use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
 fn write(context: Vec<(WriterId, u64)>, value: Value<'static>) -> ItemWrite {
@@ -93,7 +95,8 @@ fn the_bytes_of_requests_never_change() {
         &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(WriterId(1), 2)] },
         &format!("09{place}020200010102"),
     );
-    let (selection, marker) = (WireSelection::of(&keys), vec![(WriterId(1), 2)]);
+    let selection = WireSelection::of(&keys);
+    let marker = vec![(WriterId(1), 2)];
     check(&Message::ChangedKeys { partition, selection, marker }, &format!("0a{place}010201610162010102"));
 }
 
@@ -214,5 +217,50 @@ proptest! {
         let _ = PageAnswer::decode(&bytes).and_then(|page| page.clock.clone().open());
         let _ = ChangedKeysAnswer::decode(&bytes);
         let _ = (PartitionsAnswer::decode(&bytes), ChangesAnswer::decode(&bytes), StateAnswer::decode(&bytes));
+    }
+}
+
+fn transaction(body: TransactionBody) -> Transaction {
+    let partition = Partition::new(BucketId([7; 32]), PartitionKey::new("pk").unwrap());
+    let once = Idempotency { id: TransactionId { time_ms: 5, hash: [8; 16] }, fingerprint: [8; 8] };
+    Transaction { partition, once: Some(once), body, answer_bytes_max: 300, quota: None }
+}
+
+fn take(kind: TakeKind, items_max: usize) -> TransactionBody {
+    TransactionBody::Take(TakeQuery { kind, items_max, will_wait: true })
+}
+
+#[test]
+fn the_bytes_of_a_transaction_never_change() {
+    let value = || Value::Bytes(b"v"[..].into());
+    let one = |action, bytes| {
+        let sort_key = SortKey::new("k").unwrap();
+        let condition = Some(Condition::Exists);
+        let operation = ItemOperation { sort_key, condition, wants_values: false, action: Some(action) };
+        (TransactionBody::Operations(vec![operation]), format!("0001016b01010001{bytes}"))
+    };
+    for (body, bytes) in [
+        one(ItemAction::Set(value()), "00010176"),
+        one(ItemAction::Insert(Context::empty(), Value::Tombstone), "010000"),
+        one(ItemAction::Add { amount: -1, min: None, max: Some(2), expiry: None }, "020100010400"),
+        one(ItemAction::Touch(None), "0300"),
+        one(ItemAction::Enqueue { value: value(), delay_ms: 9 }, "0401017609"),
+        one(ItemAction::Requeue { delay_ms: 9, is_attempt: false }, "050900"),
+        (take(TakeKind::Delete(KeyRange::all()), 2), "01000202000201".to_owned()),
+        (take(TakeKind::Lease { lease_ms: 9 }, 2), "0101090201".to_owned()),
+    ] {
+        let sent = transaction(body);
+        let encoded = encode(&WireTransaction::of(&sent));
+        let expected = format!("{}02706b0105{}{bytes}ac0200", "07".repeat(32), "08".repeat(24));
+        assert_eq!(hex::encode(&encoded), expected);
+        assert_eq!(decode::<WireTransaction<'_>>(&encoded).unwrap().open(), Ok(sent));
+    }
+}
+
+#[test]
+fn a_transaction_without_items_or_with_too_many_is_refused() {
+    let too_many = take(TakeKind::Lease { lease_ms: 1 }, CONDITIONAL_ITEMS_MAX + 1);
+    for body in [TransactionBody::Operations(Vec::new()), too_many] {
+        assert!(WireTransaction::of(&transaction(body)).open().is_err());
     }
 }

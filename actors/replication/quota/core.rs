@@ -123,7 +123,8 @@ fn share(common: Quota, user: ScopeUsage, bytes_max: Option<u64>, is_move: bool)
     // A lease reserves room for short keys, but the jobs that no count includes may have had the longest.
     let unreserved =
         if is_move { user.admitted().items.unsigned_abs() * SORT_KEY_BYTES_MAX as u64 } else { 0 };
-    let (counted, used) = (user.counted(), user.estimate());
+    let counted = user.counted();
+    let used = user.estimate();
     let bytes = |common| part(common, counted.bytes).max(bytes_max.unwrap_or(0)).saturating_sub(unreserved);
     Quota {
         items: common.items.map(|common| limit(part(common, counted.items), used.items)),
@@ -148,7 +149,8 @@ impl WriteDemand {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)
         };
         let growth = |operation: &ItemOperation| {
-            let (key_bytes, bytes) = (operation.sort_key.as_str().len(), operation.value_bytes());
+            let key_bytes = operation.sort_key.as_str().len();
+            let bytes = operation.value_bytes();
             match &operation.action {
                 None | Some(ItemAction::Set(Value::Tombstone)) => Growth::default(),
                 Some(ItemAction::Set(value) | ItemAction::Insert(_, value)) => {
@@ -205,7 +207,8 @@ impl ScopeUsage {
 
     pub(super) fn recount(&self, now_ms: u64, is_wanted: bool) -> Recount {
         let Some((count, ended_ms)) = self.last_count else { return Recount::BeforeTheWrite };
-        let (age_ms, pages) = (now_ms.saturating_sub(ended_ms), count.scanned / QUOTA_PAGE_ROWS as u64);
+        let age_ms = now_ms.saturating_sub(ended_ms);
+        let pages = count.scanned / QUOTA_PAGE_ROWS as u64;
         if is_wanted && pages == 0 {
             Recount::BeforeTheWrite
         } else if (is_wanted || age_ms >= QUOTA_COUNT_AGE_MS_MAX) && self.pause_left_ms(now_ms) == 0 {
@@ -229,10 +232,12 @@ impl ScopeUsage {
     /// A partial count frees nothing.
     pub(super) fn end_count(&mut self, now_ms: u64, mut count: ScopeCount) {
         if count.is_partial {
-            let (old, new) = (self.counted(), count.stored);
+            let old = self.counted();
+            let new = count.stored;
             count.stored = Growth { items: old.items.max(new.items), bytes: old.bytes.max(new.bytes) };
         }
-        (self.last_count, self.being_counted) = (Some((count, now_ms)), Growth::default());
+        self.last_count = Some((count, now_ms));
+        self.being_counted = Growth::default();
     }
 
     pub(super) fn begin_write(&mut self, reserved: Growth) {
@@ -302,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_scope_has_changed_from_the_end_of_a_write_until_the_next_count_begins() {
-        let (mut usage, growth) = (counted(0, 0), Growth { items: 2, bytes: 10 });
+        let mut usage = counted(0, 0);
+        let growth = Growth { items: 2, bytes: 10 };
         let items = Some(QuotaLimit { max: 9, used: 1, owner: QuotaOwner::Bucket });
         let room = |usage: &ScopeUsage| {
             usage.with_writes_in_flight(Quota { items, ..Quota::default() }).items.unwrap().room()
@@ -337,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_write_waits_only_for_the_first_count_and_for_short_ones() {
-        let (short, long) = (counted(0, 10), counted(0, 2 * QUOTA_PAGE_ROWS as u64));
+        let short = counted(0, 10);
+        let long = counted(0, 2 * QUOTA_PAGE_ROWS as u64);
         assert_eq!(ScopeUsage::default().recount(0, false), Recount::BeforeTheWrite);
         assert_eq!(
             [short.recount(0, false), short.recount(0, true)],

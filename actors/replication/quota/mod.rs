@@ -8,7 +8,229 @@
 //! Nothing is stored for a user, and an idle one costs nothing: a count reads the rows of the partitions under a prefix.
 
 mod core;
-pub(crate) mod shell;
 
 pub use self::core::{CallerQuotas, QuotaScope, WriteDemand};
-pub use shell::QuotaReservation;
+
+use self::core::{Recount, ScopeCount, ScopeUsage};
+use super::router::Router;
+use super::totals;
+use super::transact::OperationResult;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::OwnedMutexGuard;
+use troupe_base::clock::monotonic_now;
+use troupe_base::limits::{QUOTA_JOB_KEY_BYTES, QUOTA_SCOPES_MAX, SHARD_COUNT, WRITE_TIMEOUT_S};
+use troupe_base::request_context::{current_account, on_account};
+use troupe_shard::Quota;
+use troupe_store::totals::Growth;
+
+/// The scopes that this node has counted.
+#[derive(Default)]
+pub(crate) struct QuotaScopes {
+    keys: ScopeTable,
+    users: ScopeTable,
+    /// For their writes in flight. They are never counted here.
+    buckets: ScopeTable,
+}
+
+/// Room in the quotas of a key, a user and a bucket, for one write. If it is dropped, the write's outcome counts as unknown.
+#[must_use]
+pub struct QuotaReservation {
+    router: Arc<Router>,
+    scopes: [Option<Arc<TrackedScope>>; 3],
+    reserved: Growth,
+    quota: Quota,
+}
+
+#[derive(Default)]
+struct ScopeTable(Mutex<BTreeMap<Arc<QuotaScope>, Arc<TrackedScope>>>);
+
+struct TrackedScope {
+    scope: Arc<QuotaScope>,
+    created: Instant,
+    /// A key's is locked before a user's, and that before a bucket's.
+    usage: Mutex<ScopeUsage>,
+    /// Held by the running count.
+    counting: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl QuotaScopes {
+    /// See [`super::Replicas::reserve`].
+    pub(crate) async fn reserve(
+        &self,
+        router: &Arc<Router>,
+        caller: &CallerQuotas,
+        demand: WriteDemand,
+    ) -> QuotaReservation {
+        let scopes = [
+            caller.key.as_ref().map(|(scope, _)| self.keys.get(scope)),
+            caller.user.as_ref().map(|(scope, _)| self.users.get(scope)),
+            router
+                .shards()
+                .quota(caller.bucket)
+                .map(|_| self.buckets.get(&QuotaScope::of_prefix(caller.bucket, ""))),
+        ];
+        let quotas = |usage| {
+            caller.quotas(router.shards().quota(caller.bucket).unwrap_or_default(), usage, demand.factor)
+        };
+        let nodes = router.layout().version().roles.len();
+        let [counted @ .., _bucket] = &scopes;
+        for (at, scope) in counted.iter().enumerate() {
+            let Some(scope) = scope.as_ref().filter(|_| demand.growth != Growth::default()) else { continue };
+            let usage =
+                scopes.each_ref().map(|scope| scope.as_ref().map(|scope| *scope.usage()).unwrap_or_default());
+            let has_credit = usage[at].has_credit(quotas(usage)[at], demand.growth, nodes);
+            match usage[at].recount(scope.now_ms(), !has_credit) {
+                Recount::NotYet => {}
+                Recount::InBackground => scope.count_in_background(router),
+                Recount::BeforeTheWrite => scope.count_after(router, usage[at].counts_begun()).await,
+            }
+        }
+        let locked = scopes.each_ref().map(|scope| scope.as_deref().map(TrackedScope::usage));
+        let [of_key, of_user, of_bucket] =
+            quotas(locked.each_ref().map(|usage| usage.as_deref().copied().unwrap_or_default()));
+        let quota = of_key.and(of_user).and(of_bucket);
+        let reserved = demand.within(quota);
+        locked.into_iter().flatten().for_each(|mut usage| usage.begin_write(reserved));
+        QuotaReservation { router: Arc::clone(router), scopes, reserved, quota }
+    }
+
+    /// See [`super::Replicas::recount_key`].
+    pub(crate) async fn recount_key(&self, router: &Arc<Router>, scope: &QuotaScope) {
+        let scope = self.keys.get(scope);
+        let counts_begun = scope.usage().counts_begun();
+        scope.count_after(router, counts_begun).await;
+    }
+
+    /// See [`super::Replicas::stored_bytes_of_key`].
+    pub(crate) fn stored_bytes_of_key(&self, router: &Arc<Router>, scope: &QuotaScope) -> u64 {
+        let scope = self.keys.get(scope);
+        let usage = *scope.usage();
+        if usage.recount(scope.now_ms(), usage.has_changed()) != Recount::NotYet {
+            scope.count_in_background(router);
+        }
+        usage.counted().bytes.unsigned_abs()
+    }
+}
+
+impl QuotaReservation {
+    /// The quota that the write has to bring to its coordinator.
+    pub fn quota(&self) -> Quota {
+        self.quota
+    }
+
+    /// Whether the caller has temporary credentials.
+    pub fn is_of_user(&self) -> bool {
+        matches!(self.scopes, [_, Some(_), _])
+    }
+
+    /// Adds the bytes by which the keys of leased jobs were longer than their lease assumed.
+    pub fn add_leased(&mut self, jobs: &[OperationResult]) {
+        let keys = jobs.iter().filter_map(|job| job.sort_key.as_ref());
+        let bytes: usize = keys.map(|key| key.as_str().len().saturating_sub(QUOTA_JOB_KEY_BYTES)).sum();
+        let more = Growth { items: 0, bytes: (bytes as u64).cast_signed() };
+        self.scopes.iter().flatten().for_each(|scope| scope.usage().begin_write(more));
+        self.reserved = self.reserved.and(more);
+    }
+
+    /// Ends the reservation of a write that has been stored, or that certainly never will be.
+    pub fn end(mut self, is_stored: bool) {
+        let reserved = std::mem::take(&mut self.reserved);
+        self.scopes.iter().flatten().for_each(|scope| scope.usage().end_write(reserved, is_stored));
+    }
+}
+
+impl Drop for QuotaReservation {
+    /// A write goes on when its client hangs up, so the next count might miss it.
+    fn drop(&mut self) {
+        if self.reserved != Growth::default() {
+            let scopes = std::mem::take(&mut self.scopes);
+            let reserved = self.reserved;
+            self.router.spawn(async move {
+                tokio::time::sleep(Duration::from_secs(WRITE_TIMEOUT_S)).await;
+                scopes.iter().flatten().for_each(|scope| scope.usage().end_write(reserved, true));
+            });
+        }
+    }
+}
+
+impl ScopeTable {
+    fn get(&self, scope: &QuotaScope) -> Arc<TrackedScope> {
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(tracked) = table.get(scope) {
+            return Arc::clone(tracked);
+        }
+        if table.len() >= QUOTA_SCOPES_MAX {
+            table.retain(|_, tracked| Arc::strong_count(tracked) > 1);
+        }
+        let (usage, counting) = Default::default();
+        let tracked = Arc::new(TrackedScope {
+            scope: Arc::new(scope.clone()),
+            created: monotonic_now(),
+            usage,
+            counting,
+        });
+        table.insert(Arc::clone(&tracked.scope), Arc::clone(&tracked));
+        tracked
+    }
+}
+
+impl TrackedScope {
+    fn usage(&self) -> MutexGuard<'_, ScopeUsage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.created.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn count_in_background(self: &Arc<Self>, router: &Arc<Router>) {
+        if let Ok(turn) = Arc::clone(&self.counting).try_lock_owned() {
+            router.spawn(on_account(current_account(), Arc::clone(self).count(Arc::clone(router), turn)));
+        }
+    }
+
+    /// Waits for a count that begins after the first `counts_begun`. Concurrent writes share it.
+    async fn count_after(self: &Arc<Self>, router: &Arc<Router>, counts_begun: u64) {
+        let turn = Arc::clone(&self.counting).lock_owned().await;
+        let usage = *self.usage();
+        if usage.counts_begun() == counts_begun
+            && usage.recount(self.now_ms(), true) == Recount::BeforeTheWrite
+        {
+            if let pause_ms @ 1.. = usage.pause_left_ms(self.now_ms()) {
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            }
+            // The task outlives a client that hangs up. It fails only if the node stops.
+            let _ = router
+                .spawn(on_account(current_account(), Arc::clone(self).count(Arc::clone(router), turn)))
+                .await;
+        }
+    }
+
+    async fn count(self: Arc<Self>, router: Arc<Router>, _turn: OwnedMutexGuard<()>) {
+        self.usage().begin_count();
+        let mut count = ScopeCount::default();
+        let mut buckets = Vec::new();
+        for (bucket, prefix) in &self.scope.0 {
+            if prefix.is_empty() {
+                buckets.push(*bucket);
+                continue;
+            }
+            let found = totals::of_prefix(&router, *bucket, prefix, u64::MAX).await;
+            count.stored = count.stored.and(found.stored);
+            count.scanned += found.partitions;
+            count.is_partial |= found.shards.len() < SHARD_COUNT;
+        }
+        if !buckets.is_empty() {
+            let found = totals::collect(&router, &buckets).await;
+            for total in found.held.values() {
+                let items = total.stored_items.cast_signed();
+                let bytes = total.stored_bytes.cast_signed();
+                count.stored = count.stored.and(Growth { items, bytes });
+            }
+            count.is_partial |= found.shards.len() < SHARD_COUNT;
+        }
+        self.usage().end_count(self.now_ms(), count);
+    }
+}

@@ -16,7 +16,7 @@
 //!   replicas store the items, and the marker holds only their pairs. A later poll at other replicas may return an
 //!   older state. The newer one is then emitted again when a poll comes back to these replicas.
 
-use crate::item_read::state::filled;
+use crate::item_read::core::filled;
 use crate::range_poll::marker::{
     ChangedKeys, ReplicaChanges, ReplicaEvidence, RowsSince, changed_anywhere, is_unseen, next_marker,
 };
@@ -208,7 +208,8 @@ impl ChangesRead {
     /// The replicas that were not read, and may store the page in place of one whose repair is slow or fails. There are
     /// none if fewer than a write quorum were read: the marker then promises that exactly those hold the page.
     pub fn stand_ins(&self) -> Vec<NodeId> {
-        let (set, targets) = (&self.quorums.read, self.repair_targets());
+        let set = &self.quorums.read;
+        let targets = self.repair_targets();
         if self.reader_count() < set.repair_quorum || is_on(Mutation::RepairWithoutAStandIn) {
             return Vec::new();
         }
@@ -317,7 +318,8 @@ impl ChangesRead {
             read.hashes.iter().filter(|(_, hashes)| holds(hashes)).map(|(node, _)| *node).collect()
         };
         let mut effects = Vec::new();
-        let (mut awaited, mut unsafe_keys) = (Vec::new(), BTreeSet::new());
+        let mut awaited = Vec::new();
+        let mut unsafe_keys = BTreeSet::new();
         let mut now: BTreeMap<NodeId, Vec<(SortKey, Item<'static>)>> = BTreeMap::new();
         let mut later = now.clone();
         for row in unseen.iter().filter(|_| !is_on(Mutation::ChangesReturnedBeforeTheRepair)) {

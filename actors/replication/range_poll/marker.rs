@@ -123,8 +123,10 @@ mod tests {
 
     #[test]
     fn an_item_is_unseen_unless_a_replica_had_the_same_state_at_its_position() {
-        let (changed, unchanged) = (keys(&["k"], None), keys(&[], None));
-        let (same, other) = (BTreeMap::from([("k".to_owned(), 5)]), BTreeMap::from([("k".to_owned(), 4)]));
+        let changed = keys(&["k"], None);
+        let unchanged = keys(&[], None);
+        let same = BTreeMap::from([("k".to_owned(), 5)]);
+        let other = BTreeMap::from([("k".to_owned(), 4)]);
         let witness = |knows_marker, changed, hashes| ReplicaEvidence { knows_marker, changed, hashes };
         // A lagging replica received a state that the client got from another one.
         assert!(!is_unseen("k", 5, &[witness(true, &changed, &same), witness(true, &unchanged, &same)]));

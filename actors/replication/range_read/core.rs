@@ -240,7 +240,8 @@ mod tests {
     #[test]
     fn equal_values_are_no_conflict_and_neither_they_nor_expired_ones_count_against_the_limit() {
         for (now_ms, emitted) in [(0, 2), (2_000, 0)] {
-            let (mut reader, mut budget) = (reader(true, 2), PageBudget::new(PageLimits::default()));
+            let mut reader = reader(true, 2);
+            let mut budget = PageBudget::new(PageLimits::default());
             reader.set_time(WallMs(now_ms).into());
             let page = page(&[&["a"], &["a", "a"], &["a", "b"], &["a", "b", "c"]], None);
             assert_eq!(reader.step(page, &mut budget, &mut |_, _| {}), ReadProgress::End);

@@ -1,12 +1,13 @@
 //! Merges the pages of several replicas.
 
-use crate::item_read::state::filled;
+use crate::item_read::core::filled;
 use crate::range_read::core::{ItemEntry, SourcePage};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
-use troupe_base::coverage::{self, Situation};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::ids::SortKey;
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::{Context, Item};
@@ -201,7 +202,8 @@ struct Merger<'a> {
 
 impl<'a> Merger<'a> {
     fn next(&mut self) -> Option<ItemEntry<'a>> {
-        let (is_descending, upto) = (self.is_descending, self.upto.as_ref());
+        let is_descending = self.is_descending;
+        let upto = self.upto.as_ref();
         let heads = self.sources.iter_mut().filter_map(|(_, rows)| rows.peek());
         let keys = heads.map(|(key, _)| key);
         let key = keys.min_by(|a, b| order(a, b, is_descending))?.clone();

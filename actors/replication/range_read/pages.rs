@@ -117,7 +117,8 @@ async fn read_again(
     let queries: Vec<_> = selections.iter().map(|keys| PageQuery::new(keys, PAGE_ITEMS_MAX, true)).collect();
     let request = PageRequest { queries: &queries, ..request };
     let replies = ask_all(router, nodes, repeat(PageForm::StatesIfAllFit), request).await?;
-    let (mut replicas, mut hashes) = (Vec::new(), Vec::new());
+    let mut replicas = Vec::new();
+    let mut hashes = Vec::new();
     for (node, reply) in nodes.iter().zip(replies) {
         let pages = states_of(*node, reply)?;
         hashes.push((*node, pages.iter().flat_map(ReplicaPage::hashes).collect()));

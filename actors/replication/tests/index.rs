@@ -1,13 +1,13 @@
 use super::model::{Replica, joined, replicas};
 use crate::index::core::{CountedPartition, IndexRead, IndexStep, PartitionsPage, ReadSets};
-use crate::index::outline::{counters_of_outline, outline};
+use crate::index::local::{counters_of_outline, outline};
 use crate::range_read::merge::{ReplicaPage, merge_pages};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{BucketId, NodeId, PartitionHash, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_base::mutation::{Mutation, turn_on};
-use troupe_store::counters::PartitionCounters;
+use troupe_store::partition::PartitionCounters;
 use troupe_store::range::KeyRange;
 
 const BUCKET: BucketId = BucketId([7; 32]);
@@ -152,7 +152,8 @@ fn rows_of_a_node_without_a_vote_are_not_counted() {
 
 #[test]
 fn an_index_from_one_replica_is_found() {
-    let (older, newer) = (Replica::default(), Replica::default());
+    let older = Replica::default();
+    let newer = Replica::default();
     let mut replicas = [older, newer];
     let mut item = troupe_causality::Item::empty();
     let dot = |time| troupe_causality::Dot { writer: troupe_base::ids::WriterId(1), time };

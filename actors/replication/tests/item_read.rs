@@ -1,6 +1,5 @@
 use super::model::{Replica, joined, live, replicas};
-use crate::item_read::core::{Effect, Event, ItemRead};
-use crate::item_read::state::ReplicaItem;
+use crate::item_read::core::{Effect, Event, ItemRead, ReplicaItem};
 use proptest::prelude::*;
 use troupe_base::ids::{NodeId, WriterId};
 use troupe_base::mutation::{Mutation, turn_on};
@@ -261,7 +260,9 @@ fn run(
     let set = ReplicaSet { read_quorum: quorum, repair_quorum: quorum, ..set(&[]) };
     let replica = |asked: &NodeId| &replicas[usize::from(asked.0[0])];
     let (mut read, mut effects) = ItemRead::start(nodes, &set, Vec::new());
-    let (mut pending, mut lost, mut repaired) = (Vec::new(), lost, 0);
+    let mut pending = Vec::new();
+    let mut lost = lost;
+    let mut repaired = 0;
     for pick in picks.iter().cycle() {
         for effect in effects {
             match effect {

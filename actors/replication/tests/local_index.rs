@@ -1,7 +1,7 @@
 use crate::index::local::{IndexPage, LocalIndexReader, LocalIndexStep};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
-use troupe_store::counters::PartitionCounters;
+use troupe_store::partition::PartitionCounters;
 use troupe_store::partition::PartitionState;
 use troupe_store::range::KeyRange;
 

@@ -1,6 +1,6 @@
 //! Random replicas of a partition: they take writes, receive some of each other's, and sometimes run anti-entropy.
 
-use crate::item_read::state::ReplicaItem;
+use crate::item_read::core::ReplicaItem;
 use crate::range_read::core::SourcePage;
 use crate::range_read::merge::{HashPage, ReplicaPage, order};
 use proptest::prelude::*;
@@ -125,7 +125,8 @@ pub(super) fn replicas() -> impl Strategy<Value = Vec<Replica>> {
         for (time, step) in (1..).zip(steps) {
             match step {
                 Step::Write { at, key, is_delete, has_token, heard_by } => {
-                    let (at, heard_by) = (at % count, heard_by % count);
+                    let at = at % count;
+                    let heard_by = heard_by % count;
                     let mut item = replicas[at].filled(&key);
                     let context = if has_token { item.token_context() } else { Context::empty() };
                     let value = if is_delete {

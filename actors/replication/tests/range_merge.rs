@@ -41,7 +41,8 @@ type LiveItems = Vec<(String, Vec<(Dot, Value<'static>)>)>;
 
 /// Every page, one after the other.
 fn pages(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveItems {
-    let (mut shown, mut behind): (LiveItems, Option<String>) = (Vec::new(), None);
+    let mut shown: LiveItems = Vec::new();
+    let mut behind: Option<String> = None;
     // Every page passes at least one key.
     for _ in 0..100 {
         let wanted =
@@ -67,7 +68,8 @@ fn expected(replicas: &[Replica], is_descending: bool) -> LiveItems {
 
 /// The items with a value, page by page, from replicas that omit their tombstones.
 fn pages_without_tombstones(replicas: &[Replica], is_descending: bool, rows_max: &[usize]) -> LiveItems {
-    let (mut shown, mut behind): (LiveItems, Option<String>) = (Vec::new(), None);
+    let mut shown: LiveItems = Vec::new();
+    let mut behind: Option<String> = None;
     loop {
         let is_listed = |at: usize, key: &str| {
             let is_wanted = behind.as_deref().is_none_or(|behind| order(key, behind, is_descending).is_gt());
@@ -132,7 +134,8 @@ proptest! {
 
 /// A replica that wrote `key` and deleted it, one that still holds the value, and one that dropped the tombstone.
 fn deleted() -> Vec<Replica> {
-    let (writer, key) = (troupe_base::ids::WriterId(1), "a".to_owned());
+    let writer = troupe_base::ids::WriterId(1);
+    let key = "a".to_owned();
     let mut item = Item::empty();
     item.write(Dot { writer, time: 1 }, &Default::default(), Value::Bytes(b"v"[..].into()));
     let stale = Replica { items: [(key.clone(), item.clone())].into(), ..Replica::default() };

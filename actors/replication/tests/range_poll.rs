@@ -124,7 +124,8 @@ fn a_tombstone_collected_before_it_is_read_expires_the_marker() {
     let mut read = read();
     read.next_page();
     let hashes = NODES.iter().map(|node| (*node, BTreeMap::new())).collect();
-    let (items, differing) = (Vec::new(), Vec::new());
+    let items = Vec::new();
+    let differing = Vec::new();
     let gone = ItemsRead { items, upto: None, differing, clock: Context::empty(), hashes };
     assert_eq!(read.step(Event::Read(Ok(gone))), [Effect::Expired]);
 }
@@ -207,7 +208,9 @@ fn an_item_counts_as_seen_only_if_the_second_list_reaches_its_key() {
 fn read_upto(upto: &str) -> (ChangesRead, Vec<Effect>) {
     let mut read = read();
     let none = |node: &NodeId| (*node, BTreeMap::new());
-    let (items, differing, upto) = (Vec::new(), Vec::new(), Some(upto.to_owned()));
+    let items = Vec::new();
+    let differing = Vec::new();
+    let upto = Some(upto.to_owned());
     read.next_page();
     let items = ItemsRead {
         items,

@@ -1,7 +1,6 @@
 //! What the operations of one transaction do to its items.
 
-use super::job_key::JobKey;
-use super::request::{ItemAction, ItemOperation, OperationResult};
+use super::request::{ItemAction, ItemOperation, JobKey, OperationResult};
 use std::collections::BTreeMap;
 use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
@@ -51,7 +50,8 @@ impl Applier {
         if !failed.is_empty() {
             return Err(WriteError::ConditionFailed(failed));
         }
-        let (mut news, mut results) = (ItemsByKey::new(), Vec::with_capacity(operations.len()));
+        let mut news = ItemsByKey::new();
+        let mut results = Vec::with_capacity(operations.len());
         for operation in operations {
             let item = operation.item().map(|key| news.get(key).unwrap_or_else(|| old(key)).clone());
             results.push(self.act(partition, operation, item.unwrap_or_default(), &mut news)?);
@@ -87,25 +87,31 @@ impl Applier {
         mut item: Item<'i>,
         news: &mut ItemsByKey<'i>,
     ) -> Result<OperationResult, WriteError> {
-        let (key, shown) = (&operation.sort_key, self.shown(&item));
+        let key = &operation.sort_key;
+        let shown = self.shown(&item);
         let refusal = |reason| WriteError::ConditionFailed(vec![failed(key, &shown, reason)]);
         let values = || live_values(&shown).map(|value| value.clone().into_owned()).collect::<Vec<_>>();
         let mut result = OperationResult { existed: !shown.is_tombstone(), ..OperationResult::default() };
         if operation.wants_values {
             result.values = values();
         }
-        let (mut job, mut replacement) = (None, Vec::new());
+        let mut job = None;
+        let mut replacement = Vec::new();
         match &operation.action {
             None => {}
             // A value that is only hidden is deleted all the same.
             Some(ItemAction::Set(Value::Tombstone)) if item.is_tombstone() => {}
             Some(ItemAction::Set(value)) => replacement.push(value.borrowed()),
             Some(ItemAction::Insert(context, value)) => {
-                let (partition, sort_key) = (partition.clone(), key.clone());
+                let partition = partition.clone();
+                let sort_key = key.clone();
                 let write = ItemWrite { partition, sort_key, context: context.clone(), value: value.clone() };
-                let (mut new, limits, now) = (item.borrowed(), self.limits, self.now.cluster);
+                let mut new = item.borrowed();
+                let limits = self.limits;
+                let now = self.now.cluster;
                 let dot = write.apply(&mut new, &limits, now, |context, _| self.mint(context))?;
-                (result.receipt, result.expiry) = (write.receipt(dot, &new), last_expiry(&new));
+                result.receipt = write.receipt(dot, &new);
+                result.expiry = last_expiry(&new);
                 news.insert(key.clone(), new.into_owned());
                 return Ok(result);
             }
@@ -183,7 +189,9 @@ fn failure(operation: &ItemOperation, shown: &Item<'_>) -> Option<FailedConditio
 }
 
 fn failed(sort_key: &SortKey, shown: &Item<'_>, reason: FailureReason) -> FailedCondition {
-    let (etag, context, expiry) = (shown.etag(), shown.token_context(), last_expiry(shown));
+    let etag = shown.etag();
+    let context = shown.token_context();
+    let expiry = last_expiry(shown);
     FailedCondition { sort_key: sort_key.clone(), etag, context, reason, expiry }
 }
 

@@ -66,7 +66,8 @@ impl<C> Backlog<C> {
             return Vec::new();
         };
         let is_shared = first.is_some_and(Account::is_user) || self.queue.len_of(first) < self.queue.len();
-        let (mut group, mut total) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut total = 0;
         while let Some((account, next)) = self.queue.peek().filter(|_| group.len() < CONDITIONAL_ITEMS_MAX) {
             let cost = if is_shared { self.cost(&next.request.transaction) } else { 0 };
             total += cost;
@@ -87,7 +88,8 @@ impl<C> Backlog<C> {
 
     /// What a transaction is expected to cost.
     pub(super) fn cost(&self, transaction: &Transaction) -> usize {
-        let (items, large) = (items_of(transaction), self.large_reads.get(&transaction.partition.hash));
+        let items = items_of(transaction);
+        let large = self.large_reads.get(&transaction.partition.hash);
         let read = large.map_or(0, |large| large.bytes / large.items * items.min(large.items));
         items * ITEM_COST
             + read
@@ -126,7 +128,8 @@ mod tests {
 
     /// A read of `items` in the partition of a user. `k` is the key itself.
     fn entry(user: char, items: usize) -> BacklogEntry<char> {
-        let (key, name) = (Account::of_key([1; 12]), user.to_string());
+        let key = Account::of_key([1; 12]);
+        let name = user.to_string();
         let sort_key = SortKey::new("s").unwrap();
         let read = ItemOperation { sort_key, condition: None, wants_values: false, action: None };
         let transaction = Arc::new(Transaction {
@@ -163,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_short_request_for_large_items_is_heavy_until_they_are_forgotten() {
-        let (mut backlog, read) = (Backlog::default(), entry('e', 1).request.transaction);
+        let mut backlog = Backlog::default();
+        let read = entry('e', 1).request.transaction;
         backlog.has_read(0, &read, 4 << 20);
         backlog.has_read(1, &read, 0);
         push(&mut backlog, "eeea", 1);

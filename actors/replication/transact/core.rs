@@ -246,7 +246,8 @@ impl Decision {
             }
             Event::Settled(verdict) => self.settled(verdict, &mut effects),
             Event::Resumed(peers) if matches!(self.phase, Phase::Pause) => {
-                (self.plan.peers, self.ballots_used) = (peers, 0);
+                self.plan.peers = peers;
+                self.ballots_used = 0;
                 self.retry(&mut effects);
             }
             Event::Replied { .. }
@@ -358,7 +359,9 @@ impl Decision {
     }
 
     fn enter(&mut self, phase: Phase) {
-        (self.phase, self.phase_id, self.asks_all) = (phase, PhaseId(self.phase_id.0 + 1), false);
+        self.phase = phase;
+        self.phase_id = PhaseId(self.phase_id.0 + 1);
+        self.asks_all = false;
         self.votes.clear();
     }
 
@@ -401,14 +404,16 @@ impl Decision {
         let is_new = self.doubted.as_ref().is_some_and(|doubted| doubted.accepted.ballot == self.ballot);
         if is_only_asked && did_nothing && is_new && self.is_in_doubt() {
             // No other replica has received the proposal.
-            (self.evaluation, self.doubted) = (None, None);
+            self.evaluation = None;
+            self.doubted = None;
         }
         let vote = match (reply, &self.phase) {
             (Ok(RegisterReply::Rejected(promised)), _) => {
                 coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
                     matches!(self.phase, Phase::Accept(..))
                 });
-                (self.term.round, self.term.was_refused) = (self.term.round.max(promised.round), true);
+                self.term.round = self.term.round.max(promised.round);
+                self.term.was_refused = true;
                 if is_on(Mutation::OutbidLeaderGivesUp) && self.is_in_doubt() {
                     return self.give_up(WriteError::Contended, effects);
                 }
@@ -497,7 +502,8 @@ impl Decision {
     /// Asks further members of `set` if it needs them. Returns how many have granted the request, and how many still may.
     /// In the set that is read, only complete replicas count.
     fn recruit(&mut self, set: &ReplicaSet, is_read: bool, effects: &mut Vec<Effect>) -> (usize, usize) {
-        let (mut granted, mut asked) = (0, 0);
+        let mut granted = 0;
+        let mut asked = 0;
         for vote in set.nodes.iter().filter_map(|node| self.votes.get(node)) {
             match vote {
                 Vote::Granted { is_complete, .. } => granted += usize::from(*is_complete || !is_read),
@@ -546,7 +552,8 @@ impl Decision {
                         // The other leader may have known fewer layout versions.
                         return self.store(states_of(doubted), None, effects);
                     }
-                    (self.doubted, self.verdict) = (None, Some(Verdict::Finished));
+                    self.doubted = None;
+                    self.verdict = Some(Verdict::Finished);
                 }
                 // A proposal that outranks the doubted one makes it void only once it is chosen.
                 Some(_) | None if newest.open.is_some() => {}
@@ -559,7 +566,8 @@ impl Decision {
             coverage::reach_if(Situation::OpenProposalFinishedByAnotherLeader, || !self.is_doubted(&newest));
             return self.propose(newest, effects);
         }
-        (self.term.finished, self.term.lineage) = (newest.accepted, newest.lineage);
+        self.term.finished = newest.accepted;
+        self.term.lineage = newest.lineage;
         // The replica that knows the proposal to be finished need not have its rows, and the others may have reported
         // theirs before it was stored. Replies to a new request have them.
         if is_news && (self.group.is_empty() || !is_on(Mutation::EvaluatedOnRowsBeforeTheFinish)) {
@@ -614,8 +622,9 @@ impl Decision {
         }
         let is_own = chosen.as_ref().is_none_or(|chosen| self.is_doubted(chosen));
         if let Some(Register { accepted, lineage, .. }) = chosen {
-            (self.term.finished, self.term.lineage, self.term.ballot) =
-                (*accepted, *lineage, Some(self.ballot));
+            self.term.finished = *accepted;
+            self.term.lineage = *lineage;
+            self.term.ballot = Some(self.ballot);
         }
         match self.evaluation.take_if(|_| is_own) {
             Some(outcomes) => self.finish(outcomes, effects),

@@ -45,7 +45,10 @@ pub struct TakeCandidates {
 
 /// How many requests from the front of a queue form the next group. The first one always fits.
 pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
-    let (mut requests, mut items, mut bytes, mut previous) = (0, 0, 0, None);
+    let mut requests = 0;
+    let mut items = 0;
+    let mut bytes = 0;
+    let mut previous = None;
     for request in queue {
         let operations = request.transaction.operations();
         items += operations.len() + request.new_candidates(previous.replace(request)).len();
@@ -192,7 +195,8 @@ impl MergedItems {
 
 impl Group {
     pub(super) fn new(requests: Vec<QueuedTransaction>) -> Group {
-        let (mut items, mut places) = (Vec::new(), BTreeMap::new());
+        let mut items = Vec::new();
+        let mut places = BTreeMap::new();
         for (at, request) in requests.iter().enumerate() {
             let named = request.transaction.operations().iter().filter_map(ItemOperation::item);
             for sort_key in named.chain(request.new_candidates(requests[..at].last())) {
@@ -226,7 +230,8 @@ impl Group {
     /// The items in `merged`, for another replica. Once an item differs, every replica has to send its states: equal
     /// hashes do not show that a replica's clock covers the value on which the others differ.
     pub(super) fn keys_of(&self, merged: &MergedItems) -> Vec<(ItemKey, Option<u64>)> {
-        let (items, expects_hashes) = (self.items.iter().zip(&merged.items), !merged.differ());
+        let items = self.items.iter().zip(&merged.items);
+        let expects_hashes = !merged.differ();
         items.map(|((_, key), item)| (key.clone(), expects_hashes.then_some(item.own_hash))).collect()
     }
 
@@ -259,7 +264,9 @@ impl Group {
         limits: ShardLimits,
     ) -> Evaluation {
         let time = merged.newest_time().max(used).max(finished);
-        let (applier, written, recorded) = (Applier { now, limits, time }, BTreeMap::new(), BTreeMap::new());
+        let applier = Applier { now, limits, time };
+        let written = BTreeMap::new();
+        let recorded = BTreeMap::new();
         let mut evaluator = Evaluator { group: self, merged, applier, written, recorded, bytes: 0, taken: 0 };
         let mut known = merged.outcomes.iter();
         let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
@@ -288,7 +295,8 @@ impl Group {
 impl<'g> Evaluator<'g> {
     /// The outcome of the request at this place; `None` if it has to wait for the next group.
     fn decide(&mut self, at: usize, once: Option<(Idempotency, &KnownOutcome)>) -> Option<RequestOutcome> {
-        let (group, bytes_max) = (self.group, self.applier.limits.proposal_bytes_max);
+        let group = self.group;
+        let bytes_max = self.applier.limits.proposal_bytes_max;
         let request = &group.requests[at];
         if !request.new_candidates(group.requests[..at].last()).is_empty() {
             self.taken = 0;
@@ -297,7 +305,8 @@ impl<'g> Evaluator<'g> {
             return Some(Err(WriteError::Contended));
         }
         let earlier = once.and_then(|(once, known)| self.without_evaluation(request, once, known));
-        let (is_new, too_large) = (earlier.is_none(), WriteError::BatchTooLarge { bytes_max });
+        let is_new = earlier.is_none();
+        let too_large = WriteError::BatchTooLarge { bytes_max };
         let applied = match earlier {
             Some(outcome) => outcome.map(|results| (ItemsByKey::new(), results)),
             None => self.apply(request).or((at == 0).then(|| Err(too_large.clone())))?,
@@ -387,7 +396,8 @@ impl<'g> Evaluator<'g> {
     /// The operations of a take: one for each of its first candidates that still has a value. `None` if it needs new ones.
     fn choose(&mut self, request: &QueuedTransaction, query: &TakeQuery) -> Option<Vec<ItemOperation>> {
         let bytes_max = request.transaction.answer_bytes_max.min(self.applier.limits.proposal_bytes_max);
-        let (mut operations, mut bytes) = (Vec::new(), 0);
+        let mut operations = Vec::new();
+        let mut bytes = 0;
         for sort_key in request.candidates.iter().flat_map(|found| &found.keys).skip(self.taken) {
             let Some(item) = self.state(&request.key(sort_key)) else {
                 return Some(operations).filter(|operations| !operations.is_empty());
@@ -413,7 +423,8 @@ impl<'g> Evaluator<'g> {
     }
 
     fn state(&self, key: &ItemKey) -> Option<Item<'g>> {
-        let (group, merged) = (self.group, self.merged);
+        let group = self.group;
+        let merged = self.merged;
         match self.written.get(key) {
             Some((_, item)) => Some(item.clone()),
             None => Some(merged.items.get(*group.places.get(key)?)?.state.borrowed()),

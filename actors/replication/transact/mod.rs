@@ -24,20 +24,16 @@ mod apply;
 mod backlog;
 pub mod core;
 mod group;
-mod job_key;
-mod outcome_budget;
-pub mod purge;
+pub mod outcomes;
 pub(super) mod request;
 pub(super) mod route;
 pub(super) mod shell;
 pub(super) mod take;
-pub(super) mod waiter;
 
 pub use apply::LeaderTime;
 pub use group::{QueuedTransaction, TakeCandidates, group_size};
-pub use job_key::JobKey;
 pub use request::{
-    Idempotency, ItemAction, ItemOperation, OperationResult, RequestOutcome, TakeKind, TakeQuery,
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
     Transaction, TransactionBody,
 };
-pub use waiter::TakeWaiter;
+pub use take::TakeWaiter;

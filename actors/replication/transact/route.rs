@@ -58,7 +58,8 @@ impl TransactionRouter<'_> {
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
     ) -> RequestOutcome {
-        let (router, shard) = (self.router, transaction.partition.shard());
+        let router = self.router;
+        let shard = transaction.partition.shard();
         let _turn = self.admit(transaction).await.map_err(|NotAdmitted| WriteError::Contended)?;
         if write_plan(layout, router.node(), shard).is_err() || !router.has_write_quorum(layout, shard) {
             return Err(WriteError::NoCoordinator);
@@ -87,7 +88,8 @@ impl TransactionRouter<'_> {
     }
 
     async fn admit(self, transaction: &Transaction) -> Result<Option<AdmittedWrite>, NotAdmitted> {
-        let (cost, requests) = (|| self.leaders.cost(transaction), || self.router.shards().client_requests());
+        let cost = || self.leaders.cost(transaction);
+        let requests = || self.router.shards().client_requests();
         let patience = async {
             for _ in 0..TRANSACTION_ADMISSION_MS.end / TRANSACTION_ADMISSION_MS.start {
                 sleep(Duration::from_millis(TRANSACTION_ADMISSION_MS.start)).await;
@@ -109,7 +111,8 @@ impl TransactionRouter<'_> {
         transaction: &Arc<Transaction>,
         waits_for_disk: bool,
     ) -> RequestOutcome {
-        let (router, shard) = (self.router, transaction.partition.shard());
+        let router = self.router;
+        let shard = transaction.partition.shard();
         let (mut coordination, mut effect) =
             Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
         let mut results = Vec::new();
@@ -144,7 +147,8 @@ impl TransactionRouter<'_> {
     ) -> Result<RequestOutcome, RequestError> {
         let peers = self.router.peers();
         let call = self.router.calls().begin(peers, node);
-        let (version, transaction) = (layout.version().number, WireTransaction::of(transaction));
+        let version = layout.version().number;
+        let transaction = WireTransaction::of(transaction);
         let body = Message::Transact { version, call: call.number, waits_for_disk, transaction }.encode();
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer =

@@ -4,7 +4,7 @@ use super::apply::LeaderTime;
 use super::backlog::{Backlog, BacklogEntry};
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
 use super::group::{QueuedTransaction, TakeCandidates};
-use super::outcome_budget::{OutcomeAccount, OutcomeBudget};
+use super::outcomes::{OutcomeAccount, OutcomeBudget};
 use super::request::{RequestOutcome, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
 use crate::router::Router;
@@ -20,13 +20,13 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ExpiryTime;
-use troupe_base::correlation::CorrelationIds;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
     PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
 };
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
 use troupe_shard::{ProposalId, Quota, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
@@ -67,7 +67,8 @@ impl Default for LeaderQueues {
     fn default() -> LeaderQueues {
         let queue =
             |_| Mutex::new(LeaderQueue { term: Some(LeaderTerm::default()), ..LeaderQueue::default() });
-        let (queues, started) = (ShardIndex::all().map(queue).collect(), Instant::now());
+        let queues = ShardIndex::all().map(queue).collect();
+        let started = Instant::now();
         LeaderQueues(Arc::new(Leadership {
             queues,
             budget: Mutex::default(),
@@ -252,7 +253,8 @@ impl Leader {
         };
         self.queues.of(self.shard).waiting.put_back(group.split_off(outcomes.len()));
         let needs_space = |waiting: &Waiting| !waiting.request.transaction.adds_no_value();
-        let (is_mixed, mut again) = (group.iter().any(needs_space), Vec::new());
+        let is_mixed = group.iter().any(needs_space);
+        let mut again = Vec::new();
         for (waiting, outcome) in group.into_iter().zip(outcomes) {
             match outcome {
                 Err(WriteError::InsufficientStorage(_)) if is_mixed && !needs_space(&waiting) => {
@@ -275,7 +277,8 @@ impl Leader {
         queue.waiting.extract(|client| client.answer.is_closed());
         let group = queue.waiting.next_group();
         if group.is_empty() {
-            (queue.term, queue.settlements) = (self.term.take(), VecDeque::new());
+            queue.term = self.term.take();
+            queue.settlements = VecDeque::new();
             return None;
         }
         Some(LeaderWork::Group(group))
@@ -295,16 +298,20 @@ impl Leader {
     }
 
     fn note_reads(&self, group: &[Waiting], read: Vec<usize>) {
-        let (now_ms, mut queue) = (self.queues.now_ms(), self.queues.of(self.shard));
+        let now_ms = self.queues.now_ms();
+        let mut queue = self.queues.of(self.shard);
         for (waiting, bytes) in group.iter().zip(read) {
             queue.waiting.has_read(now_ms, &waiting.request.transaction, bytes);
         }
     }
 
     fn plan(&self, layout: &Layout) -> Result<DecisionPlan, WriteError> {
-        let (node, shard, shards) = (self.router.node(), self.shard, self.router.shards());
+        let node = self.router.node();
+        let shard = self.shard;
+        let shards = self.router.shards();
         write_plan(layout, node, shard)?;
-        let (peers, leader) = (peers(&self.router, layout, shard), shards.random().max(1));
+        let peers = peers(&self.router, layout, shard);
+        let leader = shards.random().max(1);
         Ok(DecisionPlan { node, shard, layout: layout.clone(), peers, leader, limits: shards.limits() })
     }
 
@@ -313,8 +320,11 @@ impl Leader {
         group: &[Waiting],
         settled: Option<Register>,
     ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
-        let (router, shard, term) = (&*self.router, self.shard, self.term.unwrap_or_default());
-        let (layout, shards) = (router.layout(), router.shards());
+        let router = &*self.router;
+        let shard = self.shard;
+        let term = self.term.unwrap_or_default();
+        let layout = router.layout();
+        let shards = router.shards();
         let plan = self.plan(&layout)?;
         // Most replies that are timed need no commit, so a leader waits longer than a read does.
         let hedge_delay = 3 * router.hedge_delay(&plan.peers);
@@ -326,7 +336,8 @@ impl Leader {
             }
         };
         let mut pending = FuturesUnordered::<BoxFuture<'_, Event>>::new();
-        let (mut hedge, mut hedges) = (pin!(sleep(hedge_delay)), false);
+        let mut hedge = pin!(sleep(hedge_delay));
+        let mut hedges = false;
         let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
         // A decision steps down once. If no other leader settles its proposal, the proposal waits for the disk.
         let mut may_step_down = !group.iter().any(|waiting| waiting.client.waits_for_disk);
@@ -469,7 +480,8 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
     loop {
         sleep(Duration::from_millis(PROPOSAL_IDLE_MS)).await;
         let Some(router) = router.upgrade() else { return };
-        let (layout, before) = (router.layout(), std::mem::take(&mut open));
+        let layout = router.layout();
+        let before = std::mem::take(&mut open);
         for shard in ShardIndex::all() {
             let register = router.shards().register(shard);
             if register.open.is_none() {
@@ -485,7 +497,8 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
             // A failure leaves the proposal open, and it is tried again.
             match leader.filter(|_| is_due && queues.of(shard).term.is_some()) {
                 Some(_) if is_leader => {
-                    let (router, queues) = (Arc::clone(&router), queues.clone());
+                    let router = Arc::clone(&router);
+                    let queues = queues.clone();
                     tokio::spawn(async move { settle(&router, &queues, shard, Register::default()).await });
                 }
                 Some(leader) => {

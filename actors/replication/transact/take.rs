@@ -5,25 +5,27 @@
 //! no other transaction. Only the leader's evaluation decides which take gets an item.
 
 use super::group::TakeCandidates;
-use super::job_key::JobKey;
-use super::request::{RequestOutcome, TakeKind, TakeQuery, Transaction};
+use super::request::{JobKey, RequestOutcome, TakeKind, TakeQuery, Transaction};
 use super::shell::{self, LeaderQueues};
 use crate::error::ReadError;
 use crate::message::WireWatched;
+use crate::poll::{QuorumSubscription, WakeReason};
 use crate::range_read;
 use crate::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use crate::range_read::cursor::{PageBudget, PageLimits, Selection};
-use crate::repair::read_repair::RepairTime::BeforeAnswer;
+use crate::repair::RepairTime::BeforeAnswer;
 use crate::router::Router;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Mutex as FairMutex, OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, SortKey};
-use troupe_base::limits::{CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_SEARCH_TIMEOUT_S};
+use troupe_base::limits::{
+    CONDITIONAL_QUEUE_MAX, TAKE_ATTEMPTS_MAX, TAKE_ITEMS_MAX, TAKE_PAUSE_MS, TAKE_SEARCH_TIMEOUT_S,
+};
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_shard::{UnknownCause, Watched, WriteError};
@@ -31,7 +33,7 @@ use troupe_store::range::KeyRange;
 
 /// What takes compete for.
 #[derive(Clone)]
-pub(super) struct TakeSource {
+struct TakeSource {
     partition: Partition,
     /// `None` for the partition's jobs.
     range: Option<KeyRange>,
@@ -55,26 +57,26 @@ struct WaitingTake {
 }
 
 impl TakeSource {
-    pub(super) fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
+    fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
         let range = if let TakeKind::Delete(range) = kind { Some(range.clone()) } else { None };
         TakeSource { partition: partition.clone(), range }
     }
 
-    pub(super) fn key(&self) -> SourceKey {
+    fn key(&self) -> SourceKey {
         (WireWatched::of(&self.watched()), self.is_of_jobs())
     }
 
-    pub(super) fn is_of_jobs(&self) -> bool {
+    fn is_of_jobs(&self) -> bool {
         self.range.is_none()
     }
 
     /// Every key that a take may ever get.
-    pub(super) fn watched(&self) -> Watched {
+    fn watched(&self) -> Watched {
         Watched::Range(self.partition.hash, self.range_at(WallMs(u64::MAX)))
     }
 
     /// Reads up to `wanted` keys that can be taken at `now`. It ends with the first page that has one.
-    pub(super) async fn candidates(
+    async fn candidates(
         &self,
         router: &Router,
         now: WallMs,
@@ -83,7 +85,9 @@ impl TakeSource {
         let reader_of = |range, limit: usize| {
             ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(limit as u64))
         };
-        let (mut range, limits, mut keys) = (self.range_at(now), PageLimits::default(), Vec::new());
+        let mut range = self.range_at(now);
+        let limits = PageLimits::default();
+        let mut keys = Vec::new();
         let mut reader = reader_of(range.clone(), wanted);
         loop {
             let emit = &mut |key: &str, _: &Item<'_>| {
@@ -91,16 +95,10 @@ impl TakeSource {
                     keys.extend(SortKey::new(key));
                 }
             };
-            let (partition, budget) = (&self.partition, &mut PageBudget::new(limits));
-            let read = range_read::shell::read_one(
-                router,
-                partition,
-                &mut reader,
-                limits,
-                BeforeAnswer,
-                budget,
-                emit,
-            );
+            let partition = &self.partition;
+            let budget = &mut PageBudget::new(limits);
+            let read =
+                range_read::read_one(router, partition, &mut reader, limits, BeforeAnswer, budget, emit);
             match read.await? {
                 ReadProgress::End if keys.len() <= wanted => {
                     return Ok(TakeCandidates { keys, has_more: false });
@@ -151,7 +149,8 @@ impl TakeQueues {
         if line.len() >= CONDITIONAL_QUEUE_MAX {
             return Err(WriteError::Contended);
         }
-        let ((answer, answered), transaction) = (oneshot::channel(), Arc::clone(transaction));
+        let (answer, answered) = oneshot::channel();
+        let transaction = Arc::clone(transaction);
         line.push_back(WaitingTake {
             origin: RequestOrigin::current(),
             transaction,
@@ -164,7 +163,8 @@ impl TakeQueues {
     }
 
     async fn serve(self, router: Arc<Router>, leaders: LeaderQueues, source: TakeSource) {
-        let (key, mut batch) = (source.key(), Vec::new());
+        let key = source.key();
+        let mut batch = Vec::new();
         while let Some(wanted) = self.fill(&key, &mut batch) {
             // One account for the batch, whose takes must keep their order at the leader.
             let account = batch[0].origin.account;
@@ -231,4 +231,101 @@ impl WaitingTake {
         let _ = self.answer.send(outcome);
         None
     }
+}
+
+// Waiting for an item to take, at the node of the client.
+//
+// The waiters of one range stand in line, and only the first one watches it. A new item therefore wakes one waiter at each
+// node, however many there are.
+
+/// A line of waiters. The first one holds the lock, and leaves the subscription to the next.
+type WaiterLine = Arc<FairMutex<Option<QuorumSubscription>>>;
+
+/// The lines of one node, each with the number of its waiters. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct WaiterLines(Arc<Mutex<BTreeMap<SourceKey, (usize, WaiterLine)>>>);
+
+/// A take that has found nothing. Dropping it makes way for the next one.
+pub struct TakeWaiter {
+    router: Arc<Router>,
+    leaders: LeaderQueues,
+    lines: WaiterLines,
+    source: TakeSource,
+    line: WaiterLine,
+    /// Set once this waiter is the first in line.
+    turn: Option<OwnedMutexGuard<Option<QuorumSubscription>>>,
+}
+
+impl WaiterLines {
+    pub(crate) fn waiter(
+        &self,
+        router: Arc<Router>,
+        leaders: LeaderQueues,
+        partition: &Partition,
+        kind: &TakeKind,
+    ) -> TakeWaiter {
+        let source = TakeSource::new(partition, kind);
+        let mut lines = self.lock();
+        let (waiters, line) = lines.entry(source.key()).or_default();
+        *waiters += 1;
+        TakeWaiter { router, leaders, lines: self.clone(), source, line: Arc::clone(line), turn: None }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SourceKey, (usize, WaiterLine)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TakeWaiter {
+    /// Returns when another attempt may find an item. Call it after each attempt that found none. Cancelling it loses only
+    /// the place in line.
+    ///
+    /// # Errors
+    /// As [`crate::Replicas::subscribe`].
+    pub async fn ready(&mut self) -> Result<(), ReadError> {
+        let was_first = self.turn.is_some();
+        let subscription = match &mut self.turn {
+            Some(turn) => &mut **turn,
+            turn => &mut **turn.insert(Arc::clone(&self.line).lock_owned().await),
+        };
+        // A waiter that has just moved up tries at once, because the one before it may have left items.
+        if let Some(subscribed) = subscription.as_mut().filter(|_| was_first) {
+            let pause = Box::pin(until_due(&self.router, &self.leaders, &self.source)).await?;
+            if timeout(pause, subscribed.wait()).await == Ok(WakeReason::Lost) {
+                *subscription = None;
+            }
+        }
+        if subscription.is_none() {
+            *subscription = Some(QuorumSubscription::new(&self.router, self.source.watched()).await?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for TakeWaiter {
+    fn drop(&mut self) {
+        let key = self.source.key();
+        let mut lines = self.lines.lock();
+        match lines.get_mut(&key) {
+            Some((waiters @ 2.., _)) => *waiters -= 1,
+            Some(_) | None => _ = lines.remove(&key),
+        }
+    }
+}
+
+/// The time until the next job is due, within [`TAKE_PAUSE_MS`].
+async fn until_due(
+    router: &Router,
+    leaders: &LeaderQueues,
+    source: &TakeSource,
+) -> Result<Duration, ReadError> {
+    let now = leaders.job_time(router);
+    let [shortest_ms, mut pause_ms] = TAKE_PAUSE_MS;
+    if source.is_of_jobs() {
+        let next = source.candidates(router, WallMs(now.0 + pause_ms), 1).await?;
+        if let Some(job) = next.keys.first().and_then(|key| JobKey::parse(key.as_str())) {
+            pause_ms = job.due_ms.saturating_sub(now.0);
+        }
+    }
+    Ok(Duration::from_millis(pause_ms.max(shortest_ms)))
 }

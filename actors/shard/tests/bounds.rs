@@ -167,7 +167,8 @@ fn a_new_state_is_encoded_once_for_the_lane_and_all_peers() {
 
 #[test]
 fn one_poller_too_many_is_refused() {
-    let (mut shard, watched) = (shard(), Watched::Item(item_write("k", &Context::empty(), b"").key()));
+    let mut shard = shard();
+    let watched = Watched::Item(item_write("k", &Context::empty(), b"").key());
     for poll in 0..SHARD_POLLERS_MAX {
         assert_eq!((shard.poller_count(), shard.admit_poller()), (poll, Ok(())));
         shard.step(Event::Subscribe { poll: PollId(poll as u64), watched: watched.clone() });

@@ -24,7 +24,9 @@ fn side(peer: NodeId, writer: WriterId, committed: u64) -> PeerSide {
 }
 
 fn end(began: Moment, side: PeerSide) -> RoundEnd {
-    let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
+    let others = [B, C].into();
+    let under_way = BTreeSet::new();
+    let clock = Context::empty();
     RoundEnd { began, side, others, under_way, is_answer: true, clock, register: Default::default() }
 }
 

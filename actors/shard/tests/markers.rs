@@ -24,7 +24,9 @@ struct Replica {
 
 impl Replica {
     fn new() -> Replica {
-        let (rows, history, meta) = (BTreeMap::new(), Vec::new(), None);
+        let rows = BTreeMap::new();
+        let history = Vec::new();
+        let meta = None;
         Replica { core: open(None, 1), rows, history, meta, epoch: 1 }
     }
 
@@ -258,48 +260,60 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-proptest! {
-    /// A reader receives each state of a row, unless it has received that state or a later one before. It receives it
-    /// only once, as long as the marker is known and no older image was restored.
-    #[test]
-    fn a_reader_misses_nothing_and_receives_each_change_once(steps in proptest::collection::vec(action(), 1..60)) {
-        let mut replica = Replica::new();
-        let (mut image, mut epoch) = (replica.clone(), 1);
-        let (mut marker, mut copy) = (SeenMarker::default(), BTreeMap::new());
-        let (mut outdated, mut was_restored) = (Vec::new(), false);
-        for step in steps.into_iter().chain([Action::Poll]) {
-            match step {
-                Action::Write(key) => replica.write(&key.to_string()),
-                Action::Merge(key, time) => replica.merge(&key.to_string(), &theirs(time)),
-                Action::Restart => replica.restart(replica.epoch),
-                Action::Crash => {
-                    epoch += 1;
-                    replica.restart(epoch);
+/// A reader receives each state of a row, unless it has received that state or a later one before. It receives it
+/// only once, as long as the marker is known and no older image was restored.
+fn check_a_reader(steps: Vec<Action>) {
+    let mut replica = Replica::new();
+    let mut image = replica.clone();
+    let mut epoch = 1;
+    let mut marker = SeenMarker::default();
+    let mut copy = BTreeMap::new();
+    let mut outdated = Vec::new();
+    let mut was_restored = false;
+    for step in steps.into_iter().chain([Action::Poll]) {
+        match step {
+            Action::Write(key) => replica.write(&key.to_string()),
+            Action::Merge(key, time) => replica.merge(&key.to_string(), &theirs(time)),
+            Action::Restart => replica.restart(replica.epoch),
+            Action::Crash => {
+                epoch += 1;
+                replica.restart(epoch);
+            }
+            Action::Image => image = replica.clone(),
+            Action::Restore => {
+                epoch += 1;
+                replica = image.clone();
+                replica.restart(epoch);
+                // A state that is older than one the reader has received need not be returned.
+                copy.clone_from(&replica.rows);
+                copy.retain(|key, stored| outdated.contains(&(key.clone(), stored.clone())));
+                was_restored = true;
+            }
+            Action::Poll => {
+                let (keys, is_everything, next) = replica.read(&marker);
+                let keys: BTreeSet<String> = keys.into_iter().collect();
+                for (key, stored) in &replica.rows {
+                    let is_new = copy.get(key) != Some(stored);
+                    assert!(keys.contains(key) || !is_new, "{key} is missed");
+                    let may_repeat = is_everything || was_restored;
+                    assert!(may_repeat || is_new || !keys.contains(key), "{key} again");
                 }
-                Action::Image => image = replica.clone(),
-                Action::Restore => {
-                    epoch += 1;
-                    replica = image.clone();
-                    replica.restart(epoch);
-                    // A state that is older than one the reader has received need not be returned.
-                    copy.clone_from(&replica.rows);
-                    copy.retain(|key, stored| outdated.contains(&(key.clone(), stored.clone())));
-                    was_restored = true;
-                }
-                Action::Poll => {
-                    let (keys, is_everything, next) = replica.read(&marker);
-                    let keys: BTreeSet<String> = keys.into_iter().collect();
-                    for (key, stored) in &replica.rows {
-                        let is_new = copy.get(key) != Some(stored);
-                        prop_assert!(keys.contains(key) || !is_new, "{} is missed", key);
-                        let may_repeat = is_everything || was_restored;
-                        prop_assert!(may_repeat || is_new || !keys.contains(key), "{} again", key);
-                    }
-                    copy.clone_from(&replica.rows);
-                    outdated.extend(replica.history.clone());
-                    marker = next;
-                }
+                copy.clone_from(&replica.rows);
+                outdated.extend(replica.history.clone());
+                marker = next;
             }
         }
     }
+}
+
+proptest! {
+    #[test]
+    fn a_reader_misses_nothing_and_receives_each_change_once(steps in proptest::collection::vec(action(), 1..60)) {
+        check_a_reader(steps);
+    }
+}
+
+#[test]
+fn a_reader_misses_no_write_between_two_merges_of_another_item() {
+    check_a_reader(vec![Action::Merge(4, 1), Action::Write(0), Action::Write(0), Action::Merge(4, 2)]);
 }

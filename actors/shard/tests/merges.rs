@@ -34,7 +34,9 @@ struct Replica {
 
 impl Replica {
     fn new() -> Replica {
-        let (rows, meta, pending) = (BTreeMap::new(), None, Vec::new());
+        let rows = BTreeMap::new();
+        let meta = None;
+        let pending = Vec::new();
         Replica { core: shard(), rows, meta, register: None, pending, requests: 0 }
     }
 
@@ -165,7 +167,9 @@ fn ok(request: u64) -> Effect {
 }
 
 fn round(side: PeerSide, began: Moment) -> Event {
-    let (others, under_way, clock) = ([B, C].into(), BTreeSet::new(), Context::empty());
+    let others = [B, C].into();
+    let under_way = BTreeSet::new();
+    let clock = Context::empty();
     Event::RoundStored(RoundEnd {
         began,
         side,
@@ -427,21 +431,24 @@ fn what_a_distrusted_clock_covered_is_not_dead_because_it_is_missing() {
 
 #[test]
 fn the_states_of_one_item_in_a_message_become_one_row() {
-    let (mut replica, mut sent) = (Replica::new(), States::default());
+    let mut replica = Replica::new();
+    let mut sent = States::default();
     for (key, writer, text) in [("a", 1, b"1"), ("b", 2, b"2"), ("a", 3, b"3")] {
         sent.items.extend(states(key, &value(WriterId(writer), 5, text), Context::empty()).items);
     }
     replica.merge(&sent);
     let bytes = replica.core.bytes_in_flight();
     replica.commit();
-    let (a, b) = (replica.row("a"), replica.row("b"));
+    let a = replica.row("a");
+    let b = replica.row("b");
     assert_eq!((values(&a), values(&b)), (vec![&b"1"[..], b"3"], vec![&b"2"[..]]));
     assert_eq!(bytes, row_bytes(&a) + row_bytes(&b));
 }
 
 #[test]
 fn a_damaged_row_refuses_a_merge_and_takes_a_replacement_that_the_clock_covers() {
-    let (mut replica, item) = (Replica::new(), value(THEIRS, 5, b"v"));
+    let mut replica = Replica::new();
+    let item = value(THEIRS, 5, b"v");
     replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));
     let sent = states("k", &item, Context::empty());
     assert!(replica.core.stage_merge(NOW, &sent, &mut damaged).is_err());

@@ -56,7 +56,7 @@ fn a_merge_is_as_long_after_many_crashes_as_after_one() {
     let encoded = |crashes: u64| {
         let mut states = states(Vec::new());
         (1..crashes).for_each(|crash| _ = states.clock.raise(WriterId(100 + crash), u64::MAX));
-        let short = crate::short_clock::shorten(&states.clock, &[].into());
+        let short = crate::message::shorten(&states.clock, &[].into());
         MergeRequest::encode_short(index(), &states, short)
     };
     assert_eq!(hex::encode(encoded(1)), "019c070105ac026b5106e92a608e47766955aac0bd67c3000000");

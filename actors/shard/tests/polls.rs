@@ -25,7 +25,8 @@ fn subscribe(shard: &mut ShardCore, poll: u64, watched: Watched) {
 fn woken_by(shard: &mut ShardCore, batch: u64, keys: &[&str]) -> Vec<u64> {
     let writes: Vec<ItemWrite> =
         keys.iter().map(|key| write(0, key, &Context::empty(), b"v", None).writes.remove(0)).collect();
-    let (plan, id) = (sole_plan(), RequestId(batch));
+    let plan = sole_plan();
+    let id = RequestId(batch);
     let planned = shard.feed(NOW, Request { id, writes, stored: None, plan });
     assert!(matches!(planned.as_slice(), [Effect::Persist { .. }]), "{planned:?}");
     let mut effects = shard.feed(NOW, persisted(batch)).into_iter();

@@ -25,7 +25,8 @@ proptest! {
         steps in proptest::collection::vec((0..3_usize, 0..2_u64, any::<bool>(), any::<bool>()), 1..12),
     ) {
         let writes: Vec<ItemWrite> = steps.iter().map(|_| item_write("k", &Context::empty(), b"v")).collect();
-        let (mut item, mut tokens) = (Item::empty(), [Context::empty(), Context::empty(), Context::empty()]);
+        let mut item = Item::empty();
+        let mut tokens = [Context::empty(), Context::empty(), Context::empty()];
         for ((time, (client, writer, reads, deletes)), write) in (1..).zip(steps).zip(writes) {
             let context = if reads { item.token_context() } else { tokens[client].clone() };
             let value = if deletes { Value::Tombstone } else { write.value.clone() };
@@ -43,7 +44,8 @@ proptest! {
             } else if !others.is_empty() {
                 prop_assert_ne!(receipt.etag, new.etag());
             }
-            (tokens[client], item) = (receipt.context, new.into_owned());
+            tokens[client] = receipt.context;
+            item = new.into_owned();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Shards as running actors: their memory while the disk hangs, and fairness between them.
 
 use super::*;
-use crate::inbox::Inbox;
+use crate::actor::Inbox;
 use crate::request::ShardRequest;
 use actix::prelude::{Actor, Arbiter, Context as Ctx, Handler, System};
 use futures_util::FutureExt;
@@ -10,8 +10,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use troupe_base::account::Account;
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::PartitionHash;
-use troupe_base::ids::WriterId;
+use troupe_base::ids::{PartitionHash, WriterId};
 use troupe_base::limits::{SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_MESSAGES};
 use troupe_base::request_context::{TimedWrite, on_account};
 use troupe_store::journalled::{Durability, JournalOptions, NodeStore};
@@ -87,7 +86,8 @@ fn write_to(partition: &str, key: &str, value: &[u8]) -> ItemWrite {
 /// Queues a write at its shard without waiting.
 fn enqueue(shards: &Shards, write: ItemWrite) -> oneshot::Receiver<Result<Vec<Receipt>, WriteError>> {
     let (answer, answered) = oneshot::channel();
-    let (shard, plan) = (write.partition.shard(), sole_plan());
+    let shard = write.partition.shard();
+    let plan = sole_plan();
     let request = ShardRequest::Write {
         writes: Arc::new(vec![write]),
         plan,
@@ -106,7 +106,8 @@ fn a_shard_whose_row_is_damaged_starts_without_a_vote() {
     let options = LmdbOptions { map_size: 8 << 20, fresh_epoch: Epoch(1) };
     let store = NodeStore::open(dir.path(), &options, journal).unwrap();
     let mut shards = ShardIndex::all();
-    let (damaged, intact) = (shards.next().unwrap(), shards.next().unwrap());
+    let damaged = shards.next().unwrap();
+    let intact = shards.next().unwrap();
     let writer = 0x7e57_7e57_7e57_7e57_u64;
     let put = |shard, writer| Write::PutShardMeta {
         shard,
@@ -153,7 +154,8 @@ fn a_disk_that_hangs_holds_a_bounded_number_of_bytes_of_one_item() {
         let (shards, mut batches) = start(ShardLimits { item_bytes_max: 1 << 30, ..ShardLimits::default() });
         let (refusals, mut refused) = mpsc::unbounded_channel();
         for _ in 0..64 {
-            let (answered, refusals) = (enqueue(&shards, write_to("p", "k", &[7; MIB])), refusals.clone());
+            let answered = enqueue(&shards, write_to("p", "k", &[7; MIB]));
+            let refusals = refusals.clone();
             actix_rt::spawn(async move { refusals.send(answered.await.unwrap()).unwrap() });
         }
         let mut held = Vec::new();
@@ -200,7 +202,8 @@ fn the_large_writes_of_a_user_let_another_pass_and_leave_half_of_the_shards_byte
 
 #[test]
 fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
-    let ((sender, channel), plan) = (mpsc::channel(2 * SHARD_REQUESTS_MAX), sole_plan());
+    let (sender, channel) = mpsc::channel(2 * SHARD_REQUESTS_MAX);
+    let plan = sole_plan();
     let send = |user| {
         let begin = futures_util::future::lazy(|_| TimedWrite::begin());
         let timing =
@@ -212,7 +215,8 @@ fn a_full_inbox_refuses_the_heaviest_user_and_not_the_newcomer() {
         answered
     };
     let mut flood: Vec<_> = (0..SHARD_REQUESTS_MAX + 9).map(|_| send("eve")).collect();
-    let (mut newcomer, mut inbox) = (send("ann"), Inbox::new(channel, Arc::default()));
+    let mut newcomer = send("ann");
+    let mut inbox = Inbox::new(channel, Arc::default());
     while sender.capacity() < sender.max_capacity() {
         assert!(std::future::poll_fn(|task| inbox.poll_next(task)).now_or_never().is_some());
     }
@@ -226,13 +230,15 @@ fn flood(count: usize, value: Vec<u8>) -> (usize, usize) {
     let client = async move {
         let (shards, mut batches) = start(ShardLimits::default());
         let flooded = index();
-        let (mut of_other, mut seen) = (write_to("other", "k", b"v"), 0);
+        let mut of_other = write_to("other", "k", b"v");
+        let mut seen = 0;
         assert_ne!(of_other.partition.shard(), flooded);
         let mut answers: Vec<_> =
             (0..count).map(|n| enqueue(&shards, write_to("p", &n.to_string(), &value))).collect();
         of_other.value = Value::Tombstone;
         let mut other = enqueue(&shards, of_other);
-        let (mut at_other, mut at_first) = (None, None);
+        let mut at_other = None;
+        let mut at_first = None;
         let mut first = answers.remove(0);
         while at_other.is_none() || at_first.is_none() {
             tokio::select! {
@@ -294,7 +300,8 @@ fn a_flooded_shard_yields_to_shards_that_another_thread_has_woken_and_they_share
 
 /// Starts the shards on a thread that does nothing until the sender is dropped, and fills the queue of one.
 fn start_with_full_queue() -> (Shards, Arbiter, std::sync::mpsc::SyncSender<()>) {
-    let (thread, (go_on, is_over)) = (Arbiter::new(), std::sync::mpsc::sync_channel(0));
+    let thread = Arbiter::new();
+    let (go_on, is_over) = std::sync::mpsc::sync_channel(0);
     thread.spawn_fn(move || while is_over.recv().is_ok() {});
     go_on.send(()).unwrap();
     let threads = vec![thread.handle()];
@@ -325,7 +332,8 @@ fn a_full_queue_refuses_a_write_and_lets_a_poller_wait() {
 fn a_shard_that_stops_fails_the_requests_that_wait() {
     System::new().block_on(async {
         let (shards, thread, go_on) = start_with_full_queue();
-        let (write, queued) = (write_to("p", "k", b"v"), enqueue(&shards, write_to("other", "k", b"v")));
+        let write = write_to("p", "k", b"v");
+        let queued = enqueue(&shards, write_to("other", "k", b"v"));
         let mut poller = Box::pin(shards.subscribe(Watched::Item(write.key())));
         assert!(poller.as_mut().now_or_never().is_none());
         thread.stop();

@@ -178,7 +178,8 @@ fn an_item_that_lives_through_many_epochs_stays_as_short_as_a_new_one() {
         let [_, Write::PutShardMeta { meta: stored_meta, .. }] = writes.as_slice() else {
             panic!("{writes:?}")
         };
-        (stored, meta) = (Some(item), Some(stored_meta.clone()));
+        stored = Some(item);
+        meta = Some(stored_meta.clone());
     }
 }
 

@@ -102,7 +102,8 @@ impl Queue {
 
     fn write(&mut self, number: usize, row: NewRow) -> Write {
         self.time += 1;
-        let (old, mut new) = (self.items.remove(&name(number)).unwrap_or_default(), Item::empty());
+        let old = self.items.remove(&name(number)).unwrap_or_default();
+        let mut new = Item::empty();
         if row != NewRow::Removed {
             let value = if row == NewRow::Value { Value::Bytes(b"job".into()) } else { Value::Tombstone };
             new.write(Dot { writer: WriterId(1), time: self.time }, &Context::empty(), value);
@@ -126,7 +127,9 @@ impl Queue {
 
     /// The keys with a value that a skipping scan finds, and how many rows it visits.
     fn list(&self, range: &KeyRange) -> (Vec<String>, usize) {
-        let (snapshot, mut values, mut rows) = (self.store.snapshot().unwrap(), Vec::new(), 0);
+        let snapshot = self.store.snapshot().unwrap();
+        let mut values = Vec::new();
+        let mut rows = 0;
         let scanned = snapshot.scan_items_skipping_runs(self.partition.hash, range, &mut |key, stored| {
             rows += 1;
             values.extend((!stored.unwrap().item.is_tombstone()).then(|| key.to_owned()));
@@ -152,14 +155,17 @@ impl Queue {
 
     /// Every stretch between two values that has at least `rows_min` tombstones.
     fn long_stretches(&self, rows_min: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let (mut stretches, mut low, mut tombstones) = (Vec::new(), PARTITION_START, 0);
+        let mut stretches = Vec::new();
+        let mut low = PARTITION_START;
+        let mut tombstones = 0;
         let rows = self.items.iter().map(|(key, item)| (key.as_bytes(), item.is_tombstone()));
         for (key, is_tombstone) in rows.chain([(PARTITION_END, false)]) {
             if is_tombstone {
                 tombstones += 1;
             } else {
                 stretches.extend((tombstones >= rows_min).then(|| (low.to_vec(), key.to_vec())));
-                (low, tombstones) = (key, 0);
+                low = key;
+                tombstones = 0;
             }
         }
         stretches
@@ -301,7 +307,8 @@ fn the_work_of_a_commit_does_not_grow_with_the_run_that_it_changes() {
 
 #[test]
 fn a_commit_records_a_lost_run_again_in_bounded_steps() {
-    let (mut queue, count) = (Queue::new(DELETED_RUN_ROWS_MIN), 2 * DELETED_RUN_SEARCH_ROWS_MAX);
+    let mut queue = Queue::new(DELETED_RUN_ROWS_MIN);
+    let count = 2 * DELETED_RUN_SEARCH_ROWS_MAX;
     queue.set(0..count, NewRow::Tombstone);
     queue.damage(Keyspace::DeletedRuns, "", None);
     assert_eq!(queue.list(&KeyRange::all()), (vec![], count));

@@ -4,14 +4,15 @@
 //! clock would then declare the missing values overwritten. The check detects this by comparing the items of a segment
 //! with its stored count and digest, which lies in another B-tree.
 
-use super::survey::{self, FoundPartition, RowTally};
-use crate::keys::{names, partitions};
+use crate::keys::names::{self, NamesRow};
+use crate::keys::{items, partitions};
+use crate::partition::{PartitionState, StoredPartition, item_digest};
 use crate::range::KeyRange;
 use crate::rows::{Keyspace, RowView};
-use crate::segments::{Segment, SegmentSet};
+use crate::segments::{Segment, SegmentDigests, SegmentSet, SegmentSum, SummaryChange};
 use crate::{Position, Snapshot, Store, StoreError, Write};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::ROW_CHECK_ROWS_MAX;
 use troupe_base::mutation::{Mutation, is_on};
@@ -72,7 +73,7 @@ pub fn check_some(
     };
     let (view, sums) = store.digests().beside(shard, || store.snapshot());
     let view = view?;
-    let survey = survey::read(&view, shard, run, ROW_CHECK_ROWS_MAX)?;
+    let survey = read(&view, shard, run, ROW_CHECK_ROWS_MAX)?;
     let checked = survey.segments.clone().collect();
     let mut findings = Findings { checked, bytes: survey.bytes, ..Findings::default() };
     let mut tallies: BTreeMap<u8, RowTally> = BTreeMap::new();
@@ -132,7 +133,7 @@ pub fn plan_repair(
     }
     let mut nameless = BTreeSet::new();
     for index in findings.misfiled.iter() {
-        let survey = survey::read(&store.snapshot()?, shard, index..=index, usize::MAX)?;
+        let survey = read(&store.snapshot()?, shard, index..=index, usize::MAX)?;
         let found = survey.partitions.into_iter();
         nameless.extend(found.filter(|(_, found)| found.is_nameless()).map(|(hash, _)| hash));
     }
@@ -163,9 +164,11 @@ fn is_misfiled(
 
 /// The partitions of a shard that the index lists and the names lack. It reads the whole index.
 fn only_in_the_index(store: &dyn Store, shard: ShardIndex) -> Result<Vec<Partition>, StoreError> {
-    let (mut found, mut low) = (Vec::new(), Bound::Unbounded);
+    let mut found = Vec::new();
+    let mut low = Bound::Unbounded;
     loop {
-        let (view, mut last) = (store.snapshot()?, None);
+        let view = store.snapshot()?;
+        let mut last = None;
         for row in view.range(Keyspace::Partitions, (low, Bound::Unbounded), false)?.take(ROW_CHECK_ROWS_MAX)
         {
             let (key, row) = row?;
@@ -198,4 +201,153 @@ fn remove_items(
         }
         ControlFlow::Continue(())
     })
+}
+
+/// The content of adjacent segments.
+pub(super) struct Survey {
+    pub(super) segments: RangeInclusive<u8>,
+    pub(super) partitions: BTreeMap<PartitionHash, FoundPartition>,
+    /// Bytes of the item rows.
+    pub(super) bytes: usize,
+}
+
+/// The rows under one hash.
+#[derive(Default)]
+pub(super) struct FoundPartition {
+    tally: RowTally,
+    pub(super) names: Option<NamesRow>,
+    has_damaged_names: bool,
+}
+
+/// The item rows of a partition or a segment.
+#[derive(Clone, Copy, Default)]
+struct RowTally {
+    intact: SegmentSum,
+    /// Damaged rows with an intact key. Readers of these items get an error, so they are not missing.
+    damaged: u32,
+}
+
+impl FoundPartition {
+    /// Whether it has items, and no intact row in the names.
+    fn is_nameless(&self) -> bool {
+        self.names.is_none() && self.tally.intact.rows > 0
+    }
+}
+
+impl RowTally {
+    fn add(&mut self, other: RowTally) {
+        self.intact.rows = self.intact.rows.wrapping_add(other.intact.rows);
+        self.intact.digest ^= other.intact.digest;
+        self.damaged = self.damaged.wrapping_add(other.damaged);
+    }
+
+    /// Whether these are the rows that `sum` was made of.
+    fn matches(&self, sum: SegmentSum) -> bool {
+        self.intact == sum || (self.damaged > 0 && self.intact.rows.wrapping_add(self.damaged) == sum.rows)
+    }
+
+    /// The tally of one row; `None` if its key cannot be trusted.
+    fn of(key: &[u8], row: &[u8]) -> Option<(PartitionHash, RowTally)> {
+        let (hash, sort_key) = items::hash_of(key).zip(items::sort_key(key))?;
+        let Ok((stored, _)) = items::decode(key, row) else {
+            let tally = RowTally { intact: SegmentSum::default(), damaged: 1 };
+            return items::has_intact_key(key, row).then_some((hash, tally));
+        };
+        let intact = SegmentSum { rows: 1, digest: item_digest(hash, sort_key, &stored.item) };
+        Some((hash, RowTally { intact, damaged: 0 }))
+    }
+}
+
+/// Reads `segments`, or as many of them as it takes to reach `rows_max` items.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub(super) fn read(
+    view: &impl RowView,
+    shard: ShardIndex,
+    segments: RangeInclusive<u8>,
+    rows_max: usize,
+) -> Result<Survey, StoreError> {
+    let first = *segments.start();
+    let mut current = *segments.start();
+    let rows = view.range(Keyspace::Items, Segment::bounds(shard, segments.clone()), false)?;
+    let mut survey = Survey { segments, partitions: BTreeMap::new(), bytes: 0 };
+    for (read, row) in rows.enumerate() {
+        let (key, row) = row?;
+        let Some((hash, tally)) = RowTally::of(key, row) else { continue };
+        let index = Segment::of(hash).index;
+        if index > current && read >= rows_max {
+            survey.segments = first..=current;
+            break;
+        }
+        current = current.max(index);
+        survey.bytes += key.len() + row.len();
+        survey.partitions.entry(hash).or_default().tally.add(tally);
+    }
+    for row in view.range(Keyspace::Names, Segment::bounds(shard, survey.segments.clone()), false)? {
+        let (key, row) = row?;
+        let Some(hash) = names::hash_of(key) else { continue };
+        let found = survey.partitions.entry(hash).or_default();
+        found.names = names::decode(view, hash, row)?;
+        found.has_damaged_names = found.names.is_none();
+    }
+    // A damaged page may return rows from anywhere.
+    let segments = &survey.segments;
+    let of = Segment::of;
+    survey.partitions.retain(|hash, _| hash.shard() == shard && segments.contains(&of(*hash).index));
+    Ok(survey)
+}
+
+// Rebuilds the partition rows and the summary of a shard from its items.
+//
+// ```text
+// names ◀── each names the partition ──▶ its row in the index
+//     └───── the items determine its state ─────┘
+// ```
+//
+// Items, names and the index are separate B-trees, so one damaged page rarely affects two of them. The rebuild is part of
+// a commit ([`Write::Rebuild`](crate::Write::Rebuild)), so no other write comes between what it reads and what it
+// writes.
+
+/// The partitions whose rows must be written anew, with the state of their items.
+pub(crate) type Corrections = BTreeMap<PartitionHash, StoredPartition>;
+
+/// Counts a shard into `summary`, and adds its faulty partitions to `corrections`. `unnamed` are the partitions that
+/// only the index names.
+///
+/// # Errors
+/// [`StoreError::Unreadable`].
+pub(crate) fn rebuild(
+    view: &impl RowView,
+    digests: &SegmentDigests,
+    (shard, unnamed): (ShardIndex, &[Partition]),
+    summary: &mut SummaryChange,
+    corrections: &mut Corrections,
+) -> Result<(), StoreError> {
+    summary.clear(digests, shard);
+    let mut faulty: BTreeMap<_, _> = unnamed.iter().map(|named| (named.hash, named.clone())).collect();
+    let mut next = Some(0);
+    while let Some(first) = next {
+        let survey = read(view, shard, first..=u8::MAX, ROW_CHECK_ROWS_MAX)?;
+        next = survey.segments.end().checked_add(1);
+        for (hash, found) in survey.partitions {
+            let Some(names) = found.names else {
+                faulty.entry(hash).or_insert_with(|| Partition::unnamed(hash));
+                continue;
+            };
+            match names.stored_state(view)?.filter(|state| found.tally.matches((*state).into())) {
+                Some(state) => {
+                    faulty.remove(&hash);
+                    summary.count(digests, &names.partition, state);
+                }
+                None => _ = faulty.insert(hash, names.partition),
+            }
+        }
+    }
+    for (hash, partition) in faulty {
+        let state = PartitionState::count(view, hash)?;
+        summary.count(digests, &partition, state);
+        corrections.insert(hash, StoredPartition { partition, state });
+    }
+    Ok(())
 }

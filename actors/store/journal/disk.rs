@@ -39,7 +39,8 @@ impl DiskFile {
         // Zeros are written because blocks that are only preallocated need a metadata update on their first write,
         // which slows down each sync.
         let zeros = vec![0; 1 << 20];
-        let (mut offset, end) = (HEADER_BYTES, HEADER_BYTES + header.capacity);
+        let mut offset = HEADER_BYTES;
+        let end = HEADER_BYTES + header.capacity;
         while offset < end {
             let bytes = (end - offset).min(zeros.len() as u64);
             file.write_all_at(&zeros[..bytes as usize], offset)?;

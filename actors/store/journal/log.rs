@@ -1,11 +1,11 @@
 //! The open journal: appends records, tracks syncs, and releases records that the tree holds.
 
-use super::flipped_bit;
 use super::header::{HEADER_BYTES, JournalHeader};
 use super::record::{RecordBuilder, padded_bytes};
 use super::recovery::{self, IntactRecord, JournalGap};
-use super::ring::Ring;
 use super::{JournalFile, RecordStamp};
+use crate::error::DAMAGE_ADVICE;
+use crate::{CommitError, StoreError};
 use std::io;
 use std::sync::Arc;
 use troupe_base::mutation::{Mutation, is_on};
@@ -166,7 +166,7 @@ impl<F: JournalFile> Journal<F> {
 
 /// Reads a record that the scan has found. The kernel may since have evicted a page that never reached the disk.
 fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u8>> {
-    if let Some(record) = flipped_bit::read(file, found.offset, found.end())?
+    if let Some(record) = recovery::read(file, found.offset, found.end())?
         && record.head == found.head
     {
         if record.is_corrected {
@@ -181,4 +181,153 @@ fn read_again(file: &impl JournalFile, found: &IntactRecord) -> io::Result<Vec<u
         "the record at byte {} changed between two reads: check the disk, and start the node again",
         found.offset
     )))
+}
+
+/// The used part of a journal. `tail` and `head` only grow; an offset in the file is a position modulo the capacity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Ring {
+    capacity: u64,
+    tail: u64,
+    head: u64,
+}
+
+impl Ring {
+    /// An empty ring whose next record goes to `offset` in the file. A record of at most half the capacity always fits
+    /// into an empty ring.
+    fn empty(capacity: u64, offset: u64) -> Ring {
+        let place = offset.saturating_sub(HEADER_BYTES) % capacity.max(1);
+        Ring { capacity, tail: place, head: place }
+    }
+
+    /// A ring whose oldest record begins at one offset in the file, and whose newest ends at another.
+    fn holding(capacity: u64, oldest_offset: u64, end_offset: u64) -> Ring {
+        let tail = oldest_offset - HEADER_BYTES;
+        let end = end_offset - HEADER_BYTES;
+        Ring { capacity, tail, head: if end > tail { end } else { end + capacity } }
+    }
+
+    /// Finds space for a record: returns its offset in the file and the new head.
+    fn place(&self, bytes: u64) -> Option<(u64, u64)> {
+        let left_of_round = self.capacity - self.head % self.capacity;
+        let start = if bytes <= left_of_round { self.head } else { self.head + left_of_round };
+        let end = start + bytes;
+        let fits = bytes <= self.capacity && end - self.tail <= self.capacity;
+        fits.then(|| (HEADER_BYTES + start % self.capacity, end))
+    }
+
+    /// Commits to the space that [`Ring::place`] found.
+    fn advance(&mut self, head: u64) {
+        self.head = head;
+    }
+
+    /// Where the next record will begin at the earliest.
+    fn head(&self) -> u64 {
+        self.head
+    }
+
+    /// Frees everything before an earlier head.
+    fn release(&mut self, tail: u64) {
+        self.tail = self.tail.max(tail.min(self.head));
+    }
+
+    /// Bytes of unreleased records, including space skipped at the end of the file.
+    fn used_bytes(&self) -> u64 {
+        self.head - self.tail
+    }
+
+    /// Bytes of records that fit.
+    fn capacity(&self) -> u64 {
+        self.capacity
+    }
+}
+
+/// A journal cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum JournalError {
+    /// Reading or syncing the file failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// Durable records are missing.
+    #[error("{0}: restore it and `data.mdb` together, from one copy. Or {DAMAGE_ADVICE}")]
+    Gap(#[from] JournalGap),
+    /// The tree belongs to another journal.
+    #[error(
+        "it is damaged, or not the journal that belongs to `data.mdb`: restore both together, from one copy. Or \
+         {DAMAGE_ADVICE}"
+    )]
+    Foreign,
+    /// The tree cannot be read.
+    #[error(transparent)]
+    Unreadable(#[from] StoreError),
+    /// The tree cannot be written.
+    #[error(transparent)]
+    Unwritable(#[from] CommitError),
+}
+
+impl From<ReplayError> for JournalError {
+    fn from(error: ReplayError) -> JournalError {
+        match error {
+            ReplayError::Io(error) => JournalError::Io(error),
+            ReplayError::Gap(gap) => JournalError::Gap(gap),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::VecDeque;
+
+    #[test]
+    fn a_record_that_does_not_fit_before_the_end_goes_to_the_beginning() {
+        let mut ring = Ring::empty(10, HEADER_BYTES);
+        ring.advance(7);
+        assert_eq!(ring.place(3), Some((HEADER_BYTES + 7, 10)));
+        assert_eq!(ring.place(4), None, "it would lie over the first");
+        ring.release(5);
+        assert_eq!(ring.place(4), Some((HEADER_BYTES, 14)));
+        assert_eq!(ring.place(6), None);
+    }
+
+    #[test]
+    fn a_reopened_ring_goes_on_at_its_offset_and_is_full_if_it_ends_where_it_begins() {
+        let mut ring = Ring::empty(10, HEADER_BYTES + 4);
+        assert_eq!((ring.head(), ring.used_bytes()), (4, 0));
+        ring.advance(7);
+        assert_eq!((ring.head(), ring.used_bytes()), (7, 3));
+        assert_eq!(Ring::holding(10, HEADER_BYTES + 4, HEADER_BYTES + 4).used_bytes(), 10);
+    }
+
+    proptest! {
+        #[test]
+        fn records_never_overwrite_unreleased_ones(
+            steps in prop::collection::vec((1..=10u64, any::<bool>()), 1..200), offset in 0..20u64,
+        ) {
+            let mut ring = Ring::empty(20, HEADER_BYTES + offset);
+            let mut live: VecDeque<(u64, u64, u64)> = VecDeque::new();
+            for (bytes, releases) in steps {
+                if releases && let Some((_, _, head)) = live.pop_front() {
+                    ring.release(head);
+                }
+                if let Some((at, head)) = ring.place(bytes) {
+                    let at = at - HEADER_BYTES;
+                    prop_assert!(at + bytes <= 20);
+                    prop_assert!(live.iter().all(|&(other, length, _)| at + bytes <= other || other + length <= at));
+                    ring.advance(head);
+                    live.push_back((at, bytes, head));
+                } else {
+                    prop_assert!(!live.is_empty());
+                }
+                if live.is_empty() {
+                    prop_assert_eq!(ring.used_bytes(), 0);
+                } else {
+                    let first = live[0].0;
+                    let last = live[live.len() - 1];
+                    let again = Ring::holding(20, HEADER_BYTES + first, HEADER_BYTES + last.0 + last.1);
+                    prop_assert!(again.used_bytes() <= ring.used_bytes());
+                }
+            }
+        }
+    }
 }

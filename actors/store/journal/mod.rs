@@ -24,16 +24,13 @@
 //!   corruption (`recovery.rs`).
 
 pub mod disk;
-mod error;
-mod flipped_bit;
 mod header;
 pub(crate) mod log;
 pub(crate) mod record;
 pub(crate) mod recovery;
-pub(crate) mod ring;
 
-pub use error::JournalError;
 pub use header::{HEADER_BYTES, JournalHeader};
+pub use log::JournalError;
 use std::io;
 
 /// The unit that a disk writes atomically. Records start at multiples of it.

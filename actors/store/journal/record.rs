@@ -147,7 +147,8 @@ impl RecordBuilder {
 /// The row that begins at `at` in a record, and where the next one does; `None` if none is there.
 pub(crate) fn row_at(record: &[u8], at: usize) -> Option<(RowChange<'_>, usize)> {
     let head: &[u8; ROW_HEAD_BYTES] = record.get(at..)?.first_chunk()?;
-    let (key_bytes, value_bytes) = (usize::from(u16::from_be_bytes([head[0], head[1]])), u32_at(head, 2));
+    let key_bytes = usize::from(u16::from_be_bytes([head[0], head[1]]));
+    let value_bytes = u32_at(head, 2);
     let keyspace = Keyspace::of_number(head[6])?;
     let key_at = at + ROW_HEAD_BYTES;
     let key = record.get(key_at..key_at.checked_add(key_bytes)?)?;

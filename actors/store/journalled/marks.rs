@@ -90,7 +90,8 @@ pub(super) fn verify_control(tree: &impl Tree) -> Result<(), StoreError> {
 /// Writes all checksums of the shards' rows.
 pub(super) fn write_sums<T: Tree>(tree: &T, sums: &ShardSums) -> Result<(), CommitError> {
     let view = tree.view()?;
-    let (bound, sums) = (applied(&view)?, sums.rows_since(None));
+    let bound = applied(&view)?;
+    let sums = sums.rows_since(None);
     let sums = sums.iter().map(|(key, row)| mark(key, row));
     tree.apply(&mut std::iter::once(mark(SUMS_KEY, bound)).chain(sums))
 }

@@ -28,23 +28,69 @@
 //! * **A snapshot's memtables match its tree view** (`snapshot.rs`). Otherwise an old memtable could hide a newer row,
 //!   or a row could be in neither.
 
-mod durability;
 mod folders;
 mod marks;
-mod memtables;
-mod merge;
-mod node_store;
-mod pace;
 mod snapshot;
-mod stats;
 mod store;
 
-pub use durability::Durability;
-pub use folders::StoreOptions;
-pub use node_store::{JournalOptions, NodeStore};
+pub use folders::{JournalOptions, NodeStore, StoreOptions};
 pub use snapshot::JournalledSnapshot;
-pub use stats::{Commits, JournalStats, NodeStats};
 pub use store::{CheckpointStep, JournalledStore};
 
 #[cfg(test)]
 mod tests;
+
+use crate::lmdb::StoreStats;
+use std::time::Duration;
+
+/// When a commit returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Durability {
+    /// After its record is synced. The commit survives any crash.
+    Commit,
+    /// After its record is written to the page cache. The commit survives a crash of the process. A crash of the
+    /// machine may lose the newest groups of the last
+    /// [`RELAXED_SYNC_INTERVAL_MS`](troupe_base::limits::RELAXED_SYNC_INTERVAL_MS), each as a whole.
+    Relaxed,
+}
+
+/// How far the tree is behind the journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct JournalStats {
+    /// Bytes of the journal that hold records which the tree may lack.
+    pub journal_bytes: u64,
+    /// The journal's capacity.
+    pub journal_bytes_max: u64,
+    /// Approximate memory use of the memtables.
+    pub memtable_bytes: u64,
+    /// How long the last checkpoint took.
+    pub last_checkpoint: Duration,
+    /// The groups that were committed since the newest one that the tree holds.
+    pub lag_groups: u64,
+    /// The age of the oldest row in the active memtable.
+    pub lag: Duration,
+    /// Whether a checkpoint is in progress.
+    pub is_checkpointing: bool,
+    /// Commits since the store was opened.
+    pub commits: Commits,
+}
+
+/// Totals over committed groups.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Commits {
+    /// The number of groups.
+    pub groups: u64,
+    /// Rows in them.
+    pub rows: u64,
+    /// Their total duration, from the first lookup to the end of the sync.
+    pub took: Duration,
+}
+
+/// How full a store is, and how far its tree is behind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NodeStats {
+    /// The tree's size. The item and partition counts include the memtables.
+    pub tree: StoreStats,
+    /// The journal's state.
+    pub journal: JournalStats,
+}

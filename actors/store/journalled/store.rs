@@ -1,11 +1,7 @@
 //! The journalled store: commits, checkpoints, and the background loops that pace them.
 
-use super::durability::Durability;
-use super::marks;
-use super::memtables::Memtables;
-use super::pace::{StepRows, rest, write_delay};
-use super::snapshot::JournalledSnapshot;
-use super::stats::{Commits, JournalStats};
+use super::snapshot::{JournalledSnapshot, Memtables};
+use super::{Commits, Durability, JournalStats, marks};
 use crate::group::Group;
 use crate::integrity::shard_sums::ShardSums;
 use crate::journal::log::Journal;
@@ -16,22 +12,23 @@ use crate::keys::{buckets, environment, items};
 use crate::memtable::{Memtable, ordered_key};
 use crate::rows::{Keyspace, OwnedRow, RowChange};
 use crate::segments::{SegmentDigests, SummaryChange};
-use crate::summary;
 use crate::tree::{SpaceNeed, Tree};
 use crate::write_set::WriteSet;
-use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write};
+use crate::{CommitError, Epoch, FailureCause, Store, StoreError, StoreSnapshot, Write, summary};
 use arc_swap::ArcSwap;
 use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use troupe_base::clock::monotonic_now;
-use troupe_base::coverage::{self, Situation};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
 use troupe_base::format::FormatVersion;
 use troupe_base::limits::{
-    CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS, CHECKPOINT_STEP_BYTES_MAX,
-    CHECKPOINT_STEP_PARTITIONS_MAX, DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS,
-    RELAXED_SYNC_INTERVAL_MS, SUMMARY_STEP_ROWS,
+    BACK_PRESSURE_MS_MAX, CHECKPOINT_INTERVAL_MS, CHECKPOINT_ITEM_REMOVALS, CHECKPOINT_JOURNAL_PARTS,
+    CHECKPOINT_STEP_BYTES_MAX, CHECKPOINT_STEP_MS, CHECKPOINT_STEP_PARTITIONS_MAX, CHECKPOINT_STEP_ROWS,
+    DELETED_RUN_ROWS_MIN, FREE_SPACE_PROBE_BYTES, FULL_PROBE_INTERVAL_MS, RELAXED_SYNC_INTERVAL_MS,
+    SUMMARY_STEP_ROWS,
 };
 use troupe_base::mutation::{Mutation, is_on};
 
@@ -225,7 +222,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// How far the tree is behind. Never waits for the disk.
     pub fn journal_stats(&self) -> JournalStats {
-        let (progress, tables) = (self.progress(), self.tables.load());
+        let progress = self.progress();
+        let tables = self.tables.load();
         let age = |since| monotonic_now().saturating_duration_since(since);
         JournalStats {
             journal_bytes: progress.journal_bytes,
@@ -303,7 +301,8 @@ impl<T: Tree, F: JournalFile> Store for JournalledStore<T, F> {
 impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     fn commit_group(&self, writes: &mut dyn Iterator<Item = &Write>) -> Result<(), CommitError> {
         let mut format = self.committing.lock().unwrap_or_else(PoisonError::into_inner);
-        let (group, began) = (Group::of(writes)?, monotonic_now());
+        let group = Group::of(writes)?;
+        let began = monotonic_now();
         if let Some(raised) = group.format.filter(|raised| *raised > *format) {
             self.raise_format(raised)?;
             *format = raised;
@@ -447,7 +446,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
             return Err(broken.clone());
         }
         let stamp = writer.journal.next();
-        let (applied, sums) = (marks::encode_applied(stamp, stamp.sequence), self.sums_after(rows.iter())?);
+        let applied = marks::encode_applied(stamp, stamp.sequence);
+        let sums = self.sums_after(rows.iter())?;
         let before = self.sums().clone();
         let summary = rows.summary().tree_rows(&self.tree.view()?)?;
         let all = rows.iter().chain(summary.iter().map(OwnedRow::change));
@@ -576,7 +576,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         writer.active_since = None;
         self.publish(&writer);
         self.tables.store(Arc::new(self.tables.load().with_frozen(Arc::clone(&table))));
-        let (last, head) = (writer.journal.last(), writer.journal.head());
+        let last = writer.journal.last();
+        let head = writer.journal.head();
         let is_synced = self.durability == Durability::Commit;
         Some(Checkpoint { table, last, head, done: None, summary: None, is_synced })
     }
@@ -601,7 +602,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
         if let Some(broken) = &writer.broken {
             return Err(broken.clone());
         }
-        let (file, sequence) = (Arc::clone(writer.journal.file()), writer.journal.last().sequence);
+        let file = Arc::clone(writer.journal.file());
+        let sequence = writer.journal.last().sequence;
         drop(writer);
         let outcome = file.sync();
         let mut writer = self.writer();
@@ -759,7 +761,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
 
     /// Writes the rows of buckets again that the disk has lost. Without its row, no partition of a bucket has a name.
     fn restore_buckets(&self) -> Result<(), CommitError> {
-        let (snapshot, mut lost) = (self.snapshot()?, Vec::new());
+        let snapshot = self.snapshot()?;
+        let mut lost = Vec::new();
         for (bucket, _) in self.digests.buckets().all() {
             if buckets::read(&snapshot, buckets::tag(&bucket))?.is_none() {
                 lost.push((bucket, buckets::encode(bucket)));
@@ -781,7 +784,8 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
     /// transaction maintains the checksums. Damaged rows of the control plane are an error.
     fn load_shard_sums(&self) -> Result<(), JournalError> {
         let view = self.tree.view()?;
-        let (found, known) = (ShardSums::of(&view)?, marks::sums(&view)?);
+        let found = ShardSums::of(&view)?;
+        let known = marks::sums(&view)?;
         drop(view);
         let Some(known) = known else {
             match marks::write_sums(&self.tree, &found) {
@@ -868,7 +872,9 @@ impl<F: JournalFile> WriteState<F> {
 /// The memtable's next rows after `done`, and whether they are the last.
 fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (Vec<RowChange<'t>>, bool) {
     let mut rows = Vec::new();
-    let (mut bytes, mut partitions, mut last_partition) = (0, 0, None);
+    let mut bytes = 0;
+    let mut partitions = 0;
+    let mut last_partition = None;
     for row in table.after(done) {
         if matches!(row.keyspace, Keyspace::Items | Keyspace::Names) {
             let partition = items::hash_of(row.key);
@@ -883,6 +889,65 @@ fn next_rows<'t>(table: &'t Memtable, done: Option<&[u8]>, rows_max: usize) -> (
         rows.push(row);
     }
     (rows, true)
+}
+
+/// The delay before a group is appended. It is zero until the journal is half full and then grows, until writers match
+/// the tree's speed.
+fn write_delay(used_bytes: u64, capacity: u64) -> Duration {
+    let half = (capacity / 2).max(1);
+    let beyond = (used_bytes.saturating_sub(half) as f64 / half as f64).min(1.0);
+    Duration::from_secs_f64(BACK_PRESSURE_MS_MAX as f64 / 1000.0 * beyond * beyond)
+}
+
+/// The pause after a checkpoint transaction that took `took`. It shrinks from `took` with an empty journal to zero when
+/// writers are delayed.
+pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
+    let half = (capacity / 2).max(1);
+    took.mul_f64(1.0 - (used_bytes as f64 / half as f64).min(1.0))
+}
+
+/// How many rows the next transaction of a checkpoint writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct StepRows(usize);
+
+impl Default for StepRows {
+    fn default() -> StepRows {
+        StepRows(1024)
+    }
+}
+
+impl StepRows {
+    /// The maximum.
+    fn most() -> StepRows {
+        StepRows(*CHECKPOINT_STEP_ROWS.end())
+    }
+
+    /// The number.
+    fn get(self) -> usize {
+        self.0
+    }
+
+    /// Adapts the size to the duration of the last transaction.
+    fn after(self, took: Duration) -> StepRows {
+        let meant = Duration::from_millis(CHECKPOINT_STEP_MS);
+        if took * 2 < meant {
+            self.to(self.0 * 2)
+        } else if took > meant {
+            self.to(self.0 / 2)
+        } else {
+            self
+        }
+    }
+
+    /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer rows need fewer free
+    /// pages. `None` if the size was already one row.
+    fn after_no_space(self) -> Option<StepRows> {
+        (self.0 > 1).then_some(StepRows((self.0 / 4).max(1)))
+    }
+
+    fn to(self, rows: usize) -> StepRows {
+        StepRows(rows.clamp(*CHECKPOINT_STEP_ROWS.start(), *CHECKPOINT_STEP_ROWS.end()))
+    }
 }
 
 #[cfg(test)]
@@ -912,5 +977,42 @@ mod tests {
         assert!(store.writer().is_checkpoint_due());
         store.checkpoint().unwrap();
         assert!(!store.writer().is_checkpoint_due());
+    }
+
+    #[test]
+    fn writers_are_slowed_down_smoothly_from_half_on() {
+        let delays: Vec<_> = (0..=100).map(|percent| write_delay(percent, 100)).collect();
+        assert!(delays[..=50].iter().all(Duration::is_zero));
+        assert!(delays[50..].is_sorted_by(|a, b| a < b));
+        assert_eq!(delays[100], Duration::from_millis(BACK_PRESSURE_MS_MAX));
+        assert!(delays.windows(2).all(|pair| pair[1] - pair[0] < Duration::from_millis(5)));
+        assert_eq!(write_delay(2, 0), Duration::from_millis(BACK_PRESSURE_MS_MAX));
+    }
+
+    #[test]
+    fn a_checkpoint_pauses_less_as_the_journal_fills() {
+        let took = Duration::from_millis(100);
+        assert_eq!(rest(took, 0, 100), took);
+        assert_eq!(rest(took, 25, 100), took / 2);
+        assert_eq!(rest(took, 50, 100), Duration::ZERO);
+        assert_eq!(rest(took, 100, 100), Duration::ZERO);
+    }
+
+    #[test]
+    fn transactions_converge_on_their_target_duration() {
+        // A disk that writes ten rows a millisecond.
+        let mut rows = StepRows::default();
+        for _ in 0..20 {
+            rows = rows.after(Duration::from_millis(rows.get() as u64 / 10));
+        }
+        let took_ms = rows.get() as u64 / 10;
+        assert!((CHECKPOINT_STEP_MS / 2..=CHECKPOINT_STEP_MS).contains(&took_ms), "{took_ms}");
+        (0..20).for_each(|_| rows = rows.after(Duration::ZERO));
+        assert_eq!(rows.get(), *CHECKPOINT_STEP_ROWS.end());
+        while let Some(fewer) = rows.after_no_space() {
+            rows = fewer;
+        }
+        assert_eq!(rows.get(), 1);
+        assert_eq!(rows.after(Duration::ZERO).get(), *CHECKPOINT_STEP_ROWS.start());
     }
 }

@@ -65,7 +65,8 @@ fn a_changed_or_missing_row_of_the_control_plane_or_about_the_journal_is_refused
 
 #[test]
 fn a_damaged_row_of_the_control_plane_is_not_copied() {
-    let (home, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let copy = tempfile::tempdir().unwrap();
     let store = written(home.path());
     damage(&store, Keyspace::Control, "key", false);
     let error = store.copy_to(copy.path(), &mut |_| ControlFlow::Continue(())).unwrap_err();

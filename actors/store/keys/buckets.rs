@@ -46,7 +46,8 @@ pub(super) mod tests {
 
     /// A view that knows one bucket.
     pub(in crate::keys) fn view_with(bucket: BucketId) -> MemorySnapshot {
-        let (tree, row) = (MemoryTree::new(Epoch(1)), encode(bucket));
+        let tree = MemoryTree::new(Epoch(1));
+        let row = encode(bucket);
         let row = RowChange { keyspace: Keyspace::Buckets, key: tag(&bucket), value: Some(&row) };
         tree.apply(&mut std::iter::once(row)).unwrap();
         tree.view().unwrap()

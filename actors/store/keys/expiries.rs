@@ -7,7 +7,7 @@
 //!
 //! The row holds the change of the partition's counters at that moment.
 
-use crate::counters::CountersDelta;
+use crate::partition::CountersDelta;
 use crate::rows::RowBounds;
 use std::ops::Bound;
 use troupe_base::clock::WallMs;
@@ -78,7 +78,8 @@ mod tests {
         fn a_row_survives_a_round_trip(
             at in 0..=EXPIRY_UNIX_MS_MAX, hash: [u8; 16], sort_key: String, numbers: [i64; 4],
         ) {
-            let (at, hash) = (Expiry::at_ms(at).unwrap(), PartitionHash(hash));
+            let at = Expiry::at_ms(at).unwrap();
+            let hash = PartitionHash(hash);
             let raw = key(at, hash, &sort_key);
             prop_assert_eq!(split_key(&raw), Some((at, hash, sort_key.as_str())));
             let [entries, conflicts, values, bytes] = numbers;

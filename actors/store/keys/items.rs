@@ -267,7 +267,8 @@ mod tests {
 
         #[test]
         fn a_row_is_read_as_it_was_written(partition: [u8; 16], name in "\\PC{1,20}", time in 1..u64::MAX, at: u64) {
-            let (key, sort_key) = (key(partition, &name), SortKey::new(&name).unwrap());
+            let key = key(partition, &name);
+            let sort_key = SortKey::new(&name).unwrap();
             let mut item = Item::empty();
             item.write(Dot { writer: WriterId(1), time }, &Context::empty(), Value::Bytes(b"v".as_slice().into()));
             let row = ItemRow::new(PartitionHash(partition), &sort_key, Position(at), &item);

@@ -11,8 +11,7 @@
 
 use super::{buckets, partitions, short_checksum, verified};
 use crate::StoreError;
-use crate::counters::PartitionCounters;
-use crate::partition::{PartitionState, StoredPartition};
+use crate::partition::{PartitionCounters, PartitionState, StoredPartition};
 use crate::rows::{Keyspace, RowView};
 use troupe_base::ids::{Partition, PartitionHash, PartitionKey};
 
@@ -94,7 +93,8 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
             let (digest, row) = row.split_first_chunk()?;
             let (stored_bytes, row) = row.split_first_chunk()?;
             let stored_bytes = u64::from_be_bytes(*stored_bytes);
-            let (rows, digest) = (u64::from_be_bytes(*rows), u64::from_be_bytes(*digest));
+            let rows = u64::from_be_bytes(*rows);
+            let digest = u64::from_be_bytes(*digest);
             let state = PartitionState { counters: PartitionCounters::default(), rows, digest, stored_bytes };
             Some((Some(state), row))
         }

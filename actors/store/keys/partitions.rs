@@ -70,7 +70,7 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Option<PartitionState> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::counters::PartitionCounters;
+    use crate::partition::PartitionCounters;
     use proptest::prelude::*;
 
     fn key(bucket: [u8; 32], name: &str) -> Vec<u8> {

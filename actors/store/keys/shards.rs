@@ -92,7 +92,8 @@ mod tests {
         assert_eq!(key(ShardIndex::new(0x0102).unwrap()), [1, 2]);
         let clock = Context::from_ascending(vec![(WriterId(1), 2), (WriterId(300), u64::MAX)]).unwrap();
         let writers = vec![WriterId(300), WriterId(1)];
-        let (state, collected_upto) = (ShardState::Receiving, Position(300));
+        let state = ShardState::Receiving;
+        let collected_upto = Position(300);
         let meta = ShardMeta { epoch: Epoch(5), writers, watermark: 128, clock, state, collected_upto };
         let shard = ShardIndex::new(0x0102).unwrap();
         let row = encode(shard, &meta);
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn a_register_belongs_to_its_shard_and_damage_is_noticed() {
-        let (shard, mut row) = (ShardIndex::new(0x0102).unwrap(), Vec::new());
+        let shard = ShardIndex::new(0x0102).unwrap();
+        let mut row = Vec::new();
         assert_eq!(register_key(shard), [0xff, 1, 2]);
         assert_eq!(shard_of(&register_key(shard)), Some(shard));
         encode_register(shard, b"register", &mut row);

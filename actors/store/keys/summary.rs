@@ -124,10 +124,12 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_row_never_change() {
-        let (bucket, shard) = (BucketId([7; 32]), ShardIndex::new(0x0102).unwrap());
+        let bucket = BucketId([7; 32]);
+        let shard = ShardIndex::new(0x0102).unwrap();
         let sum = SegmentSum { rows: 300, digest: 5 };
         let total = BucketTotal { partitions: 1, stored_items: 300, ..BucketTotal::default() };
-        let (key, mut segments) = (segments_key(shard), [SegmentSum::default(); SHARD_SEGMENTS]);
+        let key = segments_key(shard);
+        let mut segments = [SegmentSum::default(); SHARD_SEGMENTS];
         assert_eq!(encode_segments(&key, &segments), None);
         segments[9] = sum;
         let row = encode_segments(&key, &segments).unwrap();
@@ -140,7 +142,8 @@ mod tests {
         assert_eq!((shard_of(&key), decode_total(&key, &row)), (Some(shard), Some((bucket, total))));
         let segments = [(Segment { shard, index: 9 }, sum)].into();
         let change = SummaryChange { segments, totals: [((bucket, shard), total)].into() };
-        let (row, mut read) = (encode_change(&change), SummaryChange::default());
+        let row = encode_change(&change);
+        let mut read = SummaryChange::default();
         let expected = format!("01820209ac02050000000000000001{}0182020100000000ac0200", "07".repeat(32));
         assert_eq!(hex::encode(&row), expected);
         assert_eq!((decode_change(&row, &mut read), read), (Some(()), change));

@@ -44,7 +44,8 @@ impl LaneActor {
         // senders.
         let (sender, mailbox) = channel(LANE_BATCHES_MAX + DRAINS_MAX);
         arbiter.spawn_fn(move || {
-            let (core, started_at) = (LaneCore::default(), monotonic_now());
+            let core = LaneCore::default();
+            let started_at = monotonic_now();
             Context::with_receiver(mailbox).run(LaneActor { core, store, on_broken, started_at, arrived: 0 });
         });
         Addr::new(sender)

@@ -12,8 +12,7 @@
 //! there are no readers or writers. After any other stop it is discarded.
 
 use super::OpenError;
-use super::copy::CopyError;
-use super::destination::Destination;
+use super::copy::{CopyError, Destination};
 use super::reserve::DiskReserve;
 use crate::keys::environment::{self, CLEAN_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
@@ -169,7 +168,8 @@ impl Compaction {
             Some((keyspace, key)) => (*keyspace, Bound::Excluded(key.clone())),
             None => (Keyspace::ALL[0], Bound::Unbounded),
         };
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         'rows: for keyspace in Keyspace::ALL.into_iter().filter(|keyspace| *keyspace >= first) {
             let bounds = (std::mem::replace(&mut low, Bound::Unbounded), Bound::Unbounded);
             for row in view.range(keyspace, bounds, false)? {

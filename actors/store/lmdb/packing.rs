@@ -120,7 +120,8 @@ impl<'t> Pages<'t> {
             if !self.share_a_page(key, next_key) {
                 break;
             }
-            (last_key, used_bytes) = (key, used_bytes + self.row_bytes(key, value));
+            last_key = key;
+            used_bytes = used_bytes + self.row_bytes(key, value);
         }
         Ok(RunState::Fits { free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes), last_key })
     }
@@ -168,7 +169,8 @@ impl<'t, 'r> Run<'t, 'r> {
         key: &'r [u8],
         value: &[u8],
     ) -> heed::Result<()> {
-        (self.last_key, self.bytes) = (key, self.bytes + pages.row_bytes(key, value));
+        self.last_key = key;
+        self.bytes = self.bytes + pages.row_bytes(key, value);
         if matches!(self.state, RunState::Short) && self.earlier_bytes + self.bytes > pages.page_bytes / 2 {
             self.state = pages.place_before(self.next_key)?;
         }
@@ -289,7 +291,8 @@ mod tests {
     #[test]
     fn new_partitions_in_random_order_share_the_room_of_their_pages_and_keep_every_row() {
         let dir = tempfile::tempdir().unwrap();
-        let (tree, mut expected) = (open(&dir), BTreeMap::new());
+        let tree = open(&dir);
+        let mut expected = BTreeMap::new();
         let row = |number: u32| {
             let hash =
                 Partition::new(BucketId([1; 32]), PartitionKey::new(&number.to_string()).unwrap()).hash;
@@ -336,8 +339,10 @@ mod tests {
 
     /// The share of their pages that the rows of a keyspace fill, in percent.
     fn percent_full(tree: &LmdbTree, keyspace: Keyspace) -> usize {
-        let (view, page_bytes) = (tree.view().unwrap(), 4096);
-        let (mut pages, mut bytes) = (BTreeSet::new(), 0);
+        let view = tree.view().unwrap();
+        let page_bytes = 4096;
+        let mut pages = BTreeSet::new();
+        let mut bytes = 0;
         for row in view.range(keyspace, (Bound::Unbounded, Bound::Unbounded), false).unwrap() {
             let (key, value) = row.unwrap();
             pages.insert(key.as_ptr().addr() / page_bytes);
@@ -357,7 +362,8 @@ mod tests {
             let options = LmdbOptions { map_size: 256 << 20, fresh_epoch: Epoch(1) };
             let journal = JournalOptions { bytes_max: 8 << 20, durability: Durability::Relaxed };
             let store = NodeStore::open(dir.path(), &options, journal).unwrap();
-            let (mut written, mut copied) = (Vec::new(), Vec::new());
+            let mut written = Vec::new();
+            let mut copied = Vec::new();
             for (number, write) in (1..).zip(items(8_000, each_partition)) {
                 if number % written_every == 0 { written.push(write) } else { copied.push(write) }
             }
@@ -397,7 +403,8 @@ mod tests {
         #[test]
         fn the_tree_holds_what_was_applied_in_whatever_order(transactions in vec(vec(run(), 1..8), 1..6)) {
             let dir = tempfile::tempdir().unwrap();
-            let (tree, mut expected) = (open(&dir), BTreeMap::new());
+            let tree = open(&dir);
+            let mut expected = BTreeMap::new();
             for changes in transactions.iter().map(|runs| runs.concat()) {
                 apply(&tree, &changes);
                 expected.extend(changes);

@@ -11,7 +11,10 @@
 //! Integers are little-endian. A page is read without a transaction, so it may hold anything. While the store is open,
 //! no result of this module is more than a hint, for the page cache or for the placement of rows.
 
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 
 pub(super) const HEADER_BYTES: usize = 16;
 const NODE_HEADER_BYTES: usize = 8;
@@ -76,7 +79,8 @@ impl Page {
 
     /// The node of a branch under which `key` lies, or the last node of a leaf that is not behind `key`.
     pub(super) fn node_of(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.nodes);
+        let mut low = 0;
+        let mut high = self.nodes;
         while high - low > 1 {
             let middle = low.midpoint(high);
             if self.key(middle) <= key { low = middle } else { high = middle }
@@ -124,6 +128,49 @@ fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
 
 fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|bytes| u64::from_le_bytes(*bytes))
+}
+
+// Reads LMDB's list of free pages from a file that is not mapped.
+//
+// ```text
+// a row of the tree of free pages:   transaction u64  →  count u64 ‖ page u64 …
+// ```
+
+/// Whether the list names all of `pages`. `tree` is its entry in a meta page. A list that cannot be read names none.
+pub(crate) fn are_free(file: &File, page_bytes: u64, tree: &[u8], pages: &Range<u64>) -> bool {
+    free_among(file, page_bytes, tree, pages).is_some_and(|free| free.into_iter().eq(pages.clone()))
+}
+
+fn free_among(file: &File, page_bytes: u64, tree: &[u8], wanted: &Range<u64>) -> Option<BTreeSet<u64>> {
+    let file_pages = file.metadata().ok()?.len() / page_bytes;
+    let read = |pages: Range<u64>| {
+        let mut bytes =
+            (pages.end <= file_pages).then(|| vec![0; ((pages.end - pages.start) * page_bytes) as usize])?;
+        file.read_exact_at(&mut bytes, pages.start * page_bytes).ok().map(|()| bytes)
+    };
+    let mut free = BTreeSet::new();
+    let mut visited = BTreeSet::new();
+    let mut pending = vec![Root::decode(tree)?];
+    while let Some(at) = pending.pop() {
+        if at.depth == 0 || !visited.insert(at.page) {
+            return None;
+        }
+        let page = Page::decode(read(at.page..at.page.checked_add(1)?)?, at)?;
+        for node in 0..page.nodes() {
+            if at.depth > 1 {
+                pending.push(page.child(at, node));
+                continue;
+            }
+            let row = match page.own_pages(node) {
+                Some(pages) => read(pages)?.split_off(HEADER_BYTES),
+                None => page.value(node)?.to_vec(),
+            };
+            let mut numbers = row.as_chunks().0.iter().map(|bytes| u64::from_le_bytes(*bytes));
+            let count = usize::try_from(numbers.next()?).ok()?;
+            free.extend(numbers.take(count).filter(|page| wanted.contains(page)));
+        }
+    }
+    Some(free)
 }
 
 #[cfg(test)]

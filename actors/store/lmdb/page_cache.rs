@@ -168,7 +168,8 @@ impl PageCache {
 
     /// The leaf of `key` in a tree that is not empty; `None` if a branch on the way is not in memory.
     pub(super) fn leaf_of(&self, mut at: Root, key: &[u8]) -> Option<Leaf> {
-        let (mut low, mut high) = (Vec::new(), None);
+        let mut low = Vec::new();
+        let mut high = None;
         while at.depth > 1 {
             let branch = self.read(at, OnMiss::Fail)?;
             let node = branch.node_of(key);
@@ -195,7 +196,8 @@ impl PageCache {
     }
 
     fn read_bytes(&self, page: u64, on_miss: OnMiss) -> Option<Vec<u8>> {
-        let (mut bytes, at) = (vec![0; self.page_bytes], self.offset(page));
+        let mut bytes = vec![0; self.page_bytes];
+        let at = self.offset(page);
         let is_read = match on_miss {
             OnMiss::Wait => self.file.read_exact_at(&mut bytes, at).is_ok(),
             OnMiss::Fail => self.read_if_present(&mut bytes, at),

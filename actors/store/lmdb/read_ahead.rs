@@ -59,7 +59,8 @@ impl<'c> ReadAhead<'c> {
         on_miss: OnMiss,
     ) -> Result<ReadAhead<'c>, Absent> {
         let (from, end) = if is_descending { (&bounds.1, &bounds.0) } else { (&bounds.0, &bounds.1) };
-        let (from, end) = (key_of(from), key_of(end));
+        let from = key_of(from);
+        let end = key_of(end);
         if let Some(high) = from.filter(|_| is_descending && on_miss == OnMiss::Fail) {
             // The cursor begins at the first row behind the range.
             ReadAhead::upto(cache, keyspace, Some(high), on_miss).advance(Some(high))?;
@@ -155,7 +156,8 @@ impl<'c> ReadAhead<'c> {
 
     /// The nodes of a page in the order of the scan, beginning with `first`.
     fn nodes(&self, page: &Page, first: Option<usize>) -> impl Iterator<Item = usize> + use<> {
-        let (last, is_descending) = (page.nodes() - 1, self.is_descending);
+        let last = page.nodes() - 1;
+        let is_descending = self.is_descending;
         let turn = move |node| if is_descending { last - node } else { node };
         (first.map_or(0, turn)..=last).map(turn)
     }
@@ -186,7 +188,8 @@ impl Window<'_> {
     }
 
     fn visit_leaf(&mut self, at: Root, edge: &[u8]) -> ControlFlow<NextWindow> {
-        let (scan, pages) = (self.scan, at.page..at.page + 1);
+        let scan = self.scan;
+        let pages = at.page..at.page + 1;
         let is_first = std::mem::take(&mut self.is_first_leaf);
         let is_read = self.with_values || scan.on_miss == OnMiss::Fail;
         let leaf = is_read.then(|| scan.cache.read(at, scan.on_miss)).flatten();

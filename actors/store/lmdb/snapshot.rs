@@ -3,7 +3,7 @@
 use super::databases::Databases;
 use super::page_cache::{Leaf, OnMiss, PageCache};
 use super::read_ahead::{Absent, ReadAhead};
-use crate::integrity::damage::DamagedRows;
+use crate::integrity::DamagedRows;
 use crate::keys::items;
 use crate::rows::{Keyspace, RawRow, RowBounds, RowIter, RowView};
 use crate::{FailureCause, StoreError};

@@ -2,26 +2,27 @@
 
 use super::compact::{CompactionStep, Compactor, InstallStep};
 use super::copy::CopyError;
-use super::data_file::{DataFile, Reservation};
-use super::databases::Databases;
-use super::env::{FolderLock, LmdbOptions, clear_stale_readers, lock, open_environment};
+use super::data_file::{DataFile, PageUse, Reservation, StoreStats};
+use super::databases::{
+    Databases, FolderLock, LmdbOptions, RowTable, clear_stale_readers, lock, open_environment,
+};
 use super::error::{OpenAbort, OpenError};
 use super::page_cache::PageCache;
 use super::reserve::{DiskReserve, map_reserve_bytes};
 use super::snapshot::LmdbSnapshot;
-use super::stats::{PageUse, StoreStats};
-use super::{open, packing, shifting};
-use crate::integrity::damage::DamagedRows;
-use crate::integrity::{lost_files, witness};
-use crate::keys::environment;
+use super::{packing, shifting};
+use crate::epoch::{CloseEvidence, FileIdentity};
+use crate::integrity::{DamagedRows, lost_files};
+use crate::keys::environment::{self, LANE_KEY, ONLY_LANE};
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
 use crate::{CommitError, Epoch, FailureCause, StoreError};
-use heed::{Env, WithoutTls};
+use heed::{Env, RwTxn, WithoutTls};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::limits::STORE_HEADROOM_BYTES;
 use troupe_base::machine;
 use troupe_base::whole_file::sync_dir;
@@ -59,7 +60,7 @@ impl LmdbTree {
         lost_files::check(dir, dir, false)?;
         lost_files::remove_unfinished(dir).map_err(io)?;
         let compactor = Compactor::new(dir).map_err(io)?;
-        let data_file = witness::file_identity(dir).ok();
+        let data_file = lost_files::file_identity(dir).ok();
         let reserve = DiskReserve::find(dir).map_err(io)?;
         let set_up = || {
             let env = open_environment(dir, options.map_size)?;
@@ -67,7 +68,7 @@ impl LmdbTree {
             // the newer one, whose pages the first transaction reuses.
             env.force_sync().map_err(OpenAbort::Lmdb)?;
             clear_stale_readers(&env, dir);
-            open::set_up(dir, &env, options, data_file).map(|(tables, epoch)| (env, tables, epoch))
+            set_up_tables(dir, &env, options, data_file).map(|(tables, epoch)| (env, tables, epoch))
         };
         let opened = match set_up() {
             Err(OpenAbort::Lmdb(error)) if reserve.is_disk_full(&error) => {
@@ -116,7 +117,7 @@ impl LmdbTree {
             log::warn!("the compacted file could not replace the store's file: {error}");
         }
         self.extend_to_root();
-        witness::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
+        lost_files::write(&self.dir, self.nonce).map_err(|source| OpenError::io(&self.dir, source))
     }
 
     /// Item rows that readers found damaged.
@@ -307,3 +308,74 @@ impl Tree for LmdbTree {
 
 #[cfg(test)]
 mod tests;
+
+/// `data_file` is the identity of the file before it was opened.
+fn set_up_tables(
+    dir: &Path,
+    env: &Env<WithoutTls>,
+    options: &LmdbOptions,
+    data_file: Option<FileIdentity>,
+) -> Result<(Databases, Epoch), OpenAbort> {
+    let mut epoch = options.fresh_epoch;
+    let tables = Databases::open(env, |txn, environment| {
+        check_format(dir, txn, environment)?;
+        check_lane(dir, txn, environment)?;
+        epoch = begin_epoch(dir, txn, environment, options.fresh_epoch, data_file)?;
+        Ok(())
+    })?;
+    Ok((tables, epoch))
+}
+
+/// Refuses a format that this version cannot read, before anything is changed. A new store gets the oldest one, because
+/// its cluster may still use that.
+fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> Result<(), OpenAbort> {
+    let Some(row) = environment.get(txn, environment::FORMAT_KEY)? else {
+        return Ok(environment.put(
+            txn,
+            environment::FORMAT_KEY,
+            &environment::encode_format(SUPPORTED.oldest),
+        )?);
+    };
+    let found =
+        environment::decode_format(row).filter(|found| found.0 > 0).ok_or_else(|| corrupt(dir, "format"))?;
+    let dir = dir.to_path_buf();
+    Err(OpenAbort::Known(match found {
+        found if found > SUPPORTED.newest => OpenError::NewerFormat { dir, found },
+        found if found < FormatVersion::FIRST => OpenError::UnreleasedFormat { dir },
+        found if found < SUPPORTED.oldest => OpenError::OlderFormat { dir, found },
+        _ => return Ok(()),
+    }))
+}
+
+/// Refuses an environment that holds only some of the shards.
+fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>) -> Result<(), OpenAbort> {
+    if table.get(txn, LANE_KEY)?.is_some_and(|row| row != ONLY_LANE) {
+        return Err(corrupt(dir, "lane"));
+    }
+    table.put(txn, LANE_KEY, ONLY_LANE)?;
+    Ok(())
+}
+
+/// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both cases it removes the
+/// evidence of the clean close.
+fn begin_epoch(
+    dir: &Path,
+    txn: &mut RwTxn<'_>,
+    table: RowTable<'_>,
+    fresh: Epoch,
+    data_file: Option<FileIdentity>,
+) -> Result<Epoch, OpenAbort> {
+    let stored = table.get(txn, environment::EPOCH_KEY)?.and_then(environment::decode_u64);
+    let mark = table.get(txn, environment::CLEAN_KEY)?.and_then(environment::decode_u64);
+    let evidence =
+        CloseEvidence { epoch: stored.map(Epoch), mark, witness: lost_files::read(dir), file: data_file };
+    let epoch = evidence.epoch(fresh);
+    lost_files::remove(dir).map_err(|source| OpenAbort::Known(OpenError::io(dir, source)))?;
+    table.delete(txn, environment::CLEAN_KEY)?;
+    table.put(txn, environment::EPOCH_KEY, &environment::encode_u64(epoch.0))?;
+    Ok(epoch)
+}
+
+fn corrupt(dir: &Path, row: &'static str) -> OpenAbort {
+    OpenAbort::Known(OpenError::Corrupt { dir: dir.to_path_buf(), row })
+}

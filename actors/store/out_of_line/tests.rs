@@ -50,7 +50,9 @@ proptest! {
             prop::collection::vec((prop::sample::select(vec![0, 9, 4096, 4097, 9000]), any::<bool>(), 0..5u8), 1..4), 1..12,
         ),
     ) {
-        let (store, mut item, mut time) = (memory_store(Epoch(1)), Item::empty(), 0);
+        let store = memory_store(Epoch(1));
+        let mut item = Item::empty();
+        let mut time = 0;
         for group in groups {
             let mut writes = Vec::new();
             for (bytes, covers, goes) in group {

@@ -176,7 +176,8 @@ fn frames_out_of_place_end_the_link() {
 fn a_link_pings_more_often_while_a_request_waits_and_is_lost_in_silence() {
     let mut linked = Linked::new();
     linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(1), "late");
-    let (mut pings, mut expired) = (Vec::new(), Vec::new());
+    let mut pings = Vec::new();
+    let mut expired = Vec::new();
     let mut waited_ms = 0;
     let silent = loop {
         match linked.connection.tick(linked.now) {
@@ -219,7 +220,7 @@ fn a_request_waits_for_a_slow_peer_and_fails_within_five_seconds_of_a_hang() {
         let mut linked = Linked::with_a_waiting_request();
         assert_eq!(linked.run(hangs_after_ms, true), Ok(()));
         let lost_after_ms = linked.run(10_000, false).unwrap_err();
-        // The rest of the five seconds is for the next replica: `actors/tests/replicas/hangs.rs`.
+        // The rest of the five seconds is for the next replica: `actors/engine/tests/replicas/hangs.rs`.
         assert!((4000..=4500).contains(&lost_after_ms), "{lost_after_ms} ms");
     }
 }
@@ -279,4 +280,25 @@ fn a_peer_is_suspected_while_a_ping_stays_unanswered() {
     assert!(linked.connection.is_suspected(linked.now));
     linked.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
     assert!(!linked.connection.is_suspected(linked.now));
+}
+
+#[test]
+fn the_percentile_is_of_the_latest_answers() {
+    let mut round_trip = RoundTrip::default();
+    assert_eq!(round_trip.answer_p95_us(), None);
+    round_trip.answer(Duration::from_micros(7));
+    assert_eq!(round_trip.answer_p95_us(), Some(7));
+    (0..2 * ANSWERS).for_each(|_| round_trip.answer(Duration::from_secs(9)));
+    (1..=100).for_each(|time_us| round_trip.answer(Duration::from_micros(time_us)));
+    assert_eq!(round_trip.answer_p95_us(), Some(9_000_000));
+    (1..=100).for_each(|time_us| round_trip.answer(Duration::from_micros(time_us)));
+    assert_eq!(round_trip.answer_p95_us(), Some(97));
+}
+
+#[test]
+fn one_late_pong_moves_the_smoothed_time_by_an_eighth() {
+    let mut round_trip = RoundTrip::default();
+    round_trip.pong(Duration::from_micros(800));
+    round_trip.pong(Duration::from_micros(8800));
+    assert_eq!(round_trip.smoothed_us(), Some(1800));
 }

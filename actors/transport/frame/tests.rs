@@ -2,9 +2,9 @@ use super::*;
 use crate::{Link, PingCount};
 use proptest::prelude::*;
 use troupe_base::account::Account;
-use troupe_base::correlation::CorrelationId;
 use troupe_base::format::FormatRange;
 use troupe_base::limits::PIECE_BYTES_MAX;
+use troupe_base::request_context::CorrelationId;
 
 fn hello() -> Box<Hello> {
     Box::new(Hello {
@@ -44,7 +44,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     );
     check(Head::Goodbye(Goodbye::OtherCluster), b"", "00000003010101");
     let mismatch =
-        crate::version::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
+        crate::hello::agree(Some(FormatVersion(2)), hello().program, hello().program.next()).unwrap_err();
     check(Head::Goodbye(Goodbye::OtherVersion(mismatch)), b"", "00000009010102010201010102");
     let request = |origin| Head::Request { id: 300, deadline_ms: 5, subsystem: 3, origin };
     check(request(RequestOrigin::default()), b"hi", "0000000b0102ac0205030000006869");
@@ -66,7 +66,8 @@ fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
     let ids = (0..10_000_u64).map(|number| CorrelationId(number.to_be_bytes())).collect();
     let origin = RequestOrigin { account: Some(Account::of_key([7; 12]).user("app", "u/")), ids };
     let head = Head::Request { id: u64::MAX, deadline_ms: u32::MAX, subsystem: 3, origin };
-    let (piece, mut bytes) = ([head_bytes(&head), vec![0; PIECE_BYTES_MAX]].concat(), Vec::new());
+    let piece = [head_bytes(&head), vec![0; PIECE_BYTES_MAX]].concat();
+    let mut bytes = Vec::new();
     write(&mut bytes, 1, &Head::Piece { is_last: false }, &piece);
     assert!(matches!(read(&bytes), Ok(Read::Frame(_))));
 }

@@ -64,13 +64,12 @@ fn a_proof_is_good_for_one_session_one_side_and_one_secret() {
 
 #[test]
 fn nodes_link_if_they_have_one_secret_in_common() {
-    let (old, new) = (secret(), RpcSecret::new([8; 32]));
+    let old = secret();
+    let new = RpcSecret::new([8; 32]);
     let stages = [old, new.clone().with_previous(Some([9; 32])), new];
     let admits = |own: &RpcSecret, peer: &RpcSecret| {
-        let (proof, previous_proof) = (
-            peer.prove(ConnectionSide::Dialer, &SESSION),
-            peer.prove_previous(ConnectionSide::Dialer, &SESSION),
-        );
+        let proof = peer.prove(ConnectionSide::Dialer, &SESSION);
+        let previous_proof = peer.prove_previous(ConnectionSide::Dialer, &SESSION);
         own.is_proven(ConnectionSide::Dialer, &SESSION, &Hello { proof, previous_proof, ..hello() })
     };
     let table = stages.each_ref().map(|own| stages.each_ref().map(|peer| admits(own, peer)));
@@ -105,4 +104,32 @@ fn a_newer_program_is_admitted_until_its_cluster_uses_a_newer_version() {
     let format = Some(program.newest);
     let mismatch = agree(format, SUPPORTED, program).unwrap_err();
     check(|hello| (hello.program, hello.format) = (program, format), Err(Goodbye::OtherVersion(mismatch)));
+}
+
+const OLD: FormatRange = FormatRange { oldest: FormatVersion(1), newest: FormatVersion(2) };
+const NEW: FormatRange = OLD.next();
+
+#[test]
+fn nodes_speak_the_version_of_their_cluster_although_they_know_a_newer_one() {
+    for (own, peer) in [(OLD, NEW), (NEW, OLD), (NEW, NEW)] {
+        assert_eq!(agree(Some(OLD.newest), own, peer), Ok(OLD.newest));
+        assert_eq!(agree(None, own, peer), Ok(OLD.newest));
+    }
+}
+
+#[test]
+fn both_sides_say_which_node_is_too_old_or_too_new() {
+    for (cluster, at_old, at_new) in [
+        (
+            NEW.newest,
+            "1 to 2, the peer 2 to 3, and the cluster uses 3, so this node is too old",
+            "the peer is too old",
+        ),
+        (OLD.oldest, "the cluster uses 1, so the peer is too new", "this node is too new"),
+    ] {
+        let mismatch = agree(Some(cluster), OLD, NEW).unwrap_err();
+        assert!(mismatch.to_string().contains(at_old), "{mismatch}");
+        assert!(mismatch.reversed().to_string().contains(at_new), "{}", mismatch.reversed());
+    }
+    assert!(agree(None, OLD, NEW.next()).is_err());
 }

@@ -123,3 +123,19 @@ fn an_answer_counts_as_encoded_with_its_last_piece() {
     bytes.clear();
     assert_eq!(sent.outbox.fill(sent.now, 1, &mut sent.pending, &mut bytes).answers, 1);
 }
+
+#[test]
+fn an_answer_is_delivered_once_and_not_after_its_deadline() {
+    let start = troupe_base::clock::monotonic_now();
+    let second = Duration::from_secs(1);
+    let mut pending = Pending::new();
+    let a = pending.ask(start, start + second, "a");
+    let b = pending.ask(start, start + 3 * second, "b");
+    assert_eq!(pending.expired(start).count(), 0);
+    assert_eq!(pending.expired(start + second).collect::<Vec<_>>(), ["a"]);
+    assert_eq!(pending.answered(start + second, a), None);
+    assert_eq!(pending.answered(start + 2 * second, b), Some(("b", 2 * second)));
+    assert_eq!(pending.answered(start + 2 * second, b), None);
+    pending.ask(start, start, "c");
+    assert_eq!(pending.into_recipients().collect::<Vec<_>>(), ["c"]);
+}

@@ -27,18 +27,23 @@ fn simulate(seed: u64) -> Result<(), String> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut below = |bound: usize| random.next_u32() as usize % bound;
     let mut peers = [0, 1].map(|run| PingCounts::new(run, Vec::new()));
-    let (mut node, mut snapshot, mut was_reverted) = (Process::start(0), None, false);
+    let mut node = Process::start(0);
+    let mut snapshot = None;
+    let mut was_reverted = false;
     let mut pongs: [Vec<(u64, PingCount)>; 2] = Default::default();
     // The pings whose pongs have arrived, and the process that answered.
     let mut confirmed: [Vec<(u64, u64)>; 2] = Default::default();
     for step in 1..100 {
-        let (at, run) = (below(2), node.counts.run);
+        let at = below(2);
+        let run = node.counts.run;
         match below(20) {
             0 => node = Process::start(step),
             1 => peers[at] = PingCounts::new(step, peers[at].records()),
             2 if !was_reverted => snapshot = Some(Process { is_linked: [false; 2], ..node.clone() }),
             3 if snapshot.is_some() => {
-                (node, was_reverted, pongs) = (snapshot.take().unwrap(), true, Default::default());
+                node = snapshot.take().unwrap();
+                was_reverted = true;
+                pongs = Default::default();
             }
             4..8 => {
                 let is_behind =

@@ -27,7 +27,8 @@ fn refused() -> DialError {
 
 #[test]
 fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     assert!(roster.learn(now, "b:1", Some(B)));
     assert!(!roster.learn(now, "b:1", Some(B)));
     roster.pin("b:1", Some(B));
@@ -47,7 +48,8 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
 
 #[test]
 fn failures_are_retried_later_and_later_and_named_once() {
-    let (mut roster, start) = (roster(A), now());
+    let mut roster = roster(A);
+    let start = now();
     roster.learn(start, "b:1", None);
     let mut now = start;
     let mut pauses_ms = Vec::new();
@@ -89,7 +91,8 @@ fn of_two_links_made_at_once_both_sides_keep_that_of_the_smaller_id() {
 
 #[test]
 fn another_process_of_a_peer_replaces_what_is_left_of_the_one_before() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     assert_eq!(roster.link_up(B, Link::Request, up(1, A)), Ok(LinkConflict::First));
     roster.set_process(B, run(1, "b:1", now, 0));
     assert_eq!(roster.rival(B, 1), None);
@@ -109,7 +112,8 @@ fn run(id: u64, location: &str, seen_at: Instant, uptime_s: u64) -> PeerProcess 
 #[test]
 fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
     let start = now();
-    let (original, copy) = (run(1, "b:1", start, 100), run(2, "c:1", start + 50 * SECOND, 10));
+    let original = run(1, "b:1", start, 100);
+    let copy = run(2, "c:1", start + 50 * SECOND, 10);
     assert!(original.is_older_than(&copy) && !copy.is_older_than(&original));
     // The original was partitioned, and reaches a peer that has long known the copy.
     let returned = run(1, "b:1", start + 500 * SECOND, 600);
@@ -123,7 +127,8 @@ fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
 
 #[test]
 fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     roster.learn(now, "b:1", Some(B));
     roster.learn(now, "c:1", Some(C));
     assert_eq!(roster.pin("b:1", Some(B)), None);
@@ -137,7 +142,8 @@ fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() 
 
 #[test]
 fn a_rejection_is_reported_until_there_is_a_link() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     roster.learn(now, "b:1", Some(B));
     let dial = roster.due(now).remove(0);
     let problem =
@@ -170,7 +176,8 @@ fn after_a_loss_the_smaller_id_connects_first() {
 
 #[test]
 fn two_addresses_of_one_peer_are_not_both_used() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     roster.learn(now, "b:1", Some(B));
     roster.learn(now, "b:2", Some(B));
     assert_eq!(roster.due(now).len(), 1);
@@ -185,7 +192,8 @@ fn two_addresses_of_one_peer_are_not_both_used() {
 
 #[test]
 fn the_own_address_is_left_alone_once_it_is_known_for_one() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     assert!(!roster.learn(now, "a:1", Some(A)));
     roster.learn(now, "a:1", None);
     let own = roster.due(now).remove(0);
@@ -197,7 +205,8 @@ fn the_own_address_is_left_alone_once_it_is_known_for_one() {
 
 #[test]
 fn an_address_at_which_another_node_answers_is_tried_again() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     roster.learn(now, "x:1", None);
     let dial = roster.due(now).remove(0);
     assert!(roster.found(&dial, B));
@@ -210,7 +219,8 @@ fn an_address_at_which_another_node_answers_is_tried_again() {
 
 #[test]
 fn a_removed_node_is_rejected_until_it_is_readmitted() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     roster.learn(now, "b:1", Some(B));
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
     roster.link_up(B, Link::Bulk, up(2, B)).unwrap();
@@ -226,7 +236,8 @@ fn a_removed_node_is_rejected_until_it_is_readmitted() {
 
 #[test]
 fn addresses_are_bounded_in_length_and_number() {
-    let (mut roster, now) = (roster(A), now());
+    let mut roster = roster(A);
+    let now = now();
     assert!(!roster.learn(now, &"x".repeat(PEER_ADDR_BYTES_MAX + 1), None));
     (0..PEER_ADDRS_MAX).for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None)));
     assert!(!roster.learn(now, "one:more", None));

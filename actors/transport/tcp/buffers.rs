@@ -25,7 +25,8 @@ impl Incoming {
     pub(super) fn take(&mut self, bytes: usize) {
         self.start += bytes;
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         }
     }
 
@@ -49,7 +50,8 @@ impl Incoming {
         }
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end = self.end - self.start;
+            self.start = 0;
         }
         // A frame that fills the buffer is not whole, so the buffer is shorter than the longest frame.
         if self.end * 2 > self.buffer.len() || self.buffer.is_empty() {

@@ -210,7 +210,8 @@ impl Handshake {
     /// # Errors
     /// [`HandshakeError::Duplicate`] if the sender must exit, [`HandshakeError::NotAdmitted`] if this process must.
     async fn settle(&self, peer: NodeId, hello: &Hello, there: IpAddr) -> Result<(), HandshakeError> {
-        let (hub, newcomer) = (&self.hub, PeerProcess::of(clock::monotonic_now(), hello, there));
+        let hub = &self.hub;
+        let newcomer = PeerProcess::of(clock::monotonic_now(), hello, there);
         let rival = if peer == hub.own() {
             hub.own_run()
         } else {
@@ -280,7 +281,8 @@ impl TlsSession {
 
     /// Pings the peer, and returns once it has proven that its process is running.
     async fn probe_peer(&mut self) -> Result<(), HandshakeError> {
-        let (environments, condition) = (Vec::new(), NodeCondition::default());
+        let environments = Vec::new();
+        let condition = NodeCondition::default();
         self.send(&Head::Ping { sent_us: 0, cluster: None, environments, condition }).await?;
         match self.receive().await? {
             Head::Pong { .. } => Ok(()),
@@ -304,7 +306,8 @@ impl TlsSession {
         loop {
             match frame::read(self.incoming.bytes()) {
                 Ok(Read::Frame(frame)) => {
-                    let (bytes, head) = (frame.bytes, frame.head);
+                    let bytes = frame.bytes;
+                    let head = frame.head;
                     self.incoming.take(bytes);
                     return Ok(head);
                 }

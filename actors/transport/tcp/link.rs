@@ -4,19 +4,18 @@
 use super::buffers::{Incoming, Unsent};
 use super::handle::LinkHandle;
 use super::hub::Hub;
-use super::serving::{FinishedRequest, ServingRequest};
 use crate::connection::{Effect, LATE, LinkError, LinkProtocol};
 use crate::frame::{self, Head, Read};
-use crate::hello::Goodbye;
+use crate::hello::{Goodbye, agree};
 use crate::outbox::OutgoingMessage;
-use crate::version::agree;
-use crate::{Link, NotSent, OnOutcome, PingCount, Refusal, Services, UnknownOutcome};
-use futures_util::StreamExt;
+use crate::{Link, NotSent, OnOutcome, PendingAnswer, PingCount, Refusal, Services, UnknownOutcome};
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
@@ -162,7 +161,8 @@ impl LinkTask {
     }
 
     fn ping(&self, sent_us: u64) {
-        let (cluster, environments) = (self.hub.cluster(), self.hub.environments());
+        let cluster = self.hub.cluster();
+        let environments = self.hub.environments();
         let condition = self.hub.condition();
         self.send(OutgoingMessage::Link(Head::Ping { sent_us, cluster, environments, condition }));
     }
@@ -231,7 +231,8 @@ impl LinkTask {
         let now = clock::monotonic_now();
         let mut incoming = std::mem::take(&mut self.incoming);
         let answer_bytes = self.handle.outbox().answer_bytes();
-        let (mut frames, unread_bytes) = (0, incoming.bytes().len());
+        let mut frames = 0;
+        let unread_bytes = incoming.bytes().len();
         loop {
             self.is_current()?;
             let connection = self.connection()?;
@@ -288,7 +289,8 @@ impl LinkTask {
                 let pings = self.hub.ping_counts().count_ping(self.peer);
                 self.send(OutgoingMessage::Link(Head::Pong { sent_us, pings }));
                 self.hub.roster().note(self.peer, |state| {
-                    (state.environments, state.condition) = (environments, condition);
+                    state.environments = environments;
+                    state.condition = condition;
                 });
                 self.hub.publish_soon();
             }
@@ -302,9 +304,11 @@ impl LinkTask {
                     return Ok(());
                 }
                 let times = self.connection()?.round_trip();
-                let (round_trip_us, answer_p95_us) = (times.smoothed_us(), times.answer_p95_us());
+                let round_trip_us = times.smoothed_us();
+                let answer_p95_us = times.answer_p95_us();
                 self.hub.roster().note(self.peer, |state| {
-                    (state.round_trip_us, state.answer_p95_us) = (round_trip_us, answer_p95_us);
+                    state.round_trip_us = round_trip_us;
+                    state.answer_p95_us = answer_p95_us;
                     state.is_suspected = false;
                 });
                 self.hub.publish_soon();
@@ -363,5 +367,65 @@ impl Drop for LinkTask {
             recipients.for_each(|recipient| recipient(Err(error)));
         }
         self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
+    }
+}
+
+type RequestResult = Result<Bytes, Refusal>;
+
+/// A peer's request that has finished.
+pub(super) struct FinishedRequest {
+    pub(super) id: u64,
+    /// The size of the request's body.
+    pub(super) body_bytes: usize,
+    /// `None` if the deadline passed first.
+    pub(super) answer: Option<RequestResult>,
+}
+
+impl FinishedRequest {
+    pub(super) fn refused(id: u64, body_bytes: usize, refusal: Refusal) -> FinishedRequest {
+        FinishedRequest { id, body_bytes, answer: Some(Err(refusal)) }
+    }
+}
+
+/// A peer's request that is being served.
+struct ServingRequest {
+    id: u64,
+    body_bytes: usize,
+    answer: PendingAnswer,
+    time_is_up: Pin<Box<Sleep>>,
+}
+
+impl ServingRequest {
+    /// Starts serving a request. One that finishes at once needs no slot and no timer.
+    fn start(
+        id: u64,
+        body_bytes: usize,
+        deadline: Duration,
+        mut answer: PendingAnswer,
+    ) -> Result<FinishedRequest, ServingRequest> {
+        // The caller polls a pending request again with a real waker.
+        match answer.poll_unpin(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(answer) => Ok(FinishedRequest { id, body_bytes, answer: Some(answer) }),
+            Poll::Pending => Err(ServingRequest {
+                id,
+                body_bytes,
+                answer,
+                time_is_up: Box::pin(tokio::time::sleep(deadline)),
+            }),
+        }
+    }
+}
+
+impl Future for ServingRequest {
+    type Output = FinishedRequest;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<FinishedRequest> {
+        let this = self.get_mut();
+        let answer = match this.answer.poll_unpin(cx) {
+            Poll::Ready(answer) => Some(answer),
+            Poll::Pending if this.time_is_up.as_mut().poll(cx).is_ready() => None,
+            Poll::Pending => return Poll::Pending,
+        };
+        Poll::Ready(FinishedRequest { id: this.id, body_bytes: this.body_bytes, answer })
     }
 }

@@ -161,7 +161,8 @@ impl RawPeer {
     async fn receive(&mut self) -> Option<Head> {
         loop {
             if let Ok(Read::Frame(frame)) = frame::read(self.incoming.bytes()) {
-                let (head, bytes) = (frame.head, frame.bytes);
+                let head = frame.head;
+                let bytes = frame.bytes;
                 self.incoming.take(bytes);
                 return Some(head);
             }
@@ -197,7 +198,8 @@ async fn what_is_sent_without_a_proof_is_never_served() {
     client.is_cut_off().await;
 
     // The proof of another session, as an eavesdropper would replay it.
-    let (other, mut client) = (RawPeer::connect(&target, 2).await, RawPeer::connect(&target, 2).await);
+    let other = RawPeer::connect(&target, 2).await;
+    let mut client = RawPeer::connect(&target, 2).await;
     client.send(&[(Head::Hello(Box::new(other.hello())), b""), (request(), b"x")]).await;
     assert_eq!(client.receive().await, Some(Head::Goodbye(Goodbye::WrongSecret)));
     client.is_cut_off().await;
@@ -392,4 +394,21 @@ async fn a_node_that_is_behind_its_own_pongs_serves_nothing_and_ends_its_links()
     bystander.send(&[(request(), b"x")]).await;
     bystander.is_cut_off().await;
     assert!(target.served.try_recv().is_err());
+}
+
+#[test]
+fn an_id_is_optional_and_a_port_is_not() {
+    let node = NodeId([0xab; 32]);
+    for addr in ["node1:3901", "[::1]:3901", "10.0.0.1:1", "node1.example.org:65535"] {
+        let expected = PeerAddr { node: None, addr: addr.to_owned() };
+        assert_eq!(addr.parse(), Ok(expected.clone()));
+        assert_eq!(expected.to_string(), addr);
+        let expected = PeerAddr { node: Some(node), ..expected };
+        assert_eq!(format!("{node}@{addr}").parse(), Ok(expected.clone()));
+        assert_eq!(expected.to_string(), format!("{node}@{addr}"));
+    }
+    for addr in ["", "node1", "node1:", ":3901", "::1:3901", "a b:1", "node1:0", "node1:65536", "node1:x"] {
+        assert_eq!(addr.parse::<PeerAddr>(), Err(NotAPeerAddr::HostAndPort(addr.to_owned())));
+    }
+    assert_eq!("abc@node1:1".parse::<PeerAddr>(), Err(NotAPeerAddr::NodeId("abc".to_owned())));
 }

@@ -45,7 +45,8 @@ pub(crate) enum Attack {
 impl Attack {
     /// Stores what the attack needs, and signs its requests.
     pub(super) fn prepare(self, node: &Node, percent: usize) -> Crowd {
-        let (key, size) = (node.client(), |full: usize| (full * percent).div_ceil(100));
+        let key = node.client();
+        let size = |full: usize| (full * percent).div_ceil(100);
         let has_quota = matches!(self, Attack::Tombstones | Attack::Expiries);
         let eve = &user(&key, EVE, has_quota.then_some(1 << 20));
         let busy = |connections, request| Crowd::default().with(connections, Habit::Busy, eve, [request]);
@@ -55,8 +56,8 @@ impl Attack {
                 Crowd::default().with(size(16), Habit::Stalled, eve, [long_listing(eve, EVE, 400)])
             }
             Attack::Tombstones => {
-                let (admin, quotas) =
-                    (admin(node), json!({"quotas": {"maxSize": null, "maxObjects": 100_000}}));
+                let admin = admin(node);
+                let quotas = json!({"quotas": {"maxSize": null, "maxObjects": 100_000}});
                 admin
                     .post("/v2/UpdateBucket", &[("id", &admin.bucket_id(&node.bucket))], &quotas)
                     .expect(200);
@@ -69,7 +70,8 @@ impl Attack {
                 Crowd::default().with(1, Habit::Busy, eve, (0..size(50)).map(item))
             }
             Attack::Conditions => {
-                let (partition, value) = (beside_victim(node), base64([7; 16_000]));
+                let partition = beside_victim(node);
+                let value = base64([7; 16_000]);
                 eve.call(batch(eve, &partition, size(1000), |n| format!(r#""sk":"{n}","v":"{value}""#)))
                     .expect(204);
                 let item = |n| format!(r#""sk":"{n}","v":"","if":{}"#, json!((n == 0).then_some("absent")));
@@ -106,7 +108,8 @@ impl Attack {
         if self != Attack::Expired {
             return;
         }
-        let (eve, batches) = (user(&node.client(), EVE, None), 6 * percent);
+        let eve = user(&node.client(), EVE, None);
+        let batches = 6 * percent;
         let expires = now_s() + 2 + (1000 * batches / STORED_PER_SECOND) as u64;
         let values =
             |at| batch(&eve, EVE, 1000, |n| format!(r#""sk":"{at}-{n}","v":"","expires":{expires}"#));

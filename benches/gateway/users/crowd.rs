@@ -73,10 +73,12 @@ impl Crowd {
     /// Keeps the connections at work during `measure`. Also returns the statuses that they got.
     pub(super) fn beside<T>(&self, address: SocketAddr, measure: impl FnOnce() -> T) -> (T, Outcomes) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let (statuses, (stop, stopped)) =
-            (Arc::<Mutex<Outcomes>>::default(), tokio::sync::oneshot::channel::<()>());
+        let statuses = Arc::<Mutex<Outcomes>>::default();
+        let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         for (habit, requests) in &self.0 {
-            let (habit, requests, statuses) = (*habit, Arc::clone(requests), Arc::clone(&statuses));
+            let habit = *habit;
+            let requests = Arc::clone(requests);
+            let statuses = Arc::clone(&statuses);
             let mut opened = runtime.block_on(connect(address, habit));
             runtime.spawn(async move {
                 loop {

@@ -49,7 +49,8 @@ pub(crate) fn print(options: &Options) {
             Some(nodes) => node::start_cluster(&options.program, nodes.get()),
             None => node::start(Home::for_build(&options.program)),
         };
-        let (victim, load) = (user(&node.client(), "u/ann/", None), options.span());
+        let victim = user(&node.client(), "u/ann/", None);
+        let load = options.span();
         victim.put(NOTES, "first", None, "note").expect(204);
         let measure = || {
             thread::sleep(Duration::from_secs_f64(load.warm_up_seconds));
@@ -60,7 +61,8 @@ pub(crate) fn print(options: &Options) {
         let (honest, _) = Crowd::honest_like(&hostile, &node.client()).beside(victim.addr, measure);
         attack.lead_in(&node, options.attack_percent);
         let (attacked, answers) = hostile.beside(victim.addr, measure);
-        let ([p50, p99, slowest], honest_p99) = ([50, 99, 100].map(|rank| attacked.ms(rank)), honest.ms(99));
+        let [p50, p99, slowest] = [50, 99, 100].map(|rank| attacked.ms(rank));
+        let honest_p99 = honest.ms(99);
         let remark = match honest.failures.is_empty() {
             true => String::new(),
             false => format!(" (failed: {})", listed(&honest.failures)),
@@ -113,14 +115,17 @@ fn experience(victim: &Client, span: Duration) -> Experience {
             })
         })
     });
-    let (end, mut latencies, mut failures) = (Instant::now() + span, Vec::new(), Outcomes::new());
+    let end = Instant::now() + span;
+    let mut latencies = Vec::new();
+    let mut failures = Outcomes::new();
     let mut connection = None;
     while latencies.is_empty() || Instant::now() < end {
         let put = || victim.put_request(NOTES, &unique("note"), None, "note");
         let get = victim.request("GET", Some(NOTES), &[("sort_key", "first")]);
         let index = victim.request("GET", None, &[]);
         for request in [get, put(), put().with("if-none-match", "*"), listing(victim, NOTES), index] {
-            let (request, began) = (victim.sign(request), Instant::now());
+            let request = victim.sign(request);
+            let began = Instant::now();
             let status = call(victim, &mut connection, &request);
             latencies.push(began.elapsed());
             if !matches!(status, Ok(200 | 204)) {

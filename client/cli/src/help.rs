@@ -149,7 +149,8 @@ fn with_examples_of(name: &str, command: Command) -> Command {
 /// Lists the commands by group in the top-level help.
 pub(crate) fn with_groups(command: Command) -> Command {
     let styles = command.get_styles().clone();
-    let (heading, literal) = (styles.get_header(), styles.get_literal());
+    let heading = styles.get_header();
+    let literal = styles.get_literal();
     let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
     let mut text = String::new();
     for (title, names) in GROUPS {

@@ -1,12 +1,11 @@
 //! The context of every command: the connection, the standard output and the terminal.
 
-use k2v_client::Bucket;
-
-use crate::connection::{self, Connection, NAMES, Origin};
+use crate::connection::{self, Connection, ConnectionOptions, NAMES, Origin, ShortConnectionOptions};
 use crate::failure::Failure;
-use crate::globals::Globals;
-use crate::output::{Format, Out};
+use crate::output::{ColorChoice, Format, Out};
 use crate::terminal::Terminal;
+use clap::Args;
+use k2v_client::Bucket;
 
 /// One run of the program.
 pub(crate) struct Session {
@@ -70,8 +69,8 @@ impl Session {
 /// An empty variable counts as unset, but must not send a command to the default profile's server or bucket: in
 /// `K2V_BUCKET=$name k2v-cli rm …`, another one was meant.
 fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
-    let (endpoint, bucket) =
-        (Some(resolved.endpoint.origin), resolved.bucket.as_ref().map(|bucket| bucket.origin));
+    let endpoint = Some(resolved.endpoint.origin);
+    let bucket = resolved.bucket.as_ref().map(|bucket| bucket.origin);
     for (name, origin) in [(NAMES.profile, endpoint), (NAMES.endpoint, endpoint), (NAMES.bucket, bucket)] {
         if connection::is_empty(name) && origin == Some(Origin::DefaultProfile) {
             let message = format!("{name} is empty: give it a value, or unset it to use the default profile");
@@ -79,4 +78,34 @@ fn refuse_empty_variables(resolved: &Connection) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// The global options. They may precede any command, and their long forms may also follow it.
+#[derive(Debug, Default, Args)]
+pub(crate) struct Globals {
+    #[command(flatten)]
+    pub(crate) options: ConnectionOptions,
+    #[command(flatten)]
+    pub(crate) short: ShortConnectionOptions,
+
+    /// The output format [default: depends on the command]; with json and jsonl, a failure is a JSON object on the
+    /// standard error
+    #[arg(short, long, global = true, value_enum, value_name = "FORMAT", help_heading = "Output")]
+    pub(crate) output: Option<Format>,
+    /// When to use colours; NO_COLOR is honoured
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "WHEN",
+        default_value = "auto",
+        help_heading = "Output"
+    )]
+    color: ColorChoice,
+    /// No progress bar, no remarks; errors are still printed
+    #[arg(short, long, global = true, help_heading = "Output")]
+    quiet: bool,
+    /// Print the source of each setting, and all causes of an error; secrets stay hidden
+    #[arg(long, global = true, help_heading = "Output")]
+    pub(crate) debug: bool,
 }

@@ -1,13 +1,14 @@
 //! Messages, progress bars and prompts. All go to the standard error, so that results stay clean.
 
-use std::fmt;
-use std::io::{self, BufRead, IsTerminal, Write};
-use std::time::Duration;
-
-use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
-
 use crate::failure::Failure;
-use crate::output::{stderr_width, style, wrap};
+use crate::output::{stderr_width, text, wrap};
+use futures_util::TryStreamExt;
+use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
+use k2v_client::{Bucket, Error};
+use std::fmt;
+use std::fs::File;
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::time::Duration;
 
 /// The standard error of a command, with its verbosity.
 #[derive(Clone, Copy, Debug)]
@@ -62,17 +63,14 @@ impl Terminal {
         if self.is_json {
             return;
         }
-        let head = if self.has_colours {
-            format!("{}error{:#}", style::BAD, style::BAD)
-        } else {
-            "error".to_owned()
-        };
+        let head =
+            if self.has_colours { format!("{}error{:#}", text::BAD, text::BAD) } else { "error".to_owned() };
         self.print_labelled(&head, "error", text);
     }
 
     fn hint(self, text: &str) {
         let head =
-            if self.has_colours { format!("{}hint{:#}", style::KEY, style::KEY) } else { "hint".to_owned() };
+            if self.has_colours { format!("{}hint{:#}", text::KEY, text::KEY) } else { "hint".to_owned() };
         self.print_labelled(&head, "hint", text);
     }
 
@@ -122,7 +120,7 @@ impl Terminal {
     }
 
     /// Whether a progress bar would be visible, so that it is worth computing its total.
-    pub(crate) fn shows_progress(self) -> bool {
+    fn shows_progress(self) -> bool {
         !self.is_quiet && io::stderr().is_terminal()
     }
 
@@ -153,4 +151,42 @@ pub(crate) fn ask(question: &str) -> Result<String, Failure> {
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer).map_err(Failure::io("read an answer"))?;
     Ok(answer.trim().to_owned())
+}
+
+/// A progress bar sized by the bucket's item count. The index is read only if the bar is visible.
+pub(crate) async fn bar(
+    terminal: Terminal,
+    bucket: &Bucket,
+    prefix: Option<&str>,
+) -> Result<ProgressBar, Error> {
+    if !terminal.shows_progress() {
+        return Ok(ProgressBar::hidden());
+    }
+    let mut partitions = bucket.partitions();
+    if let Some(prefix) = prefix {
+        partitions = partitions.prefix(prefix);
+    }
+    let items = partitions.try_fold(0_u64, async |sum, partition| Ok(sum.saturating_add(partition.entries)));
+    Ok(terminal.bar(items.await?, "items"))
+}
+
+/// The largest value that is read into memory. It exceeds any server's limit, so that the server can report its own.
+const VALUE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// The content of a file, or of the standard input for `-`.
+pub(crate) fn read_input(path: &str) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let doing = || if path == "-" { "read the standard input".into() } else { format!("read {path}") };
+    let read = if path == "-" {
+        io::stdin().lock().take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes)
+    } else {
+        File::open(path).and_then(|file| file.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes))
+    };
+    let length = read.map_err(Failure::io(doing()))?;
+    if length as u64 > VALUE_BYTES_MAX {
+        return Err(Failure::usage(format!(
+            "a value of more than {VALUE_BYTES_MAX} bytes is too long for K2V"
+        )));
+    }
+    Ok(bytes)
 }

@@ -3,8 +3,13 @@
 use std::process::Command;
 
 #[test]
-fn the_program_prints_its_name_and_version() {
+fn the_program_prints_its_name_its_version_and_the_commit_of_its_clone() {
     let ran = Command::new(env!("CARGO_BIN_EXE_k2v-cli")).arg("--version").output().expect("it starts");
     assert!(ran.status.success(), "{ran:?}");
-    assert_eq!(ran.stdout, concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit unknown)\n").as_bytes());
+    let head = Command::new("git").args(["rev-parse", "--short=12", "HEAD"]).output();
+    let head = head.ok().filter(|git| git.status.success()).map(|git| git.stdout);
+    let head = head.map(|head| String::from_utf8(head).expect("a commit is hexadecimal"));
+    let commit = option_env!("TROUPE_COMMIT").or(head.as_deref()).unwrap_or("unknown").trim();
+    let printed = String::from_utf8_lossy(&ran.stdout).replace("-modified", "");
+    assert_eq!(printed, format!("k2v-cli {} (commit {commit})\n", env!("CARGO_PKG_VERSION")));
 }

@@ -1,15 +1,15 @@
 //! The three-way decision for one item: from the source, the target, and the record of their last common state.
 
 #[cfg(test)]
-mod model;
-
-use k2v_client::{Item, Seconds};
-use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+mod tests;
 
 use crate::limits::TOMBSTONE_LIFE_S;
-use crate::options::Options;
-use crate::value_set::ValueSet;
+use bytes::Bytes;
+use k2v_client::{BatchInsert, CausalityToken, Expiry, Item, Seconds, Value};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use std::path::PathBuf;
+use std::time::SystemTime;
 
 /// Why an item stays different.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -214,4 +214,86 @@ pub enum Side {
     Source,
     /// The bucket that is written.
     Target,
+}
+
+/// A value, and when it expires in Unix seconds.
+pub type TimedValue = (Value, Option<Seconds>);
+
+/// Distinct values, in order. It is empty for an absent item.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ValueSet(Vec<TimedValue>);
+
+impl ValueSet {
+    /// The content of an item that was read.
+    pub fn of(item: Option<&Item>) -> Self {
+        item.into_iter().flat_map(|item| with_expiry(item.values.clone(), &item.expires)).collect()
+    }
+
+    /// The values, tombstones included.
+    pub fn values(&self) -> &[TimedValue] {
+        &self.0
+    }
+
+    /// The writes that store this set. All carry the same token, so the first replaces what it covers, and the others
+    /// become its siblings.
+    pub fn writes(&self, pk: &str, sk: &str, token: Option<&CausalityToken>) -> Vec<BatchInsert> {
+        let write = |(value, expiry): &TimedValue| BatchInsert {
+            token: token.cloned(),
+            expiry: expiry.and_then(Seconds::time).map(Expiry::At),
+            ..BatchInsert::new(pk, sk, value.clone())
+        };
+        self.0.iter().map(write).collect()
+    }
+
+    /// The length of each live value.
+    pub(crate) fn lengths(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().filter_map(|(value, _)| value.data()).map(Bytes::len)
+    }
+}
+
+impl FromIterator<TimedValue> for ValueSet {
+    fn from_iter<I: IntoIterator<Item = TimedValue>>(values: I) -> Self {
+        let mut values = Vec::from_iter(values);
+        values.sort();
+        values.dedup();
+        Self(values)
+    }
+}
+
+/// Pairs values with their times of expiry, of which there are none or one each. A tombstone has none.
+pub fn with_expiry(values: Vec<Value>, expires: &[Option<SystemTime>]) -> Vec<TimedValue> {
+    let seconds = |index: usize| expires.get(index).copied().flatten().map(Seconds::from);
+    let timed = |(index, value): (usize, Value)| {
+        let expiry = value.data().and(seconds(index));
+        (value, expiry)
+    };
+    values.into_iter().enumerate().map(timed).collect()
+}
+
+/// What a copy may do beyond the safe default.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct Options {
+    /// Also delete copied items of which the source has no tombstone any more; an import after the switch needs it for every deletion
+    #[arg(long)]
+    pub delete: bool,
+    /// Write items that the target lacks, even if it may have deleted them
+    #[arg(long)]
+    pub add_missing: bool,
+    /// Undo the target's own writes and deletes; with --delete, also remove the items that it has added
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Continue after items that a server refuses; the exit code is still 1
+    #[arg(long)]
+    pub skip_errors: bool,
+    /// The folder for the records of what was copied [default: k2v-copy in $XDG_STATE_HOME or ~/.local/state]
+    #[arg(long, value_name = "FOLDER")]
+    pub state: Option<PathBuf>,
+}
+
+impl Options {
+    pub(crate) fn state_folder(&self) -> Option<PathBuf> {
+        let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+        let default = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+        self.state.clone().or_else(|| Some(default?.join("k2v-copy")))
+    }
 }

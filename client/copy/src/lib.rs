@@ -10,25 +10,18 @@
 //! `decision` is the core, without I/O. `state` keeps the records on disk. `side_by_side` lists both buckets and the
 //! records in key order, `walk` carries out the decisions, and [`Copier`] repeats the walk.
 
-mod copier;
 mod decision;
 mod error;
 mod limits;
-mod options;
-mod reader;
 mod refusal;
 mod report;
 mod side_by_side;
 mod state;
-mod value_set;
 mod walk;
 mod writer;
 
-pub use copier::{Copier, Location, retry_policy};
-pub use decision::{Difference, Side};
+pub use decision::{Difference, Options, Side, TimedValue, ValueSet, with_expiry};
 pub use error::CopyError;
-pub use options::Options;
-pub use reader::read_all;
 pub use report::{Finding, Progress, Report};
-pub use value_set::{TimedValue, ValueSet, with_expiry};
+pub use walk::{Copier, Location, read_all, retry_policy};
 pub use writer::{Change, OnRefusal, Refusal, WriteFailure, Writer};

@@ -1,9 +1,8 @@
 //! The items that a server refuses: foreseen from its limits, or recognised in its answer.
 
-use k2v_client::{Error, ItemLimits};
-
+use crate::decision::ValueSet;
 use crate::state::Key;
-use crate::value_set::ValueSet;
+use k2v_client::{Error, ItemLimits};
 
 pub(crate) const EMPTY_KEY: &str = "the key is empty, which no setting admits";
 

@@ -129,7 +129,8 @@ impl<'a> SideBySide<'a> {
         let Some(sk) = [source?, target?, recorded].into_iter().flatten().min() else { return Ok(None) };
         let key = (pk.to_owned(), sk.clone());
         let row = self.records.next_if(|next| *next == key).map_err(self.state.failed())?;
-        let (source, target) = (self.source.take(&key.1), self.target.take(&key.1));
+        let source = self.source.take(&key.1);
+        let target = self.target.take(&key.1);
         Ok(Some(Triple { key, source, target, record: row.map(|(_, record)| record).unwrap_or_default() }))
     }
 }

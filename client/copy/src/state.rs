@@ -84,8 +84,10 @@ impl State {
     }
 
     fn fold(&self, mut journal: BufReader<File>) -> io::Result<()> {
-        let (path, draft) = (self.folder.join(RECORDS), self.folder.join("draft"));
-        let (mut old, mut new) = (Records::open(&path)?, BufWriter::new(File::create(&draft)?));
+        let path = self.folder.join(RECORDS);
+        let draft = self.folder.join("draft");
+        let mut old = Records::open(&path)?;
+        let mut new = BufWriter::new(File::create(&draft)?);
         let mut next = read_batch(&mut journal)?;
         while let Some((number, rows)) = next {
             next = read_batch(&mut journal)?;

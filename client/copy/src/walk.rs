@@ -1,21 +1,24 @@
 //! One walk through both buckets. It carries out the decisions in batches: journal the intents, write, read back, and
 //! journal the result.
 
-use std::time::UNIX_EPOCH;
-
-use k2v_client::{BatchInsert, BatchRead, Bucket, Error, Value};
-
-use crate::copier::Copier;
-use crate::decision::{Decision, Difference, Observation, Record, Side, decide};
+use crate::decision::{Decision, Difference, Digest, Observation, Options, Record, Side, ValueSet, decide};
 use crate::error::CopyError;
-use crate::limits::{BATCH_ITEMS_MAX, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX, WALKS_MAX};
-use crate::reader::read_all;
-use crate::refusal::foresee;
+use crate::limits::{
+    ATTEMPTS_MAX, BATCH_ITEMS_MAX, INDEX_LAG, REQUEST_BYTES_MAX, RESEND_PAUSE, SENDS_MAX, WALKS_MAX,
+};
+use crate::refusal::{foresee, is_refusal};
 use crate::report::{Finding, Progress, Report};
 use crate::side_by_side::{SideBySide, Triple};
 use crate::state::{Key, Row, State};
-use crate::value_set::ValueSet;
 use crate::writer::{Change, OnRefusal, WriteFailure, Writer};
+use futures_util::future::BoxFuture;
+use k2v_client::{
+    BatchInsert, BatchRead, Bucket, Entry, Error, ItemLimits, KeyRange, Page, RepeatWrites, RetryPolicy,
+    Value,
+};
+use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
+use tokio::time::{Instant, sleep_until};
 
 impl Copier<'_> {
     /// Finds what [`run`](Self::run) would do, and writes to neither bucket. `target` is `None` if it does not exist yet.
@@ -252,4 +255,146 @@ async fn write(writer: &mut Writer, transfers: &[Transfer]) -> Result<(), WriteF
 
 fn finding((pk, sk): &Key, difference: Difference, reason: Option<String>) -> Finding {
     Finding { pk: pk.clone(), sk: Some(sk.clone()), difference, reason }
+}
+
+/// The policy that a copy's clients need. They wait out a restart or a rate limit, but never repeat a write that may
+/// have been applied: it would revive a value that a client has deleted in between.
+pub fn retry_policy() -> RetryPolicy {
+    RetryPolicy {
+        repeat_writes: RepeatWrites::Never,
+        attempts_max: ATTEMPTS_MAX,
+        deadline: k2v_client::limits::DEADLINE_MAX,
+        ..RetryPolicy::default()
+    }
+}
+
+/// The name of a bucket in the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Location(pub(crate) Digest);
+
+impl Location {
+    /// The bucket of this name at this endpoint.
+    pub fn new(endpoint: &str, bucket: &str) -> Self {
+        let endpoint = endpoint.trim_end_matches('/').to_ascii_lowercase();
+        Self(Digest::of([endpoint.replace("//localhost:", "//127.0.0.1:").as_str(), bucket]))
+    }
+
+    /// The folder for the records of copies between two buckets, in either direction.
+    pub fn folder(self, other: Self, options: &Options) -> Option<PathBuf> {
+        Some(options.state_folder()?.join(format!("{:032x}", self.0.0 ^ other.0.0)))
+    }
+}
+
+/// A copy from one bucket to another.
+#[derive(Debug)]
+pub struct Copier<'a> {
+    /// The bucket to read.
+    pub source: &'a Bucket,
+    /// The name of the source.
+    pub from: Location,
+    /// The name of the target.
+    pub to: Location,
+    /// What the target [accepts](k2v_client::K2vClient::item_limits).
+    pub limits: Option<ItemLimits>,
+    /// Only partitions whose key begins with this are copied.
+    pub prefix: &'a str,
+    /// Whether the target was made for this source. Its gaps may then be deletes even if the two share no key.
+    pub is_dedicated: bool,
+    /// What the user allows.
+    pub options: &'a Options,
+    /// When the command began. The copy is to include all writes before that.
+    pub started: Instant,
+}
+
+impl Copier<'_> {
+    /// The arguments of a decision.
+    pub(crate) fn observe(&self, triple: &Triple) -> (Observation, Observation, Record) {
+        let source = Observation::new(self.from.0, triple.source.as_ref());
+        let target = Observation::new(self.to.0, triple.target.as_ref());
+        (source, target, triple.record.observe(source).observe(target))
+    }
+
+    async fn prepare(&self, target: Option<&Bucket>) -> Result<State, CopyError> {
+        let state = State::open(self.from.folder(self.to, self.options).ok_or(CopyError::NoStateFolder)?)?;
+        let is_troupe = self.source.client().item_limits().await.map_err(Side::Source.failed())?.is_some();
+        if !is_troupe {
+            sleep_until(self.started + INDEX_LAG).await;
+        }
+        if let Some(target) = target.filter(|_| !self.options.add_missing && !self.options.overwrite) {
+            self.check_records(target, &state).await?;
+        }
+        Ok(state)
+    }
+
+    /// Refuses to fill the gaps of a target that shares keys with the source, if no record fits these buckets. The records
+    /// of an earlier copy are then lost, and the gaps may be deletes. Usually the first item ends this check.
+    async fn check_records(&self, target: &Bucket, state: &State) -> Result<(), CopyError> {
+        if target.read_index(&KeyRange::all().limit(1)).await.map_err(Side::Target.failed())?.items.is_empty()
+        {
+            return Ok(());
+        }
+        let mut triples = SideBySide::new(self.source, Some(target), state, self.prefix)?;
+        let mut shares_keys = false;
+        let mut has_records = false;
+        let mut absent = 0;
+        while let Some(triple) = triples.next().await.transpose() {
+            let (source, target, record) = match triple {
+                Err(CopyError::Refused(_)) => continue,
+                triple => self.observe(&triple?),
+            };
+            if record.is_base(source) || record.is_base(target) {
+                return Ok(());
+            }
+            shares_keys |= source.is_present() && target.is_present() && record == Record::default();
+            has_records |= record != Record::default();
+            absent += u64::from(source.is_live() && !target.is_present());
+        }
+        if (shares_keys || self.is_dedicated && !has_records) && absent > 0 {
+            return Err(CopyError::Unrecorded { absent, folder: state.folder().into() });
+        }
+        Ok(())
+    }
+}
+
+/// The result of reading one item: a page that may be empty, or the error for its key.
+type ReadResult = Result<Page<Entry>, Error>;
+
+/// Reads items. The request is split in half if the response is too large or the server refuses a key.
+pub fn read_all<'a>(
+    bucket: &'a Bucket,
+    queries: &'a [BatchRead],
+) -> BoxFuture<'a, Result<Vec<ReadResult>, Error>> {
+    Box::pin(async move {
+        if queries.is_empty() {
+            return Ok(Vec::new());
+        }
+        match bucket.read_batch(queries).await {
+            Ok(pages) => Ok(pages.into_iter().map(Ok).collect()),
+            Err(error) if !is_refusal(&error) => Err(error),
+            Err(Error::ResponseTooLarge { .. }) if queries.len() == 1 => {
+                Ok(vec![read_alone(bucket, &queries[0]).await?])
+            }
+            Err(error) if queries.len() == 1 => Ok(vec![Err(error)]),
+            Err(_) => {
+                let (left, right) = queries.split_at(queries.len() / 2);
+                let mut pages = read_all(bucket, left).await?;
+                pages.extend(read_all(bucket, right).await?);
+                Ok(pages)
+            }
+        }
+    })
+}
+
+/// Reads a single item, whose value then comes as raw bytes instead of base64.
+async fn read_alone(bucket: &Bucket, query: &BatchRead) -> Result<ReadResult, Error> {
+    let sk = query.range.start.clone().unwrap_or_default();
+    let items = match bucket.read_item(&query.partition_key, &sk).await {
+        Ok(item) => vec![Entry { sort_key: sk, item }],
+        Err(Error::NoSuchKey(_)) => Vec::new(),
+        Err(error) if is_refusal(&error) => {
+            return Ok(Err(error));
+        }
+        Err(error) => return Err(error),
+    };
+    Ok(Ok(Page { items, next_start: None }))
 }

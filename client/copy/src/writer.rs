@@ -119,7 +119,8 @@ impl Writer {
                 Err(error) => self.send_separately(error).await?,
             }
         }
-        (self.waiting_writes, self.waiting_bytes) = (0, 0);
+        self.waiting_writes = 0;
+        self.waiting_bytes = 0;
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! Query strings and forms, in both directions.
 
-use super::failure::{failure, invalid};
 use super::limits::{FIELDS_MAX, FORM_TIMEOUT};
 use crate::CallFailure;
 use actix_web::http::StatusCode;
@@ -10,6 +9,7 @@ use jiff::{Span, Timestamp};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 use troupe_base::clock::wall_now;
+use troupe_gateway::http::ApiError;
 
 /// The path of the first page, and the prefix of all others.
 pub(super) const ROOT: &str = "/console";
@@ -89,6 +89,24 @@ pub(super) fn url(path: &str, query: &[(&str, &str)]) -> String {
     let query = query.iter().filter(|(_, value)| !value.is_empty());
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
     format!("{ROOT}{path}{}{query}", if query.is_empty() { "" } else { "?" })
+}
+
+// Why a page or a form failed.
+
+pub(super) fn failure(status: StatusCode, message: impl Into<String>) -> CallFailure {
+    CallFailure { status, message: message.into() }
+}
+
+/// The failure for a mistake in a query or a form.
+pub(super) fn invalid(message: impl Into<String>) -> CallFailure {
+    failure(StatusCode::BAD_REQUEST, message)
+}
+
+impl From<ApiError> for CallFailure {
+    fn from(error: ApiError) -> CallFailure {
+        error.log("a request of the console failed");
+        failure(error.status(), error.to_string())
+    }
 }
 
 #[cfg(test)]

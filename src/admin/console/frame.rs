@@ -1,11 +1,10 @@
 //! What all pages share: the document, the navigation, and the files that they load.
 
 use super::fields::{ROOT, url};
-use super::format::short_id;
 use super::session::Notice;
 use super::stored_text::{cell, line, plain};
 use super::visit::Visit;
-use super::widgets::{alert, copyable, post_form};
+use super::widgets::{alert, copyable, post_form, short_id};
 use crate::CallFailure;
 use crate::endpoint::READ_ITEMS;
 use actix_web::HttpResponse;

@@ -13,12 +13,12 @@ use troupe_gateway::http::k2v::rules::{check_layout, check_serving, check_still_
 use troupe_gateway::http::k2v::{Listing, Seconds, requested_expiry, set_if, transaction_of};
 use troupe_gateway::http::{ApiError, ResponseBudget, settle_any};
 use troupe_replication::Replicas;
-use troupe_replication::index::shell::IndexEntry;
-use troupe_replication::poll::shell::QuorumSubscription;
+use troupe_replication::index::IndexEntry;
+use troupe_replication::poll::QuorumSubscription;
 use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
 use troupe_shard::{Condition, Watched};
-use troupe_store::counters::PartitionCounters;
+use troupe_store::partition::PartitionCounters;
 
 /// The items of all buckets.
 #[derive(Clone)]
@@ -90,8 +90,8 @@ impl ConsoleItems {
         listing: &Listing,
     ) -> Result<ListingPage<PartitionCounters>, ApiError> {
         self.admit(bucket)?;
-        let (mut index, mut rows) =
-            (self.replicas.index(bucket, listing.range()?, listing.limit), Vec::new());
+        let mut index = self.replicas.index(bucket, listing.range()?, listing.limit);
+        let mut rows = Vec::new();
         loop {
             match index.next().await? {
                 IndexEntry::Partition(key, counters, _) => rows.push((key, counters)),

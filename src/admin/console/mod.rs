@@ -8,29 +8,24 @@
 //! The console has no rights of its own: each call is checked against the scope of the session's admin token. Every
 //! page works without its script, which only fetches the same pages again and replaces parts of them.
 
-mod failure;
 mod fields;
-mod format;
 mod frame;
 mod items;
 mod limits;
 mod pages;
-mod plot;
 mod session;
-mod state;
 mod stored_text;
 mod visit;
 mod widgets;
 
 pub use items::ConsoleItems;
-pub use state::Console;
+pub use session::Console;
 
 use crate::CallFailure;
-use actix_web::http::header::{self, HeaderName, HeaderValue};
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use failure::failure;
-use fields::{Fields, ROOT};
+use fields::{Fields, ROOT, failure};
 use limits::FORM_BYTES_MAX;
 use troupe_base::clock::monotonic_now;
 use visit::{Done, SCRIPT_HEADER, Visit};

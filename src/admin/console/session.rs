@@ -1,7 +1,7 @@
 //! Signing in and out: the cookie, and the check that a form comes from the console itself.
 
-use super::failure::failure;
-use super::fields::{Fields, ROOT};
+use super::fields::{Fields, ROOT, failure};
+use super::items::ConsoleItems;
 use super::limits::{COOKIES_MAX, LOGIN_BYTES_MAX, SESSION_LIFETIME};
 use crate::tickets::{Tickets, random_secret};
 use crate::{Admin, CallFailure, audit};
@@ -9,6 +9,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
 use actix_web::{HttpRequest, web};
+use std::sync::Arc;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::NodeId;
 
@@ -130,6 +131,24 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
     if is_own { Ok(()) } else { Err(failure(StatusCode::FORBIDDEN, refusal)) }
 }
 
+/// The console of one node.
+#[derive(Clone)]
+pub struct Console {
+    pub(super) admin: Admin,
+    pub(super) items: ConsoleItems,
+    pub(super) sessions: Arc<Sessions>,
+    /// Whether the audit log names items by their keys, which may be personal data.
+    pub(super) logs_keys: bool,
+}
+
+impl Console {
+    /// A console without sessions. `is_tls` says whether its listener uses TLS.
+    pub fn new(admin: Admin, items: ConsoleItems, is_tls: bool, logs_keys: bool) -> Console {
+        let sessions = Arc::new(Sessions::new(admin.identity.node, is_tls));
+        Console { admin, items, sessions, logs_keys }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_session_ends_after_twelve_hours_although_it_is_in_use() {
-        let (sessions, signed_in) = (Sessions::new(NodeId([0; 32]), false).tickets, monotonic_now());
+        let sessions = Sessions::new(NodeId([0; 32]), false).tickets;
+        let signed_in = monotonic_now();
         let secret =
             sessions.issue(Login::Operator, Session { form_token: String::new(), notice: None }, signed_in);
         let is_valid =

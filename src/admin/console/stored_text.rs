@@ -185,7 +185,9 @@ impl Clipped {
 
     /// Indents valid JSON. Its tokens are copied, so the order of fields and the digits of numbers stay as they are.
     fn json(&mut self, json: &str) {
-        let (mut rest, mut depth, mut previous) = (json, 0usize, "");
+        let mut rest = json;
+        let mut depth = 0usize;
+        let mut previous = "";
         loop {
             rest = rest.trim_ascii_start();
             if rest.is_empty() || !self.has_room() {
@@ -194,7 +196,8 @@ impl Clipped {
             let start = json.len() - rest.len();
             let token;
             (token, rest) = rest.split_at(token_length(rest));
-            let (closes, follows_opening) = (matches!(token, "}" | "]"), matches!(previous, "{" | "["));
+            let closes = matches!(token, "}" | "]");
+            let follows_opening = matches!(previous, "{" | "[");
             depth = (depth + usize::from(follows_opening)).saturating_sub(usize::from(closes));
             let begins_line = closes != follows_opening || previous == ",";
             previous = token;
@@ -295,7 +298,8 @@ mod tests {
             let shown = |markup: &Markup| without_own_tags(markup).replace([' ', '\n', '…'], "");
             for bytes in [[text.as_bytes(), &tail].concat(), json] {
                 for format in ["text", "json", "hex"].map(|asked| ValueFormat::of(&bytes, asked)) {
-                    let (mut pages, mut next) = (String::new(), Some(0));
+                    let mut pages = String::new();
+                    let mut next = Some(0);
                     while let Some(from) = next {
                         let page;
                         (page, next) = value(&bytes, format, from, 60);

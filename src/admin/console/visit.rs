@@ -1,10 +1,8 @@
 //! One request of a browser that has signed in.
 
-use super::failure::failure;
-use super::fields::Fields;
+use super::fields::{Fields, failure};
 use super::items::ConsoleItems;
-use super::session::Notice;
-use super::state::Console;
+use super::session::{Console, Notice};
 use crate::model::GetAdminTokenInfoResponse;
 use crate::{CallFailure, InProcessClient, Login, audit};
 use actix_web::HttpRequest;

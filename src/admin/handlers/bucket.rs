@@ -1,16 +1,21 @@
 use crate::call::{AdminCall, json};
 use crate::dates::rfc3339;
-use crate::deletion::finish_deletion;
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
-    BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey, GetBucketInfoResponse,
-    ListBucketsResponseItem, UpdateBucketRequestBody,
+    BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
+    GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
-use crate::{Admin, BucketUsage, search};
+use crate::{Admin, BucketUsage, NodeView, search};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use troupe_audit::Initiator;
 use troupe_base::ids::BucketId;
-use troupe_control::{Alias, Bucket, Command, ControlSnapshot};
+use troupe_base::job;
+use troupe_control::{Alias, Bucket, Command, Control, ControlError, ControlSnapshot, KeyId, Stamp};
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     vec![
@@ -211,4 +216,104 @@ fn keys_of(snapshot: &ControlSnapshot, bucket: &Bucket) -> Vec<GetBucketInfoKey>
             .collect(),
     })
     .collect()
+}
+
+// Bucket deletion, in three steps: close the bucket to writes, check that it is empty, then delete it or reopen it. If
+// the coordinating node dies in between, the bucket stays closed and any other node finishes the deletion.
+
+/// How often a node checks for closed buckets.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a bucket stays closed before other nodes finish its deletion: longer than a command takes.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
+
+/// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was deleted.
+async fn finish_deletion(control: &Control, view: &dyn NodeView, id: BucketId) -> Result<bool, AdminError> {
+    let Some(closed) = control.snapshot().bucket(id).map(|bucket| bucket.closed) else { return Ok(true) };
+    let Some(closed) = closed else { return Ok(false) };
+    let is_empty = view.is_bucket_empty(id).await;
+    let command = match is_empty {
+        Ok(true) => Command::DeleteBucket { id, closed: Some(closed) },
+        Ok(false) | Err(_) => Command::ReopenBucket { id, closed },
+    };
+    match control.change(command).await {
+        // Another node was faster.
+        Ok(()) | Err(ControlError::NotClosed(_) | ControlError::NoSuchBucket(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    is_empty?;
+    Ok(control.snapshot().bucket(id).is_none())
+}
+
+/// Finishes the deletions that other nodes abandoned. Runs forever.
+pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView>) {
+    let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();
+    job::every(CHECK_INTERVAL, async move || {
+        let now = Instant::now();
+        let snapshot = control.snapshot();
+        let buckets = snapshot.buckets().into_iter();
+        let present = buckets.filter_map(|bucket| Some((bucket.id, bucket.closed?)));
+        closed = present.map(|key| (key, closed.get(&key).copied().unwrap_or(now))).collect();
+        drop(snapshot);
+        let left = closed.iter().find(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
+        let Some((id, _)) = left.map(|(key, _)| *key) else { return };
+        match finish_deletion(&control, view.as_ref(), id).await {
+            Ok(true) => Initiator::this_node("recovery").record("DeleteBucket", json!({ "id": id.to_string() })),
+            Ok(false) => {
+                log::warn!(
+                    "the interrupted deletion of bucket {id} is cancelled: the bucket is not empty and accepts writes \
+                     again"
+                );
+            }
+            Err(error) => {
+                log::warn!("the interrupted deletion of bucket {id} cannot be finished yet: {error}");
+            }
+        }
+    })
+    .await;
+}
+
+enum Name {
+    Global(Alias),
+    Local(KeyId, Alias),
+}
+
+pub(super) fn alias_endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::post::<GetBucketInfoResponse>("AddBucketAlias", add, "Add an alias to a bucket")
+            .takes::<BucketAliasRequest>(),
+        Endpoint::post::<GetBucketInfoResponse>("RemoveBucketAlias", remove, "Remove an alias from a bucket")
+            .takes::<BucketAliasRequest>(),
+    ]
+}
+
+async fn add(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let (id, name) = read(admin, call)?;
+    let command = match name {
+        Name::Global(alias) => Command::AddGlobalAlias { id, alias },
+        Name::Local(key, alias) => Command::AddLocalAlias { id, key, alias },
+    };
+    call.change(admin, command).await?;
+    info(admin, id).await
+}
+
+async fn remove(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let (id, name) = read(admin, call)?;
+    let command = match name {
+        Name::Global(alias) => Command::RemoveGlobalAlias { id, alias },
+        Name::Local(key, alias) => Command::RemoveLocalAlias { id, key, alias },
+    };
+    call.change(admin, command).await?;
+    info(admin, id).await
+}
+
+fn read(admin: &Admin, call: &AdminCall) -> Result<(BucketId, Name), AdminError> {
+    let asked: BucketAliasRequest = call.body()?;
+    let id = existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
+    let name = match (asked.global_alias, asked.local_alias, asked.access_key_id) {
+        (Some(alias), None, None) => Name::Global(alias.parse()?),
+        (None, Some(alias), Some(key)) => Name::Local(search::key_id(&key)?, alias.parse()?),
+        _ => return Err(AdminError::OneOf("`globalAlias`, and `localAlias` with `accessKeyId`")),
+    };
+    Ok((id, name))
 }

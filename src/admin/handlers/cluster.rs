@@ -1,22 +1,28 @@
-use super::layout_statistics::shard_bytes;
+use super::layout::shard_bytes;
 use crate::audit::FAILED_NODES;
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::findings;
+use crate::health;
 use crate::model::{
-    ConnectNodeResponse, FindingResp, FreeSpaceResp, GetClusterHealthResponse, GetClusterStatisticsResponse,
-    GetClusterStatusResponse, NodeAssignedRole, NodeResp,
+    ConnectNodeResponse, FinalizeUpgradeRequest, FindingResp, FreeSpaceResp, GetClusterHealthResponse,
+    GetClusterStatisticsResponse, GetClusterStatusResponse, GetUpgradeStatusResponse, NodeAssignedRole,
+    NodeResp,
 };
-use crate::{Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, health, hostname, local};
+use crate::{
+    Admin, BucketUsage, LocalAnswer, LocalCall, PeerInfo, PeerLiveness, findings, hostname, local, upgrade,
+};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::time::timeout;
+use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId};
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::limits::{CONTROL_CONFIRM_S, SHARD_COUNT};
 use troupe_config::Bytes;
 use troupe_control::layout::NodeRole;
+use troupe_control::{Command, ControlError};
 use troupe_transport::PeerAddr;
 
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
@@ -68,7 +74,8 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
             .into_iter()
             .map(|node| {
                 let draining = held.contains(&node) && !roles.contains_key(&node);
-                let (space, memory) = (space.get(&node).copied(), memory.get(&node).copied());
+                let space = space.get(&node).copied();
+                let memory = memory.get(&node).copied();
                 let node = node_resp(admin, node, roles.get(&node), peers.get(&node));
                 NodeResp { draining, data_partition: space, metadata_partition: space, memory, ..node }
             })
@@ -198,4 +205,54 @@ async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> 
 
 async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
     json(&health::of(admin).await)
+}
+
+pub(super) fn upgrade_endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::get::<GetUpgradeStatusResponse>(
+            "GetUpgradeStatus",
+            upgrade_status,
+            "The format version of the cluster, and those that its nodes support",
+        )
+        .extension(),
+        Endpoint::post::<GetUpgradeStatusResponse>(
+            "FinalizeUpgrade",
+            finalize,
+            "Raise the format version; no node can go back afterwards",
+        )
+        .takes::<FinalizeUpgradeRequest>()
+        .extension(),
+    ]
+}
+
+async fn upgrade_status(admin: &Admin, _: &AdminCall) -> AdminResult {
+    json(&upgrade::status(admin))
+}
+
+async fn finalize(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let version = FormatVersion(call.body::<FinalizeUpgradeRequest>()?.format_version);
+    let active = admin.control.snapshot().format.active;
+    // Otherwise a mistyped version would be blamed on the nodes.
+    if version.0.saturating_sub(active.0) > 1 {
+        return Err(ControlError::WrongFormatVersion { given: version, active }.into());
+    }
+    if version == active {
+        return json(&upgrade::status(admin));
+    }
+    check_nodes(admin, version)?;
+    let mut changes = admin.control.changes();
+    call.change(admin, Command::FinalizeUpgrade { version }).await?;
+    let activated = changes.wait_for(|()| admin.control.snapshot().format.active >= version);
+    // If a node holds the upgrade up, the answer has the state `finalizing`.
+    let _ = timeout(Duration::from_secs(CONTROL_CONFIRM_S), activated).await;
+    json(&upgrade::status(admin))
+}
+
+/// Keeps an operator from giving up the way back for an upgrade that cannot end now. Safety does not rest on this check.
+fn check_nodes(admin: &Admin, version: FormatVersion) -> Result<(), AdminError> {
+    let with_role = upgrade::status(admin).nodes.into_iter().filter(|node| node.has_role);
+    let obstacles: Vec<String> = with_role
+        .filter_map(|node| Some(format!("node {} is {}", node.id, node.obstacle(version.0)?)))
+        .collect();
+    if obstacles.is_empty() { Ok(()) } else { Err(AdminError::UpgradeNotReady { version, obstacles }) }
 }

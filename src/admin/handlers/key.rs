@@ -1,20 +1,22 @@
+use super::bucket;
 use crate::call::{AdminCall, json};
 use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::limits::KEY_COUNT_TIMEOUT;
 use crate::model::{
-    ApiRevocation, GetKeyInfoResponse, ImportKeyRequest, KeyInfoBucketResponse, KeyPerm,
-    ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
+    ApiRevocation, BucketKeyPermChangeRequest, GetBucketInfoResponse, GetKeyInfoResponse, ImportKeyRequest,
+    KeyInfoBucketResponse, KeyPerm, ListKeysResponseItem, RevokeCredentialsRequest, UpdateKeyRequestBody,
 };
 use crate::{Admin, search};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
 use troupe_base::clock::WallMs;
-use troupe_base::ids::PartitionKey;
+use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
-    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Revocation, SecretKey,
+    AccessKey, Alias, Bucket, Command, ControlSnapshot, FreeText, KeyId, Limits, Permissions, Revocation,
+    SecretKey,
 };
 
 const NAME_DEFAULT: &str = "Unnamed key";
@@ -150,8 +152,8 @@ async fn revoke(admin: &Admin, call: &AdminCall) -> AdminResult {
         |_| AdminError::Field { field: "prefix", expected: "the prefix of a policy, and not empty" };
     let prefix = asked.prefix.as_deref().map(PartitionKey::new).transpose().map_err(invalid)?;
     let key = search::key_id(&asked.access_key_id)?;
-    let revocation = super::bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?
-        .revocation(key, prefix, call.now.0);
+    let revocation =
+        bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.revocation(key, prefix, call.now.0);
     call.change(admin, Command::Revoke { key, revocations: vec![revocation] }).await?;
     json(&())
 }
@@ -213,4 +215,57 @@ fn revocations(key: &AccessKey) -> Vec<ApiRevocation> {
         issued_up_to: rfc3339(revocation.up_to_ms),
     };
     revocations.into_iter().map(described).collect()
+}
+
+pub(super) fn permission_endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::post::<GetBucketInfoResponse>("AllowBucketKey", allow, "Allow a key to use a bucket")
+            .takes::<BucketKeyPermChangeRequest>(),
+        Endpoint::post::<GetBucketInfoResponse>(
+            "DenyBucketKey",
+            deny,
+            "Revoke permissions of a key on a bucket",
+        )
+        .takes::<BucketKeyPermChangeRequest>(),
+    ]
+}
+
+async fn allow(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let asked: BucketKeyPermChangeRequest = call.body()?;
+    let (key, id, permissions) = read(admin, &asked)?;
+    let within = |prefix| Command::AllowWithin { key, id, permissions, prefix };
+    let command = match (&asked.prefix, asked.whole_bucket) {
+        (None, false) => Command::Allow { key, id, permissions },
+        (None, true) => within(None),
+        // An empty prefix is more often an unset variable than a wish for the whole bucket.
+        (Some(text), false) => {
+            let expected =
+                "the beginning of a partition key, and not empty: `wholeBucket` lifts a restriction";
+            let prefix =
+                PartitionKey::new(text).map_err(|_| AdminError::Field { field: "prefix", expected })?;
+            within(Some(prefix))
+        }
+        (Some(_), true) => return Err(AdminError::OneOf("`prefix` and `wholeBucket`")),
+    };
+    call.change(admin, command).await?;
+    bucket::info(admin, id).await
+}
+
+async fn deny(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let asked: BucketKeyPermChangeRequest = call.body()?;
+    let (key, id, permissions) = read(admin, &asked)?;
+    if asked.prefix.is_some() {
+        let expected = "omitted: a permission is denied in the whole bucket, and AllowBucketKey narrows one";
+        return Err(AdminError::Field { field: "prefix", expected });
+    }
+    call.change(admin, Command::Deny { key, id, permissions }).await?;
+    bucket::info(admin, id).await
+}
+
+fn read(
+    admin: &Admin,
+    asked: &BucketKeyPermChangeRequest,
+) -> Result<(KeyId, BucketId, Permissions), AdminError> {
+    let id = bucket::existing(&admin.control.snapshot(), &asked.bucket_id)?.id;
+    Ok((search::key_id(&asked.access_key_id)?, id, asked.permissions.into()))
 }

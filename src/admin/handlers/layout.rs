@@ -1,22 +1,24 @@
-use super::down_nodes;
-use super::layout_statistics::{self, shard_bytes};
 use crate::call::{AdminCall, json};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutSkipDeadNodesRequest,
-    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, DownNode,
-    GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole,
-    NodeRoleAction, NodeRoleChange, NodeUpdateTrackers, PreviewClusterLayoutChangesResponse,
-    RevertClusterLayoutRequest, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
+    ClusterLayoutSkipDeadNodesResponse, ClusterLayoutVersion, ClusterLayoutVersionStatus, ComputationStat,
+    ComputationStatNode, ComputationStatZone, DownNode, GetClusterLayoutHistoryResponse,
+    GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
+    NodeUpdateTrackers, PreviewClusterLayoutChangesResponse, RevertClusterLayoutRequest,
+    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words, rotation_advice,
 };
-use crate::{Admin, guarantees, search};
+use crate::{Admin, PeerInfo, PeerLiveness, search};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
 use troupe_control::layout::{
-    Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, StagedRole,
+    Layout, LayoutParameters, LayoutVersion, NodeRole, ParameterChanges, ReplicaSet, StagedRole,
 };
 use troupe_control::{Command, ControlError, ControlSnapshot};
 
@@ -136,8 +138,9 @@ async fn skip_dead_nodes(admin: &Admin, call: &AdminCall) -> AdminResult {
     if let Some(meant) = meant.transpose()? {
         nodes.retain(|node| meant.contains(node));
     }
-    let nodes = down_nodes::among(admin, &Vec::from_iter(nodes)).await;
-    let (version, may_miss_data) = (asked.version, asked.allow_missing_data);
+    let nodes = among(admin, &Vec::from_iter(nodes)).await;
+    let version = asked.version;
+    let may_miss_data = asked.allow_missing_data;
     let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     call.audit.note("skipped", &ids);
     call.change(admin, Command::SkipDeadNodes { nodes, version, may_miss_data }).await?;
@@ -186,10 +189,10 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
     let parameters = current.next_parameters(parameters, admin.identity.configured);
     json(&match current.next(&roles, parameters) {
         Ok(next) => {
-            let (down_nodes, unserved_partitions) = down_nodes::of_version(admin, &next);
+            let (down_nodes, unserved_partitions) = of_version(admin, &next);
             PreviewClusterLayoutChangesResponse::Success {
                 message: explain(current, &next),
-                statistics: Some(Box::new(layout_statistics::of(current, &next))),
+                statistics: Some(Box::new(of(current, &next))),
                 new_layout: response(&next, &BTreeMap::new(), None),
                 down_nodes,
                 unserved_partitions,
@@ -209,15 +212,15 @@ async fn apply(admin: &Admin, call: &AdminCall) -> AdminResult {
     let snapshot = admin.control.snapshot();
     let applied = snapshot.layout.version();
     let mut message = explain(&before, applied);
-    let (down, _) = down_nodes::of_version(admin, applied);
+    let (down, _) = of_version(admin, applied);
     message.extend(down.iter().map(awaited));
-    message.extend(down_nodes::leaving(admin, &before, applied).iter().map(|node| {
+    message.extend(leaving(admin, &before, applied).iter().map(|node| {
         format!(
             "Node {node} is leaving and is down. To stop waiting for it: `troupe layout skip-dead-nodes --version \
              {version}`"
         )
     }));
-    let statistics = Some(layout_statistics::of(&before, applied));
+    let statistics = Some(of(&before, applied));
     json(&ApplyClusterLayoutResponse { message, layout: current(admin, &snapshot), statistics })
 }
 
@@ -235,11 +238,11 @@ async fn withdraw(admin: &Admin, call: &AdminCall) -> AdminResult {
     message.extend(copies_of_each(layout.version(), &next));
     drop(layout);
     message.extend(leaving.iter().map(|node| format!("Node {node} loses its role.")));
-    message.extend(leaving.iter().map(|node| guarantees::rotation_advice(&node.to_string())));
-    let (down, _) = down_nodes::of_version(admin, &next);
+    message.extend(leaving.iter().map(|node| rotation_advice(&node.to_string())));
+    let (down, _) = of_version(admin, &next);
     message.extend(down.iter().map(awaited));
     if !dry_run {
-        let dead = down_nodes::among(admin, &leaving).await;
+        let dead = among(admin, &leaving).await;
         call.change(admin, Command::WithdrawLayout { version, back_to, dead }).await?;
     }
     json(&ApplyClusterLayoutResponse {
@@ -266,7 +269,8 @@ async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
 }
 
 fn current(admin: &Admin, snapshot: &ControlSnapshot) -> GetClusterLayoutResponse {
-    let (version, staged) = (snapshot.layout.version(), snapshot.staged_parameters);
+    let version = snapshot.layout.version();
+    let staged = snapshot.staged_parameters;
     let next = |changes| version.next_parameters(changes, admin.identity.configured);
     let staged_parameters = (!staged.is_empty()).then(|| next(staged));
     let parameters = if version.number == 0 { next(ParameterChanges::default()) } else { version.parameters };
@@ -319,7 +323,7 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
 
 /// The number of copies and the failures that reads and writes tolerate, before and after the change.
 fn copies_of_each(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
-    let of = |version: &LayoutVersion| guarantees::in_words(version.parameters);
+    let of = |version: &LayoutVersion| in_words(version.parameters);
     if before.number == 0 || of(before) == of(version) {
         return vec![format!("{}.", of(version))];
     }
@@ -332,7 +336,8 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     let moved = version.assignment.moved_since(&before.assignment);
     let gains = version.roles.keys().chain(before.roles.keys()).copied().collect::<BTreeSet<_>>();
     let gains = gains.into_iter().filter_map(|node| {
-        let (had, has) = (before.assignment.shards_on(node), version.assignment.shards_on(node));
+        let had = before.assignment.shards_on(node);
+        let has = version.assignment.shards_on(node);
         (had != has).then(|| format!("Node {node}: {had} shards before, {has} afterwards."))
     });
     let storage = version.roles.values().filter(|role| role.capacity_bytes.is_some()).count();
@@ -347,6 +352,141 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
     lines.extend(copies_of_each(before, version));
     lines.extend(gains);
     let removed = before.roles.keys().filter(|node| !version.roles.contains_key(node));
-    lines.extend(removed.map(|node| guarantees::rotation_advice(&node.to_string())));
+    lines.extend(removed.map(|node| rotation_advice(&node.to_string())));
     lines
+}
+
+/// How long the nodes may need to agree that one is down: a probe, plus the time that a suspect has to refute it.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The interval between checks of the membership state.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The storage nodes of a layout version that this node is not connected to, and the number of shards that would accept
+/// no writes in that version until some of them return.
+fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
+    let peers = admin.view.peers();
+    let is_up = |node: &NodeId| is_up(admin, &peers, *node);
+    let storage = version.roles.iter().filter(|(_, role)| role.capacity_bytes.is_some());
+    let down = storage.filter(|(node, _)| !is_up(node)).map(|(node, _)| {
+        let peer = peers.get(node);
+        DownNode {
+            id: node.to_string(),
+            hostname: peer.and_then(|peer| peer.hostname.clone()),
+            state: peer.map_or(PeerLiveness::Down, |peer| peer.state).word().to_owned(),
+            state_secs: peer.and_then(|peer| peer.since_s),
+            stored_partitions: version.assignment.shards_on(*node) as u64,
+        }
+    });
+    let layout = Layout::new(Arc::new(version.clone()));
+    let has_quorum =
+        |set: &ReplicaSet| set.nodes.iter().filter(|node| is_up(node)).count() >= set.write_quorum;
+    let unserved = ShardIndex::all().filter(|shard| !layout.write_sets(*shard).iter().all(has_quorum));
+    (down.collect(), unserved.count() as u64)
+}
+
+/// Nodes that lose their role between two versions and are not connected, so they cannot confirm that their requests
+/// have ended.
+fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
+    let peers = admin.view.peers();
+    let leaving = before.roles.keys().filter(|node| !after.roles.contains_key(node));
+    leaving.filter(|node| !is_up(admin, &peers, **node)).copied().collect()
+}
+
+fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> bool {
+    node == admin.identity.node || peers.get(&node).is_some_and(|peer| peer.state.is_up())
+}
+
+/// Those of `nodes` that are down. A node that others can reach is not down, even if this node has no connection to it.
+/// Waits the few seconds that membership needs to agree on a node that has just stopped.
+pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
+    let began = Instant::now();
+    loop {
+        let peers = admin.view.peers();
+        let state = |node: &NodeId| match *node == admin.identity.node {
+            true => PeerLiveness::Up,
+            false => peers.get(node).map_or(PeerLiveness::Down, |peer| peer.state),
+        };
+        let is_open = nodes.iter().any(|node| state(node) == PeerLiveness::NotConnected);
+        if !is_open || began.elapsed() >= VERDICT_TIMEOUT {
+            return nodes.iter().filter(|node| state(node) == PeerLiveness::Down).copied().collect();
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// A smaller shard suggests that a capacity was given without its unit.
+const LOW_SHARD_BYTES: u64 = 1000;
+
+/// The statistics of `version`, which follows `before`.
+pub(super) fn of(before: &LayoutVersion, version: &LayoutVersion) -> ComputationStat {
+    let partition_size = shard_bytes(version);
+    let mut members: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for node in version.storage_nodes() {
+        members.entry(&version.roles[&node].zone).or_default().push(node);
+    }
+    let any_holds = |nodes: &[NodeId], shard| nodes.iter().any(|node| version.assignment.holds(*node, shard));
+    let zone = |(name, ids): (&&str, &Vec<NodeId>)| {
+        let nodes: Vec<_> = ids.iter().map(|id| of_node(before, version, *id, partition_size)).collect();
+        ComputationStatZone {
+            name: (*name).to_owned(),
+            total_replicated_partitions: sum(&nodes, |node| node.stored_partitions),
+            unique_partitions: ShardIndex::all().filter(|shard| any_holds(ids, *shard)).count() as u64,
+            total_capacity: sum(&nodes, |node| node.total_capacity),
+            usable_capacity: sum(&nodes, |node| node.usable_capacity),
+            nodes,
+        }
+    };
+    let zones: Vec<_> = members.iter().map(zone).collect();
+    let zones_of = |shard| members.values().filter(|ids| any_holds(ids, shard)).count() as u64;
+    let total_capacity = sum(&zones, |zone| zone.total_capacity);
+    let usable_capacity = sum(&zones, |zone| zone.usable_capacity);
+    let before = (before.number > 0).then_some(before);
+    ComputationStat {
+        replication_factor: version.parameters.replication_factor,
+        effective_zone_redundancy: ShardIndex::all().map(zones_of).min().unwrap_or(0),
+        partition_size,
+        previous_partition_size: before.map(shard_bytes),
+        low_partition_size: partition_size < LOW_SHARD_BYTES,
+        total_capacity,
+        usable_capacity,
+        low_usable_capacity: usable_capacity < total_capacity / 5 * 4,
+        effective_capacity: partition_size.saturating_mul(SHARD_COUNT as u64),
+        total_moved_partitions: before
+            .map(|before| version.assignment.moved_since(&before.assignment) as u64),
+        zones,
+    }
+}
+
+fn of_node(
+    before: &LayoutVersion,
+    version: &LayoutVersion,
+    id: NodeId,
+    shard_bytes: u64,
+) -> ComputationStatNode {
+    let role = &version.roles[&id];
+    let shards = version.assignment.shards_on(id) as u64;
+    let is_new =
+        |shard: &ShardIndex| version.assignment.holds(id, *shard) && !before.assignment.holds(id, *shard);
+    ComputationStatNode {
+        id: id.to_string(),
+        tags: role.tags.clone(),
+        stored_partitions: shards,
+        new_partitions: ShardIndex::all().filter(is_new).count() as u64,
+        total_capacity: role.capacity_bytes.unwrap_or(0),
+        usable_capacity: shards * shard_bytes,
+    }
+}
+
+fn sum<T>(parts: &[T], number: impl Fn(&T) -> u64) -> u64 {
+    parts.iter().map(number).fold(0, u64::saturating_add)
+}
+
+/// The size that a shard can reach before the first node is full, if all shards grow equally.
+pub(super) fn shard_bytes(version: &LayoutVersion) -> u64 {
+    let of_node = |(node, role): (&NodeId, &NodeRole)| {
+        let shards = version.assignment.shards_on(*node) as u64;
+        role.capacity_bytes?.checked_div(shards)
+    };
+    version.roles.iter().filter_map(of_node).min().unwrap_or(0)
 }

@@ -1,30 +1,26 @@
 //! The calls of the admin API: one file per subject, with an [`Endpoint`] and a function for each call.
 
-mod alias;
 mod backup;
-mod bucket;
+pub(crate) mod bucket;
 mod cluster;
-mod console;
-mod down_nodes;
 mod garage;
 mod k2v;
 mod key;
 mod layout;
-mod layout_statistics;
 mod local;
 mod node;
-mod permission;
-mod snapshot;
 mod token;
-mod upgrade;
 
+use super::Admin;
 use super::access::Audience;
 use super::call::{AdminCall, json};
-use super::endpoint::{Endpoint, READ_ITEMS, SuccessResponse, WRITE_ITEMS};
+use super::endpoint::{Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS};
 use super::error::AdminResult;
-use super::{Admin, openapi};
+use super::model::ErrorBody;
 use actix_web::http::Method;
-use serde_json::Value;
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
 /// Every call.
@@ -59,21 +55,21 @@ pub fn is_scope(name: &str) -> bool {
 
 fn endpoints() -> Vec<Endpoint> {
     let subjects = [
-        alias::endpoints,
+        bucket::alias_endpoints,
         backup::endpoints,
         bucket::endpoints,
         cluster::endpoints,
-        console::endpoints,
+        token::console_endpoints,
         garage::endpoints,
         k2v::endpoints,
         key::endpoints,
         layout::endpoints,
         local::endpoints,
         node::endpoints,
-        permission::endpoints,
-        snapshot::endpoints,
+        key::permission_endpoints,
+        local::snapshot_endpoints,
         token::endpoints,
-        upgrade::endpoints,
+        cluster::upgrade_endpoints,
         description,
         not_offered,
     ];
@@ -83,7 +79,7 @@ fn endpoints() -> Vec<Endpoint> {
 /// The call that describes all calls.
 fn description() -> Vec<Endpoint> {
     async fn describe(_: &Admin, _: &AdminCall) -> AdminResult {
-        json(&openapi::document(&ENDPOINTS))
+        json(&document(&ENDPOINTS))
     }
     vec![
         Endpoint::get::<Value>("OpenApi", describe, "This description").at("/openapi.json", Audience::Public),
@@ -108,6 +104,84 @@ fn not_offered() -> Vec<Endpoint> {
             .at("/check", Audience::Public)
             .needs("domain", "A domain name"),
     ]
+}
+
+// The OpenAPI description of the admin API. It is generated from each [`Endpoint`] and the types of its bodies. Nodes
+// serve it, and `docs/openapi.json` is a copy.
+
+/// Builds the OpenAPI document.
+pub(super) fn document(endpoints: &[Endpoint]) -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|settings| {
+        settings.definitions_path = "/components/schemas".into();
+        settings.meta_schema = None;
+    });
+    let mut generator = settings.into_generator();
+    let mut paths = Map::new();
+    for endpoint in endpoints {
+        let described = describe(endpoint, &mut generator);
+        paths.insert(endpoint.path.clone(), json!({ endpoint.method.as_str().to_lowercase(): described }));
+    }
+    let error = generator.subschema_for::<ErrorBody>();
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Troupe admin API",
+            "description": "Calls below /v2/ are those of Garage's admin API. Calls below /troupe/ are Troupe's own.",
+            "version": env!("CARGO_PKG_VERSION"),
+            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
+        },
+        "security": [{ "bearer": [] }],
+        "paths": paths,
+        "components": {
+            "securitySchemes": { "bearer": { "type": "http", "scheme": "bearer" } },
+            "responses": { "Error": {
+                "description": "The call was refused, and why",
+                "content": { "application/json": { "schema": error } },
+            } },
+            "schemas": generator.take_definitions(true),
+        },
+    })
+}
+
+fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
+    let parameters = endpoint.parameters.iter().map(|parameter| {
+        json!({
+            "name": parameter.name,
+            "in": "query",
+            "required": parameter.is_required,
+            "description": parameter.meaning,
+            "schema": { "type": "string" },
+        })
+    });
+    let mut described = json!({
+        "operationId": endpoint.name,
+        "summary": endpoint.summary,
+        "parameters": parameters.collect::<Vec<_>>(),
+        "responses": { "default": { "$ref": "#/components/responses/Error" } },
+    });
+    if endpoint.audience.is_open() {
+        described["security"] = json!([]);
+    }
+    if let Some(RequestBody { schema, is_required }) = endpoint.request_body {
+        let content = json!({ "application/json": { "schema": schema(generator) } });
+        described["requestBody"] = json!({ "required": is_required, "content": content });
+    }
+    let (status, answer) = match endpoint.response {
+        SuccessResponse::Json(schema) => {
+            let content = json!({ "application/json": { "schema": schema(generator) } });
+            ("200", json!({ "description": "Done", "content": content }))
+        }
+        SuccessResponse::Text => {
+            let content = json!({ "text/plain": { "schema": { "type": "string" } } });
+            ("200", json!({ "description": "Yes", "content": content }))
+        }
+        SuccessResponse::Binary(media_type) => {
+            ("200", json!({ "description": "Done", "content": { media_type: {} } }))
+        }
+        SuccessResponse::NotOffered(reason) => ("501", json!({ "description": reason })),
+    };
+    described["responses"][status] = answer;
+    described
 }
 
 #[cfg(test)]

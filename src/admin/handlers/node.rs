@@ -2,8 +2,9 @@ use crate::access::Audience;
 use crate::call::{AdminCall, json};
 use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
+use crate::health;
 use crate::model::AcceptDataLossResponse;
-use crate::{Admin, expiry, findings, health, local};
+use crate::{Admin, findings, local};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -40,7 +41,9 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 /// For load balancers: 200 as long as every shard can be read and written.
 async fn health(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
-    let (status, served, all) = (&health.status, health.partitions_quorum, health.partitions);
+    let status = &health.status;
+    let served = health.partitions_quorum;
+    let all = health.partitions;
     let text = format!("{status}: {served} of {all} shards can be read and written\n");
     let mut answer = if served == all { HttpResponse::Ok() } else { HttpResponse::ServiceUnavailable() };
     Ok(answer.content_type(ContentType::plaintext()).body(text))
@@ -113,7 +116,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
             out.gauge(&name, metric.help, metric.value);
         }
     }
-    expiry::write(admin, wall_now(), &mut out);
+    findings::write_expiries(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);
     admin.identity.program.write(&mut out);
     admin.view.write_metrics(&mut out);
@@ -121,7 +124,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
 }
 
 async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
-    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(k2v::openapi::DOCUMENT))
+    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(k2v::OPENAPI_DOCUMENT))
 }
 
 /// Lets the node take part in read quorums again, although it was not compared with all other replicas.

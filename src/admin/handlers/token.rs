@@ -3,12 +3,16 @@ use crate::call::{AdminCall, json};
 use crate::dates::{expiration, rfc3339};
 use crate::endpoint::Endpoint;
 use crate::error::{AdminError, AdminResult};
-use crate::model::{CreateAdminTokenResponse, GetAdminTokenInfoResponse, UpdateAdminTokenRequestBody};
+use crate::limits::LINK_LIFETIME;
+use crate::model::{
+    CreateAdminTokenResponse, CreateConsoleLinkResponse, GetAdminTokenInfoResponse,
+    UpdateAdminTokenRequestBody,
+};
 use crate::{Admin, search};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use troupe_base::clock::WallMs;
+use troupe_base::clock::{WallMs, monotonic_now};
 use troupe_control::{AdminToken, AdminTokenId, Command};
 
 const NAME_DEFAULT: &str = "Unnamed token";
@@ -158,4 +162,28 @@ fn info(token: &AdminToken, now: WallMs) -> GetAdminTokenInfoResponse {
         expired: token.is_expired(now.0),
         scope: token.scope.clone(),
     }
+}
+
+// `CreateConsoleLink`.
+
+pub(super) fn console_endpoints() -> Vec<Endpoint> {
+    vec![
+        Endpoint::post::<CreateConsoleLinkResponse>(
+            "CreateConsoleLink",
+            create_link,
+            "A link that signs one browser in to this node's console, with the caller's rights",
+        )
+        .extension(),
+    ]
+}
+
+async fn create_link(admin: &Admin, call: &AdminCall) -> AdminResult {
+    let console = admin.console.as_ref().ok_or(AdminError::NoConsole)?;
+    let login = call.caller.login().ok_or(AdminError::TokenRefused)?;
+    let code = console.links.issue(login, (), monotonic_now());
+    json(&CreateConsoleLinkResponse {
+        origin: console.origin.clone(),
+        path: format!("/console/login?code={code}"),
+        expires_in_secs: LINK_LIFETIME.as_secs(),
+    })
 }

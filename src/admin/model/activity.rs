@@ -47,7 +47,8 @@ impl TrafficMinute {
             if count > 0.0 && rank <= count {
                 return Some(low + (high - low) * rank / count);
             }
-            (rank, low) = (rank - count, high);
+            rank = rank - count;
+            low = high;
         }
         None
     }

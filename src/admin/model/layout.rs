@@ -1,8 +1,7 @@
-use super::statistics::ComputationStat;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use troupe_control::layout;
+use troupe_control::layout::{self, Consistency, LayoutParameters};
 
 /// The current layout and the staged changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -357,4 +356,175 @@ pub struct NodeUpdateTrackers {
     pub sync: u64,
     /// The version whose data all nodes have, as far as this node knows.
     pub sync_ack: u64,
+}
+
+/// Statistics of the whole cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GetClusterStatisticsResponse {
+    /// Lines of text.
+    pub freeform: String,
+    /// The number of buckets.
+    pub bucket_count: Option<u64>,
+    /// Items with a value, in all buckets. Null if no replica of some shard answers in time.
+    pub total_object_count: Option<u64>,
+    /// The total length of their values. Null in the same case.
+    pub total_object_bytes: Option<u64>,
+    /// The bytes that can be added before the first disk is full, counting each once for all its replicas.
+    pub data_avail: Option<u64>,
+    /// The same number: a node has one store.
+    pub metadata_avail: Option<u64>,
+    /// Whether a storage node did not report its free space, so that there may be less room.
+    pub incomplete_avail_info: Option<bool>,
+}
+
+/// How a layout version uses the nodes. A partition is a shard here, and capacities are in bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ComputationStat {
+    /// The replicas of each shard.
+    pub replication_factor: u8,
+    /// The fewest zones that hold any one shard.
+    pub effective_zone_redundancy: u64,
+    /// The size that a shard can reach before the first node is full.
+    pub partition_size: u64,
+    /// That size in the version before; null for the first.
+    pub previous_partition_size: Option<u64>,
+    /// Whether a shard has less than a kilobyte, as when a capacity lacks its unit.
+    pub low_partition_size: bool,
+    /// The capacities of all nodes together.
+    pub total_capacity: u64,
+    /// The part of it that shards can fill.
+    pub usable_capacity: u64,
+    /// Whether that is less than four fifths.
+    pub low_usable_capacity: bool,
+    /// The usable capacity, divided by the replication factor.
+    pub effective_capacity: u64,
+    /// Replicas that go to another node; null for the first version.
+    pub total_moved_partitions: Option<u64>,
+    /// The zones with storage nodes.
+    pub zones: Vec<ComputationStatZone>,
+}
+
+/// How a layout version uses a zone.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ComputationStatZone {
+    /// The name of the zone.
+    pub name: String,
+    /// Its storage nodes.
+    pub nodes: Vec<ComputationStatNode>,
+    /// The replicas that they hold.
+    pub total_replicated_partitions: u64,
+    /// The shards of which they hold a replica.
+    pub unique_partitions: u64,
+    /// Their capacities together.
+    pub total_capacity: u64,
+    /// The part of it that shards can fill.
+    pub usable_capacity: u64,
+}
+
+/// How a layout version uses a storage node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ComputationStatNode {
+    /// The node id: 64 hex digits.
+    pub id: String,
+    /// The tags of its role.
+    pub tags: Vec<String>,
+    /// The shards that it holds.
+    pub stored_partitions: u64,
+    /// Those of them that it did not hold in the version before.
+    pub new_partitions: u64,
+    /// Its capacity.
+    pub total_capacity: u64,
+    /// The part of it that shards can fill.
+    pub usable_capacity: u64,
+}
+
+/// The number of copies of each item, and which operations continue while nodes are down.
+pub fn in_words(parameters: LayoutParameters) -> String {
+    let LayoutParameters { replication_factor, consistency, .. } = parameters;
+    let copies = usize::from(replication_factor);
+    let reads = copies.saturating_sub(consistency.read_quorum(copies));
+    let writes = copies.saturating_sub(consistency.write_quorum(copies));
+    let goes_on = match (reads, writes) {
+        _ if copies <= 1 => "while its node is down, it can be neither read nor written".to_owned(),
+        (reads, 0) => format!("reads go on without {reads} of them, writes need all"),
+        (reads, writes) if reads == writes => format!("reads and writes go on without {reads} of them"),
+        (reads, writes) => format!("reads go on without {reads} of them, writes without {writes}"),
+    };
+    let misses = match consistency {
+        _ if copies <= 1 => "",
+        Consistency::Consistent => "",
+        Consistency::Degraded => "; a read may miss a write that was acknowledged",
+        Consistency::Dangerous => "; a write that was acknowledged may be missed, and is lost with one disk",
+    };
+    let noun = if copies == 1 { "copy" } else { "copies" };
+    format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
+}
+
+/// Whether `after` gives less durability or weaker consistency than `before`.
+pub fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> bool {
+    after.replication_factor < before.replication_factor || after.consistency > before.consistency
+}
+
+/// What an operator has to consider when `node` loses its role.
+pub fn rotation_advice(node: &str) -> String {
+    format!(
+        "Node {node} still knows `rpc_secret` and the present access keys. Unless you erase its disk and its configuration, rotate \
+         them once it has handed over its shards: see docs/how-to/rotate-secrets.md."
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(replication_factor: u8, consistency: Consistency) -> LayoutParameters {
+        LayoutParameters { consistency, ..LayoutParameters::replicated(replication_factor) }
+    }
+
+    #[test]
+    fn availability_is_described_for_each_number_of_copies_and_mode() {
+        let check = |copies, mode, expected: &str| assert_eq!(in_words(of(copies, mode)), expected);
+        let consistent = Consistency::Consistent;
+        check(
+            1,
+            consistent,
+            "1 copy of each item (consistent): while its node is down, it can be neither read nor written",
+        );
+        check(
+            2,
+            consistent,
+            "2 copies of each item (consistent): reads go on without 1 of them, writes need all",
+        );
+        check(3, consistent, "3 copies of each item (consistent): reads and writes go on without 1 of them");
+        check(
+            4,
+            consistent,
+            "4 copies of each item (consistent): reads go on without 2 of them, writes without 1",
+        );
+        check(
+            3,
+            Consistency::Degraded,
+            "3 copies of each item (degraded): reads go on without 2 of them, writes without 1; a read may miss a write that was \
+             acknowledged",
+        );
+        check(
+            3,
+            Consistency::Dangerous,
+            "3 copies of each item (dangerous): reads and writes go on without 2 of them; a write that was acknowledged may be \
+             missed, and is lost with one disk",
+        );
+    }
+
+    #[test]
+    fn fewer_copies_and_weaker_modes_are_recognised() {
+        let now = of(3, Consistency::Degraded);
+        assert!(
+            are_weaker(now, of(2, Consistency::Degraded)) && are_weaker(now, of(5, Consistency::Dangerous))
+        );
+        assert!(!are_weaker(now, now) && !are_weaker(now, of(4, Consistency::Consistent)));
+    }
 }

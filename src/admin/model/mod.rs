@@ -9,10 +9,6 @@ mod cluster;
 mod k2v;
 mod key;
 mod layout;
-mod local;
-mod statistics;
-mod token;
-mod upgrade;
 mod worker;
 
 pub use activity::*;
@@ -21,10 +17,6 @@ pub use cluster::*;
 pub use k2v::*;
 pub use key::*;
 pub use layout::*;
-pub use local::*;
-pub use statistics::*;
-pub use token::*;
-pub use upgrade::*;
 pub use worker::*;
 
 use schemars::JsonSchema;

@@ -9,7 +9,7 @@ fn tokens() -> PortTokens {
     PortTokens { admin: secret("root"), metrics: secret("numbers"), metrics_require_token: false }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_port_requires_the_admin_token_for_everything_but_health() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/v2/ListBuckets", Some("root")).await, 200);
@@ -20,7 +20,7 @@ async fn a_port_requires_the_admin_token_for_everything_but_health() {
     assert_eq!(status(&api, "/readyz", None).await, 503, "no layout has been applied");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn every_live_token_can_read_its_own_details() {
     const PATH: &str = "/v2/GetCurrentAdminTokenInfo";
     let api = Api::new(ListenerAuth::Port, tokens()).await;
@@ -37,7 +37,7 @@ async fn every_live_token_can_read_its_own_details() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn metrics_have_a_token_of_their_own() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     assert_eq!(status(&api, "/metrics", Some("numbers")).await, 200);
@@ -50,7 +50,7 @@ async fn metrics_have_a_token_of_their_own() {
     assert_eq!(status(&Api::new(ListenerAuth::Port, closed).await, "/metrics", None).await, 403);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_port_without_any_token_says_what_to_set() {
     let api = Api::new(ListenerAuth::Port, PortTokens::default()).await;
     for token in [None, Some("anything")] {
@@ -60,13 +60,14 @@ async fn a_port_without_any_token_says_what_to_set() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_stored_token_is_valid_within_its_scope_until_it_expires() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     let make = json!({ "scope": ["ListBuckets"] }).to_string();
     let (_, made) = api.raw("POST", "/v2/CreateAdminToken", Some("root"), &make).await;
     let made: Value = serde_json::from_str(&made).unwrap();
-    let (id, token) = (made["id"].as_str().unwrap(), made["secretToken"].as_str().unwrap());
+    let id = made["id"].as_str().unwrap();
+    let token = made["secretToken"].as_str().unwrap();
     assert_eq!(status(&api, "/v2/ListBuckets", Some(token)).await, 200);
     assert_eq!(status(&api, "/v2/ListKeys", Some(token)).await, 403);
     assert_eq!(status(&api, "/v2/ListBuckets", Some(&format!("{token}x"))).await, 403);
@@ -77,7 +78,7 @@ async fn a_stored_token_is_valid_within_its_scope_until_it_expires() {
     assert_eq!(status(&api, "/v2/ListBuckets", Some(token)).await, 403);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unsupported_calls_are_refused_by_name_and_unknown_ones_are_not_found() {
     let api = Api::on_socket().await;
     for (method, path) in [
@@ -112,7 +113,7 @@ async fn call(api: &Api, path: &str, token: &str, body: Value) -> u16 {
     api.raw("POST", path, Some(token), &body.to_string()).await.0.as_u16()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_token_cannot_grant_more_than_its_own_scope() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     let scope = json!(["CreateAdminToken", "UpdateAdminToken", "ListBuckets"]);
@@ -141,7 +142,7 @@ async fn a_token_cannot_grant_more_than_its_own_scope() {
     assert_eq!(call(&api, &myself, "root", json!({ "scope": ["*"] })).await, 200);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_token_cannot_grant_a_later_expiration_than_its_own() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     let (id, token) = made(&api, json!({ "expiration": "2100-01-01T00:00:00Z" })).await;
@@ -156,14 +157,15 @@ async fn a_token_cannot_grant_a_later_expiration_than_its_own() {
     assert_eq!(call(&api, &myself, &token, within).await, 200);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_token_neither_weakens_nor_deletes_a_stronger_one() {
     let api = Api::new(ListenerAuth::Port, tokens()).await;
     let own =
         json!({ "scope": ["UpdateAdminToken", "DeleteAdminToken"], "expiration": "2100-01-01T00:00:00Z" });
     let (_, token) = made(&api, own.clone()).await;
     let weak = json!({ "scope": ["UpdateAdminToken"], "expiration": "2020-01-01T00:00:00Z" });
-    let (wider, longer) = (json!({ "expiration": own["expiration"] }), json!({ "scope": own["scope"] }));
+    let wider = json!({ "expiration": own["expiration"] });
+    let longer = json!({ "scope": own["scope"] });
     for (other, status) in [(wider, 403), (longer, 403), (own, 200)] {
         let (id, _) = made(&api, other).await;
         assert_eq!(call(&api, &format!("/v2/UpdateAdminToken?id={id}"), &token, weak.clone()).await, status);

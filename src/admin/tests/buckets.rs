@@ -26,7 +26,7 @@ async fn key(api: &Api, name: &str) -> String {
     made["accessKeyId"].as_str().unwrap().to_owned()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_bucket_is_created_listed_described_and_deleted() {
     let api = Api::on_socket().await;
     let made = api.post("/v2/CreateBucket", json!({ "globalAlias": "photos" })).await;
@@ -60,7 +60,7 @@ async fn a_bucket_is_created_listed_described_and_deleted() {
     );
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_bucket_that_holds_items_is_not_deleted() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
@@ -79,7 +79,7 @@ async fn a_bucket_that_holds_items_is_not_deleted() {
     assert_eq!((status, code.as_str()), (409, "BucketNotEmpty"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_name_that_is_taken_or_malformed_is_refused() {
     let api = Api::on_socket().await;
     bucket(&api, "photos").await;
@@ -91,10 +91,11 @@ async fn a_name_that_is_taken_or_malformed_is_refused() {
     assert_eq!((status, code.as_str()), (400, "InvalidBucketName"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_key_is_allowed_and_denied_and_gets_its_own_name_for_a_bucket() {
     let api = Api::on_socket().await;
-    let (id, key_id) = (bucket(&api, "photos").await, key(&api, "app").await);
+    let id = bucket(&api, "photos").await;
+    let key_id = key(&api, "app").await;
     let change = |read, write| {
         let permissions = json!({ "read": read, "write": write, "owner": false });
         json!({ "bucketId": id, "accessKeyId": key_id, "permissions": permissions })
@@ -120,7 +121,7 @@ async fn a_key_is_allowed_and_denied_and_gets_its_own_name_for_a_bucket() {
     assert_eq!(key["buckets"][0]["id"], json!(id));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_bucket_can_be_created_with_only_a_local_alias() {
     let api = Api::on_socket().await;
     let key_id = key(&api, "app").await;
@@ -133,7 +134,7 @@ async fn a_bucket_can_be_created_with_only_a_local_alias() {
     assert_eq!(list[0]["localAliases"], json!([{ "accessKeyId": key_id, "alias": "mine" }]));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cors_rules_are_set_in_either_spelling_and_checked() {
     let api = Api::on_socket().await;
     let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
@@ -157,7 +158,7 @@ async fn cors_rules_are_set_in_either_spelling_and_checked() {
     assert_eq!(api.post(&path, json!({ "corsRules": [] })).await["corsRules"], json!([]));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn quotas_are_replaced_both_at_a_time() {
     let api = Api::on_socket().await;
     let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
@@ -172,7 +173,7 @@ async fn quotas_are_replaced_both_at_a_time() {
     assert_eq!(set(json!({})).await, json!({ "maxSize": null, "maxObjects": null }));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn enabling_a_website_is_refused() {
     let api = Api::on_socket().await;
     let path = format!("/v2/UpdateBucket?id={}", bucket(&api, "photos").await);
@@ -186,7 +187,7 @@ async fn enabling_a_website_is_refused() {
     assert_eq!((status, code.as_str()), (501, "NotImplemented"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn an_incomplete_request_is_refused_and_names_the_missing_field() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;
@@ -212,7 +213,7 @@ async fn an_incomplete_request_is_refused_and_names_the_missing_field() {
     assert!(body.contains("it has more than 1048576 bytes"), "{body}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn k2v_specific_calls_have_their_own_path_prefix() {
     let api = Api::on_socket().await;
     let id = bucket(&api, "photos").await;

@@ -1,7 +1,7 @@
 //! A node dies after closing a bucket that it was asked to delete.
 
 use super::*;
-use crate::deletion::finish_abandoned_deletions;
+use crate::handlers::bucket::finish_abandoned_deletions;
 use std::time::Duration;
 
 const BUCKET: BucketId = BucketId([3; 32]);
@@ -23,12 +23,12 @@ async fn closed_with(entries: u64) -> Control {
     control
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn an_empty_bucket_that_was_left_closed_is_eventually_deleted() {
     assert!(closed_with(0).await.snapshot().bucket(BUCKET).is_none());
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_bucket_with_items_that_was_left_closed_takes_writes_again() {
     let control = closed_with(1).await;
     assert_eq!(control.snapshot().bucket(BUCKET).unwrap().closed, None);

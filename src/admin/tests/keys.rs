@@ -4,7 +4,7 @@ use serde_json::json;
 const KEY_FIELDS: [&str; 5] = ["accessKeyId", "buckets", "expired", "name", "permissions"];
 const KEY_FIELDS_OPTIONAL: [&str; 3] = ["created", "expiration", "secretAccessKey"];
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_key_is_created_read_found_changed_and_deleted() {
     let api = Api::on_socket().await;
     let made = api.post("/v2/CreateKey", json!({ "name": "app" })).await;
@@ -45,7 +45,7 @@ async fn a_key_is_created_read_found_changed_and_deleted() {
     assert_eq!((status, code.as_str()), (404, "NoSuchAccessKey"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_key_is_imported_only_once() {
     let api = Api::on_socket().await;
     let id = "GK31c2f218a2e44f485b94239e";
@@ -66,7 +66,7 @@ async fn a_key_is_imported_only_once() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_search_that_several_keys_match_is_refused() {
     let api = Api::on_socket().await;
     api.post("/v2/CreateKey", json!({ "name": "app" })).await;
@@ -75,7 +75,7 @@ async fn a_search_that_several_keys_match_is_refused() {
     assert_eq!((status, message.as_str()), (400, "2 access keys match `app`: give the id"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn admin_tokens_are_created_listed_changed_and_deleted() {
     let tokens =
         PortTokens { admin: secret("root"), metrics: secret("numbers"), metrics_require_token: false };
@@ -110,7 +110,7 @@ async fn admin_tokens_are_created_listed_changed_and_deleted() {
     assert_eq!(api.get("/v2/ListAdminTokens").await.as_array().unwrap().len(), 2);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_malformed_id_is_not_found() {
     let api = Api::on_socket().await;
     let bucket = api.post("/v2/CreateBucket", json!({ "globalAlias": "data" })).await["id"].clone();

@@ -7,7 +7,7 @@ fn assign(capacity: &Value) -> Value {
     json!({ "roles": [{ "id": NODE.to_string(), "zone": "par1", "capacity": capacity, "tags": ["fast"] }] })
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_layout_is_staged_previewed_and_applied() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let staged = api.post("/v2/UpdateClusterLayout", assign(&json!(1_024_000))).await;
@@ -44,7 +44,7 @@ async fn a_layout_is_staged_previewed_and_applied() {
     );
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn the_preview_of_an_impossible_layout_gives_the_reason() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     api.post("/v2/UpdateClusterLayout", assign(&Value::Null)).await;
@@ -54,7 +54,7 @@ async fn the_preview_of_an_impossible_layout_gives_the_reason() {
     assert_eq!(reverted["stagedRoleChanges"], json!([]));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn parameters_and_removals_are_staged_as_well() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     api.post("/v2/UpdateClusterLayout", assign(&json!(1_000_000))).await;
@@ -78,7 +78,7 @@ async fn parameters_and_removals_are_staged_as_well() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_preview_names_storage_nodes_that_are_down_and_stages_nothing() {
     let api = Api::on_socket().await;
     api.post("/v2/UpdateClusterLayout", assign(&json!(1_000_000))).await;
@@ -101,7 +101,7 @@ async fn a_preview_names_storage_nodes_that_are_down_and_stages_nothing() {
     assert_eq!(preview["downNodes"], json!([]), "a gateway holds nothing");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn only_selected_nodes_that_are_down_are_skipped() {
     let api = Api::on_socket().await;
     let gateway = json!({ "roles": [{ "id": PEER.to_string(), "zone": "par2", "tags": [] }] });
@@ -109,7 +109,8 @@ async fn only_selected_nodes_that_are_down_are_skipped() {
     api.post("/v2/ApplyClusterLayout", json!({ "version": 2 })).await;
     // The call waits to see whether a node that others reach is down.
     tokio::time::pause();
-    let (this, peer) = (json!([NODE.to_string()]), json!([PEER.to_string()]));
+    let this = json!([NODE.to_string()]);
+    let peer = json!([PEER.to_string()]);
     let cases = [
         (PeerLiveness::Up, &Value::Null, json!([])),
         (PeerLiveness::NotConnected, &peer, json!([])),
@@ -132,7 +133,7 @@ async fn only_selected_nodes_that_are_down_are_skipped() {
     assert_eq!(api.refused("POST", "/v2/ClusterLayoutSkipDeadNodes", no_id).await.0, 400);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn removing_a_node_without_a_role_succeeds_and_stages_nothing() {
     let api = Api::on_socket().await;
     let remove = json!({ "roles": [{ "id": "ee".repeat(32), "remove": true }] });

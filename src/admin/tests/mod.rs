@@ -145,7 +145,7 @@ impl NodeView for FixedView {
             state: state.unwrap_or(PeerLiveness::Up),
             since_s: Some(90),
             addr: text("b:1"),
-            version: Some(Program::new(None).to_string()),
+            version: Some(Program::new("unknown").to_string()),
             hostname: text("host-b"),
             clock_ahead_ms: state.map(|_| -61_000),
             disk: if *self.is_peer_full.lock().unwrap() { DiskState::Full } else { DiskState::Writable },
@@ -330,7 +330,7 @@ impl Api {
         let view = Arc::new(FixedView::default());
         let identity = NodeIdentity {
             node: NODE,
-            program: Program::new(None),
+            program: Program::new("unknown"),
             rpc_addr: "127.0.0.1:3901".to_owned(),
             region: "garage".to_owned(),
             configured: LayoutParameters::replicated(1),

@@ -1,7 +1,7 @@
 use super::*;
 use serde_json::json;
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn status_and_health_follow_the_layout() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     *api.view.is_alone.lock().unwrap() = true;
@@ -79,7 +79,7 @@ fn kinds(findings: &[(String, String)]) -> Vec<&str> {
     findings.iter().map(|(kind, _)| kind.as_str()).collect()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
@@ -114,7 +114,7 @@ async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn disks_certificates_and_keys_are_reported_before_they_fail() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
@@ -153,7 +153,7 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let said = findings(&api).await;
@@ -178,7 +178,7 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     assert_eq!(api.get("/v2/GetClusterHealth").await["connectedNodes"], json!(1));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn connecting_reports_a_result_for_each_node() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let peers = [format!("{PEER}@b:1"), "b:1".to_owned(), "b".to_owned()];
@@ -191,7 +191,7 @@ async fn connecting_reports_a_result_for_each_node() {
     assert_eq!(api.refused("POST", "/v2/ConnectClusterNodes", json!(many)).await.0, 400);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_node_reports_its_version_and_statistics() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     *api.view.is_alone.lock().unwrap() = true;
@@ -220,7 +220,7 @@ async fn a_node_reports_its_version_and_statistics() {
     assert!(metrics.contains("cluster_partitions 1024\n"), "{metrics}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_format_version_that_skips_one_is_refused_without_blaming_the_nodes() {
     let api = Api::on_socket().await;
     let (status, _, message) =

@@ -1,5 +1,4 @@
-use crate::handlers::ENDPOINTS;
-use crate::openapi::document;
+use crate::handlers::{ENDPOINTS, document};
 use serde_json::Value;
 use std::path::Path;
 

@@ -5,7 +5,7 @@ fn ids(workers: &Value) -> Vec<u64> {
     workers.as_array().unwrap().iter().map(|worker| worker["id"].as_u64().unwrap()).collect()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn workers_are_listed_and_filtered_by_busy_or_failing() {
     let api = Api::on_socket().await;
     let this = NODE.to_string();
@@ -27,10 +27,11 @@ async fn workers_are_listed_and_filtered_by_busy_or_failing() {
     assert!(none["error"][&this].as_str().unwrap().contains("no worker has the id 9"), "{none}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_call_to_all_nodes_returns_the_response_of_each() {
     let api = Api::on_socket().await;
-    let (this, peer) = (NODE.to_string(), PEER.to_string());
+    let this = NODE.to_string();
+    let peer = PEER.to_string();
     let listed = api.post("/v2/ListWorkers?node=*", json!({})).await;
     assert_eq!(ids(&listed["success"][&this]).len(), 3);
     assert_eq!(listed["success"][&peer], json!([]));
@@ -42,7 +43,7 @@ async fn a_call_to_all_nodes_returns_the_response_of_each() {
     assert_eq!((&asked["success"], &asked["error"][&peer]), (&json!({}), &json!("it is stopping")));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_variable_is_read_and_set_by_its_name() {
     let api = Api::on_socket().await;
     let this = NODE.to_string();
@@ -61,7 +62,7 @@ async fn a_variable_is_read_and_set_by_its_name() {
     assert_eq!(api.refused("POST", "/v2/SetWorkerVariable", json!({})).await.0, 400);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn repairs_have_the_same_names_as_in_garage() {
     let api = Api::on_socket().await;
     let this = NODE.to_string();

@@ -80,7 +80,8 @@ impl<'a> ChangeWriter<'a> {
 
 impl Follower {
     pub(super) fn new(bucket: BucketId) -> Follower {
-        let (positions, next_hold) = (BTreeMap::new(), Instant::now());
+        let positions = BTreeMap::new();
+        let next_hold = Instant::now();
         Follower {
             bucket,
             positions,
@@ -117,7 +118,9 @@ impl Follower {
                 return Ok(true);
             }
         }
-        let (bucket, hold, began) = (self.bucket, rand::random(), Instant::now());
+        let bucket = self.bucket;
+        let hold = rand::random();
+        let began = Instant::now();
         let is_caught_up = match cluster.ask(Request::Hold { bucket, hold }).await {
             Ok(true) => self.follow(cluster, writer, HELD_OBJECT_BYTES).await,
             failed => failed,
@@ -145,8 +148,10 @@ impl Follower {
             if !is_continuous {
                 // They would override the next scan, and what has replaced them may be in the gap.
                 writer.pending.borrow_mut().retain(|(of, _)| *of != bucket);
-                (self.positions, self.is_settled) = (positions, false);
-                (self.gaps, self.setbacks) = (self.gaps + 1, self.setbacks + 1);
+                self.positions = positions;
+                self.is_settled = false;
+                self.gaps = self.gaps + 1;
+                self.setbacks = self.setbacks + 1;
                 return Ok(false);
             }
             self.is_settled &= keys.is_empty();

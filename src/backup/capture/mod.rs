@@ -6,8 +6,413 @@
 //! Machines", 2005. A single backup ends with its first manifest, and a continuous one goes on.
 
 mod changes;
-mod run;
 mod scan;
 
-pub(crate) use run::Run;
-pub use run::{BackupOptions, CreatedBackup, create};
+use super::catalog::{BucketEntry, Catalog};
+use super::cluster::Cluster;
+use super::cluster::request::{Description, Request};
+use super::error::BackupError;
+use super::limits::{
+    FOLLOW_PAUSE, HEARTBEAT, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_AGE,
+    RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
+};
+use super::meter::Meter;
+use super::record::BackupTime;
+use super::repository::Repository;
+use super::repository::encryption::Recipient;
+use super::repository::lease::{Leases, Purpose};
+use super::repository::names::{Contents, Manifest, Name, Scan};
+use changes::{ChangeWriter, Follower};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use scan::Scanner;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::ids::{BucketId, ClusterId};
+
+/// What a backup holds.
+#[derive(Clone, Default)]
+pub struct BackupOptions {
+    /// Names or ids of buckets; none for all.
+    pub buckets: Vec<String>,
+    /// The key that it is encrypted to.
+    pub recipient: Option<Recipient>,
+    /// Whether it holds the secrets of access keys even without encryption.
+    pub has_plain_secrets: bool,
+}
+
+/// A complete backup.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CreatedBackup {
+    /// It holds every write that was acknowledged before this time, by the node's clock.
+    pub complete_until: BackupTime,
+    /// It holds no write that began after this time.
+    pub time: BackupTime,
+    /// How many buckets it holds.
+    pub buckets: usize,
+    /// The items that their scans found.
+    pub items: u64,
+    /// What was added to the repository.
+    pub uploaded_bytes: u64,
+    /// Whether it is encrypted.
+    pub encrypted: bool,
+    /// Whether it holds the secrets of access keys.
+    pub secrets: bool,
+}
+
+/// Takes one backup.
+///
+/// # Errors
+/// [`BackupError`]. The repository then has no new backup, and the next one reuses what was uploaded.
+pub fn create<'a>(
+    cluster: Cluster<'a>,
+    repository: &'a Repository,
+    options: &'a BackupOptions,
+    meter: &'a Meter,
+) -> LocalBoxFuture<'a, Result<CreatedBackup, BackupError>> {
+    Box::pin(async move {
+        let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
+        selected(&catalog, options)?;
+        repository.claim(id, options.recipient.is_some()).await?;
+        let leases = Leases::new(repository);
+        let run = Run { cluster, id, leases: &leases, options, meter, interval: Duration::ZERO };
+        leases.keep_during(run.capture(&mut ControlFlow::Break)).await
+    })
+}
+
+/// The settings of a run. Its repository was claimed for the cluster `id`.
+#[derive(Clone, Copy)]
+pub(crate) struct Run<'a> {
+    pub(crate) cluster: Cluster<'a>,
+    pub(crate) id: ClusterId,
+    pub(crate) leases: &'a Leases<'a>,
+    pub(crate) options: &'a BackupOptions,
+    pub(crate) meter: &'a Meter,
+    /// The time from one backup to the next; zero for a single backup.
+    pub(crate) interval: Duration,
+}
+
+struct RunState<'a> {
+    run: Run<'a>,
+    writer: ChangeWriter<'a>,
+    buckets: BTreeMap<BucketId, BucketState>,
+    /// The last manifest, and what it names.
+    written: Option<(Manifest, Contents, Catalog)>,
+    /// When the last round began that completed a backup.
+    settled: Option<Instant>,
+    /// The same for a backup that omitted no bucket; at first, the start.
+    all_settled: Instant,
+}
+
+struct BucketState {
+    follower: Follower,
+    /// The last scan that has ended.
+    scan: Option<Scan>,
+    /// Dropping it cancels the scan.
+    scanning: Option<oneshot::Receiver<Scan>>,
+    /// When the latest scan was ordered, with the follower's bytes at that time.
+    ordered: (Instant, u64),
+}
+
+struct ScanOrder {
+    bucket: BucketId,
+    first_changes: u64,
+    /// Whether the bucket has no scan, so that no manifest can be written.
+    is_urgent: bool,
+    done: oneshot::Sender<Scan>,
+}
+
+impl<'a> Run<'a> {
+    /// Takes backups until `on_backup` ends the run. It is not called for backups that omit a bucket.
+    pub(crate) async fn capture(
+        self,
+        on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
+    ) -> Result<CreatedBackup, BackupError> {
+        let writer =
+            ChangeWriter::new(self.leases.repository, self.options.recipient.as_ref(), self.leases.run);
+        let mut state = RunState {
+            run: self,
+            writer,
+            buckets: BTreeMap::new(),
+            written: None,
+            settled: None,
+            all_settled: Instant::now(),
+        };
+        // A prune must see the run before its first object.
+        self.leases.take(Purpose::Scan).await?;
+        // A new bucket does not wait for the daily scan of a large one.
+        let turns = [Semaphore::new(1), Semaphore::new(1)];
+        let all_scanned = Notify::new();
+        let mut scans = FuturesUnordered::new();
+        let mut pause = Duration::ZERO;
+        loop {
+            let backup;
+            (backup, pause) = {
+                let mut round = pin!(async {
+                    let _ = timeout(pause, all_scanned.notified()).await;
+                    state.round().await
+                });
+                loop {
+                    tokio::select! {
+                        biased;
+                        outcome = &mut round => break outcome?,
+                        Some(scanned) = scans.next() => {
+                            scanned?;
+                            if scans.is_empty() {
+                                all_scanned.notify_one();
+                            }
+                        }
+                    }
+                }
+            };
+            if let Some(ControlFlow::Break(backup)) = backup.map(&mut *on_backup) {
+                return Ok(backup);
+            }
+            let orders = state.order_scans();
+            if !orders.is_empty() {
+                scans.push(self.scan_all(orders, &turns));
+            }
+        }
+    }
+
+    async fn scan_all(self, orders: Vec<ScanOrder>, turns: &[Semaphore; 2]) -> Result<(), BackupError> {
+        let Run { cluster, leases, options, meter, .. } = self;
+        while leases.take(Purpose::Scan).await?.1.iter().any(|lease| lease.purpose == Purpose::Prune) {
+            meter.begin("Waiting for a prune to end", 0);
+            sleep(RETRY_PAUSE).await;
+        }
+        let buckets = orders.iter().map(|order| order.bucket).collect();
+        meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
+        for ScanOrder { bucket, first_changes, is_urgent, mut done } in orders {
+            let _turn = turns[usize::from(is_urgent)].acquire().await;
+            let scanner = Scanner {
+                cluster,
+                repository: leases.repository,
+                recipient: options.recipient.as_ref(),
+                meter,
+                bucket,
+            };
+            tokio::select! {
+                biased;
+                () = done.closed() => {}
+                scan = scanner.scan(first_changes) => { let _ = done.send(scan?); }
+            }
+        }
+        meter.begin("Reading the last changes", 0);
+        Ok(())
+    }
+}
+
+impl RunState<'_> {
+    /// Stores the changes of all buckets, and completes a backup if one is due. Also returns the pause after it.
+    async fn round(&mut self) -> Result<(Option<CreatedBackup>, Duration), BackupError> {
+        let Run { cluster, options, interval, .. } = self.run;
+        let began = Instant::now();
+        let Description { cluster: id, now_ms, mut catalog } =
+            cluster.describe(options.has_secrets()).await?;
+        if id != self.run.id {
+            return Err(BackupError::Refused("the node has joined another cluster meanwhile".to_owned()));
+        }
+        let ids = selected(&catalog, options)?;
+        if !options.buckets.is_empty() {
+            catalog.narrow_to(&ids);
+        }
+        let mut known = std::mem::take(&mut self.buckets);
+        self.buckets =
+            ids.iter().map(|id| (*id, known.remove(id).unwrap_or_else(|| BucketState::new(*id)))).collect();
+        // A scan must have ended before the hold, or it may have read a part of a later batch.
+        self.buckets.values_mut().for_each(BucketState::receive_scan);
+        let is_ready = |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
+        // One bucket that cannot be followed must not cost the others their backups.
+        let may_omit = !interval.is_zero() && self.all_settled.elapsed() > interval + OMIT_AFTER;
+        let is_due = self.settled.is_none_or(|settled| began >= settled + interval)
+            && (may_omit || self.buckets.values().all(is_ready));
+        let rounds = self.buckets.iter_mut().map(async |(id, bucket)| {
+            let (is_settled, bytes) =
+                bucket.follow(cluster, &self.writer, is_due && is_ready(bucket)).await?;
+            Ok::<_, BackupError>((is_settled.then_some(*id), bytes))
+        });
+        let outcomes: Vec<_> = stream::iter(rounds).buffer_unordered(REQUESTS_MAX).try_collect().await?;
+        let settled: Vec<BucketId> = outcomes.iter().filter_map(|(id, _)| *id).collect();
+        let mut backup = None;
+        if is_due && settled.len() == ids.len() {
+            backup = Some(self.complete(catalog, BackupTime(now_ms), began).await?);
+            self.all_settled = began;
+            self.buckets.values_mut().for_each(|bucket| bucket.follower.setbacks = 0);
+            if self.buckets.values().all(|bucket| bucket.scanning.is_none()) {
+                self.run.leases.release(Purpose::Scan).await;
+            }
+        } else {
+            self.report_setbacks(&catalog)?;
+            if may_omit && !settled.is_empty() {
+                catalog.narrow_to(&settled);
+                self.complete(catalog, BackupTime(now_ms), began).await?;
+            }
+        }
+        let is_busy = outcomes.iter().any(|(_, bytes)| *bytes > 2 * OBJECT_BYTES as u64);
+        let until_due =
+            self.settled.and_then(|settled| (settled + interval).checked_duration_since(Instant::now()));
+        Ok((
+            backup,
+            if is_busy { Duration::ZERO } else { until_due.unwrap_or(RETRY_PAUSE).min(FOLLOW_PAUSE) },
+        ))
+    }
+
+    /// A single backup gives up, and a continuous one keeps trying.
+    fn report_setbacks(&mut self, catalog: &Catalog) -> Result<(), BackupError> {
+        for (id, bucket) in
+            self.buckets.iter_mut().filter(|(_, bucket)| bucket.follower.setbacks > SETBACKS_MAX)
+        {
+            let error = BackupError::Outpaced(catalog.bucket(*id).map(BucketEntry::name).unwrap_or_default());
+            if self.run.interval.is_zero() {
+                return Err(error);
+            }
+            log::warn!("{error}");
+            bucket.follower.setbacks = 0;
+        }
+        Ok(())
+    }
+
+    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the node's clock showed `complete_until`.
+    async fn complete(
+        &mut self,
+        catalog: Catalog,
+        complete_until: BackupTime,
+        began: Instant,
+    ) -> Result<CreatedBackup, BackupError> {
+        let Run { cluster, leases, options, interval, .. } = self.run;
+        // The clock was rounded down.
+        let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
+        let last = self.written.as_ref().map(|(last, ..)| *last);
+        // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
+        if time <= complete_until || last.is_some_and(|last| time <= last.time) {
+            return Err(BackupError::Refused("the node's clock has gone back: try again".to_owned()));
+        }
+        let contents = Contents {
+            is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
+            is_encrypted: options.recipient.is_some(),
+            has_secrets: options.has_secrets(),
+            buckets: catalog
+                .buckets
+                .iter()
+                .filter_map(|bucket| Some((bucket.id, self.buckets[&bucket.id].scan?)))
+                .collect(),
+        };
+        self.writer.flush_above(0).await?;
+        let is_in_span =
+            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP)
+                && self.written.as_ref().is_some_and(|written| written.1.is_whole == contents.is_whole);
+        let is_known =
+            self.written.as_ref().is_some_and(|written| (&written.1, &written.2) == (&contents, &catalog));
+        let manifest = Manifest {
+            time,
+            run: leases.run,
+            position: last.filter(|_| is_in_span).map_or(0, |last| last.position + 1),
+            contents: last.map_or(0, |last| last.contents + u64::from(!is_known)),
+            changes: self.writer.next_number(),
+        };
+        let repository = leases.repository;
+        let buckets = contents.buckets.len();
+        let items = contents.buckets.values().map(|scan| scan.items).sum();
+        if !is_known {
+            repository
+                .put(Name::Catalog(leases.run, manifest.contents), &catalog, options.recipient.as_ref())
+                .await?;
+            repository.put(Name::Contents(leases.run, manifest.contents), &contents, None).await?;
+        }
+        let is_idle = |last: Manifest| last.changes == manifest.changes && time.since(last.time) < HEARTBEAT;
+        if !is_known || manifest.position == 0 || !last.is_some_and(is_idle) {
+            leases.check()?;
+            repository.put(Name::Manifest(manifest), &complete_until.0, None).await?;
+            if let Err(lapsed) = leases.check() {
+                // A prune may have overlooked both the lease and the manifest.
+                return repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
+            }
+            repository.put(Name::Receipt(manifest), &(), None).await?;
+            self.written = Some((manifest, contents, catalog));
+        }
+        let uploaded_bytes = repository.uploaded_bytes();
+        let encrypted = options.recipient.is_some();
+        let secrets = options.has_secrets();
+        Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
+    }
+
+    /// The urgent ones come first.
+    fn order_scans(&mut self) -> Vec<ScanOrder> {
+        let first_changes = self.writer.next_number();
+        let is_continuous = self.written.is_some();
+        let due = self.buckets.iter_mut().filter(|(_, bucket)| {
+            let (ordered, bytes) = bucket.ordered;
+            let is_old = |scan: Scan| {
+                let base_bytes = scan.bytes + scan.items * ITEM_BYTES_FIXED as u64;
+                ordered.elapsed() > RESCAN_AGE
+                    || bucket.follower.bytes - bytes > base_bytes.max(RESCAN_BYTES_MIN)
+            };
+            bucket.scanning.is_none() && bucket.scan.is_none_or(|scan| is_continuous && is_old(scan))
+        });
+        let order = |(id, bucket): (&BucketId, &mut BucketState)| {
+            let (done, scanning) = oneshot::channel();
+            bucket.scanning = Some(scanning);
+            bucket.ordered = (Instant::now(), bucket.follower.bytes);
+            ScanOrder { bucket: *id, first_changes, is_urgent: bucket.scan.is_none(), done }
+        };
+        let mut orders: Vec<ScanOrder> = due.map(order).collect();
+        orders.sort_by_key(|order| !order.is_urgent);
+        orders
+    }
+}
+
+impl BucketState {
+    fn new(id: BucketId) -> BucketState {
+        BucketState { follower: Follower::new(id), scan: None, scanning: None, ordered: (Instant::now(), 0) }
+    }
+
+    fn receive_scan(&mut self) {
+        if let Some(Ok(scan)) = self.scanning.as_mut().map(oneshot::Receiver::try_recv) {
+            self.scan = Some(scan);
+            self.scanning = None;
+        }
+    }
+
+    /// Returns whether the bucket is settled, if that `is_due`, and the bytes of its new changes.
+    async fn follow(
+        &mut self,
+        cluster: Cluster<'_>,
+        writer: &ChangeWriter<'_>,
+        is_due: bool,
+    ) -> Result<(bool, u64), BackupError> {
+        let gaps = self.follower.gaps;
+        let bytes = self.follower.bytes;
+        let follower = &mut self.follower;
+        let is_settled = if is_due {
+            follower.settle(cluster, writer).await?
+        } else {
+            follower.catch_up(cluster, writer).await?
+        };
+        if follower.gaps != gaps {
+            self.scan = None;
+            self.scanning = None;
+        }
+        Ok((is_settled && is_due, follower.bytes - bytes))
+    }
+}
+
+impl BackupOptions {
+    fn has_secrets(&self) -> bool {
+        self.recipient.is_some() || self.has_plain_secrets
+    }
+}
+
+fn selected(catalog: &Catalog, options: &BackupOptions) -> Result<Vec<BucketId>, BackupError> {
+    let named = |name: &String| catalog.named(name).ok_or_else(|| BackupError::NoSuchBucket(name.clone()));
+    let named = options.buckets.iter().map(named).collect::<Result<Vec<_>, _>>()?;
+    let buckets = catalog.buckets.iter().filter(|bucket| named.is_empty() || named.contains(bucket));
+    Ok(buckets.map(|bucket| bucket.id).collect())
+}

@@ -37,7 +37,10 @@ type Version = (PartitionKey, u64, u64);
 
 impl Scanner<'_> {
     pub(super) async fn scan(&self, first_changes: u64) -> Result<Scan, BackupError> {
-        let (reads, mut items, mut bytes, mut base) = (&Semaphore::new(REQUESTS_MAX), 0, 0, Base::default());
+        let reads = &Semaphore::new(REQUESTS_MAX);
+        let mut items = 0;
+        let mut bytes = 0;
+        let mut base = Base::default();
         let stored = self.groups().map_ok(|group| async move {
             let stored = match self.find(&group).await? {
                 Some(stored) => stored,
@@ -64,7 +67,8 @@ impl Scanner<'_> {
             if let Some(large) = large {
                 return Ok(Some((vec![large], (partitions, None))));
             }
-            let (mut group, mut bytes) = (Vec::new(), 0);
+            let mut group = Vec::new();
+            let mut bytes = 0;
             while let Some(partition) = partitions.try_next().await? {
                 if weight(&partition) >= GROUP_BYTES_MAX && !group.is_empty() {
                     return Ok(Some((group, (partitions, Some(partition)))));
@@ -88,7 +92,8 @@ impl Scanner<'_> {
         let Some(versions) = group.iter().map(version).collect::<Option<Vec<Version>>>() else {
             return Ok(None);
         };
-        let (chunk, list) = (self.id("group", &versions), self.id("list", &versions));
+        let chunk = self.id("group", &versions);
+        let list = self.id("list", &versions);
         let found = if self.repository.has(Name::Items(chunk)).await? {
             Base { chunks: vec![chunk], lists: Vec::new() }
         } else if let Some(chunks) = self.repository.get_if_intact::<Vec<ObjectId>>(Name::Items(list)).await?
@@ -112,8 +117,11 @@ impl Scanner<'_> {
         let is_large = group.iter().any(|partition| weight(partition) >= GROUP_BYTES_MAX);
         let reads: Vec<_> =
             group.iter().map(|partition| (partition.key.clone(), Keys::After(None))).collect();
-        let (mut versions, mut chunks) = (Vec::<Version>::new(), Vec::new());
-        let (mut records, mut digests, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut versions = Vec::<Version>::new();
+        let mut chunks = Vec::new();
+        let mut records = Vec::new();
+        let mut digests = Vec::new();
+        let mut bytes = 0;
         let add = async |record: Record, digest: u64| {
             let items = u64::from(!record.is_deleted());
             match versions.last_mut().filter(|last| last.0 == record.partition) {

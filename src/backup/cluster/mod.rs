@@ -1,9 +1,120 @@
 //! A cluster, as a backup and a restore reach it through one node.
 
-mod access;
 pub(crate) mod node;
 pub(crate) mod request;
-mod settings;
 mod write;
 
-pub use access::{Cluster, ClusterAccess};
+use super::error::BackupError;
+use super::limits::{CLUSTER_PATIENCE, REQUEST_TIMEOUT, RETRY_PAUSE};
+use super::record::{Record, decode};
+use futures_util::future::LocalBoxFuture;
+use futures_util::{Stream, TryStreamExt, stream};
+use request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request};
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::ids::{BucketId, NodeId, PartitionKey, SortKey};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+
+/// Carries requests to a node's [`super::BackupService`].
+pub trait ClusterAccess {
+    /// Returns the encoded answer. After [`BackupError::Unavailable`] the request is repeated.
+    fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
+}
+
+/// The cluster that is backed up or restored.
+#[derive(Clone, Copy)]
+pub struct Cluster<'a>(pub &'a dyn ClusterAccess);
+
+impl<'a> Cluster<'a> {
+    pub(crate) async fn ask<T: DeserializeOwned>(self, request: Request) -> Result<T, BackupError> {
+        let request = BackupRequest(request);
+        let began = Instant::now();
+        loop {
+            let silent =
+                |_| Err(BackupError::Unavailable("the node does not answer: try another one".to_owned()));
+            match timeout(REQUEST_TIMEOUT, self.0.call(&request)).await.unwrap_or_else(silent) {
+                Err(BackupError::Unavailable(_)) if began.elapsed() < CLUSTER_PATIENCE => {
+                    sleep(RETRY_PAUSE).await;
+                }
+                answer => return decode(&answer?).ok_or(BackupError::Protocol),
+            }
+        }
+    }
+
+    pub(crate) async fn describe(self, with_secrets: bool) -> Result<Description, BackupError> {
+        self.ask(Request::Describe { with_secrets }).await
+    }
+
+    /// The partitions that hold a value and begin with `prefix`, ascending.
+    pub(crate) fn partitions(
+        self,
+        bucket: BucketId,
+        prefix: &'a str,
+    ) -> impl Stream<Item = Result<ListedPartition, BackupError>> + Unpin + 'a {
+        let pages = stream::try_unfold(None, move |after| async move {
+            let page: Vec<ListedPartition> =
+                self.ask(Request::Partitions { bucket, prefix: prefix.to_owned(), after }).await?;
+            let last = page.last().map(|last| last.key.clone());
+            Ok::<_, BackupError>(last.map(|last| (stream::iter(page.into_iter().map(Ok)), Some(last))))
+        });
+        Box::pin(pages.try_flatten())
+    }
+
+    /// Passes the items of `reads` to `emit`, in order, each with its digest. A logged key without a row is passed as
+    /// deleted. Returns the replicas that were not read for some logged key.
+    pub(crate) async fn read(
+        self,
+        bucket: BucketId,
+        mut reads: &[(PartitionKey, Keys)],
+        mut emit: impl AsyncFnMut(Record, u64) -> Result<(), BackupError>,
+    ) -> Result<BTreeSet<NodeId>, BackupError> {
+        let mut unread = BTreeSet::new();
+        while !reads.is_empty() {
+            for mut page in self.pages(bucket, reads.iter().take(PAGE_ITEMS_MAX).cloned().collect()).await? {
+                let (partition, keys) = reads.split_off_first().ok_or(BackupError::Protocol)?;
+                let (mut last, mut awaited): (_, &[SortKey]) = match keys {
+                    Keys::After(last) => (last.clone(), &[]),
+                    Keys::Logged(keys) => (None, keys),
+                };
+                let deleted = |key: &SortKey| Record {
+                    partition: partition.clone(),
+                    sort_key: key.clone(),
+                    values: Vec::new(),
+                };
+                loop {
+                    unread.append(&mut page.unread);
+                    for (record, digest) in page.items {
+                        while let Some(gone) =
+                            awaited.split_off_first().filter(|key| **key != record.sort_key)
+                        {
+                            emit(deleted(gone), 0).await?;
+                        }
+                        last = Some(record.sort_key.clone());
+                        emit(record, digest).await?;
+                    }
+                    let rest = match keys {
+                        _ if page.is_last => break,
+                        Keys::After(_) => Keys::After(last.clone()),
+                        Keys::Logged(_) => Keys::Logged(awaited.to_vec()),
+                    };
+                    page = self.pages(bucket, vec![(partition.clone(), rest)]).await?.swap_remove(0);
+                }
+                for gone in awaited {
+                    emit(deleted(gone), 0).await?;
+                }
+            }
+        }
+        Ok(unread)
+    }
+
+    /// At least one page.
+    async fn pages(
+        self,
+        bucket: BucketId,
+        reads: Vec<(PartitionKey, Keys)>,
+    ) -> Result<Vec<ItemsPage>, BackupError> {
+        let pages: Vec<ItemsPage> = self.ask(Request::Items { bucket, reads }).await?;
+        if pages.is_empty() { Err(BackupError::Protocol) } else { Ok(pages) }
+    }
+}

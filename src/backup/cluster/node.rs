@@ -1,25 +1,28 @@
 //! The node's side of the requests. It reads and writes through [`Replicas`], as the gateway does.
 
-use super::access::ClusterAccess;
+use super::ClusterAccess;
 use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request};
-use super::settings;
 use super::write::{self, reader_of, values_of};
-use crate::catalog::Catalog;
+use crate::catalog::{BucketEntry, Catalog, KeyEntry};
 use crate::error::BackupError;
-use crate::limits::{ITEM_BYTES_FIXED, MESSAGE_BYTES, PARTITION_READS_MAX};
+use crate::limits::{DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, PARTITION_READS_MAX};
 use crate::record::{Record, encode};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use std::num::NonZeroU64;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_base::limits::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::Item;
-use troupe_control::{Control, Trusted};
-use troupe_replication::index::shell::IndexEntry;
+use troupe_control::{
+    Command, Control, ControlError, ImportChange, Imported, LimitChanges, NameError, Permissions, Quotas,
+    Trusted,
+};
+use troupe_replication::index::IndexEntry;
 use troupe_replication::range_read::core::ReadProgress;
 use troupe_replication::range_read::cursor::{PageLimits, Selection};
 use troupe_replication::{ReadError, Replicas};
-use troupe_store::digest::item_digest;
+use troupe_store::partition::item_digest;
 use troupe_store::range::KeyRange;
 
 /// Answers the requests of backups and restores. Its caller has authorised them.
@@ -55,10 +58,12 @@ impl BackupService {
     }
 
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, BackupError> {
-        let (BackupService { replicas, control, .. }, (cluster, nodes)) = (self, self.membership()?);
+        let BackupService { replicas, control, .. } = self;
+        let (cluster, nodes) = self.membership()?;
         Ok(match request {
             Request::Describe { with_secrets } => {
-                let (now_ms, catalog) = (wall_now().0, Catalog::of(&control.snapshot(), *with_secrets));
+                let now_ms = wall_now().0;
+                let catalog = Catalog::of(&control.snapshot(), *with_secrets);
                 encode(&Description { cluster, now_ms, catalog })
             }
             Request::Now => encode(&wall_now().0),
@@ -88,10 +93,10 @@ impl BackupService {
                 }
                 encode(&counts)
             }
-            Request::CreateBucket(id) => encode(&settings::create_bucket(control, *id).await?),
-            Request::CreateKey(key) => encode(&settings::create_key(control, key).await?),
-            Request::RestrictKey(key) => encode(&settings::restrict_key(control, key).await?),
-            Request::Configure(bucket) => encode(&settings::configure(control, bucket).await?),
+            Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
+            Request::CreateKey(key) => encode(&create_key(control, key).await?),
+            Request::RestrictKey(key) => encode(&restrict_key(control, key).await?),
+            Request::Configure(bucket) => encode(&configure(control, bucket).await?),
         })
     }
 
@@ -103,7 +108,9 @@ impl BackupService {
     ) -> Result<Vec<ListedPartition>, BackupError> {
         let mut range = KeyRange::prefix(prefix);
         after.inspect(|after| range.pass(after.as_str()));
-        let (mut index, mut page, mut bytes) = (self.replicas.index(bucket, range, None), Vec::new(), 0);
+        let mut index = self.replicas.index(bucket, range, None);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES_MAX
             && let IndexEntry::Partition(key, counters, digest) = index.next().await?
         {
@@ -123,8 +130,9 @@ impl BackupService {
             .iter()
             .take(PAGE_ITEMS_MAX)
             .map(|(key, keys)| self.page(Partition::new(bucket, key.clone()), keys, reads.len() == 1));
-        let (mut read, mut pages, mut bytes) =
-            (stream::iter(read).buffered(PARTITION_READS_MAX), Vec::new(), 0);
+        let mut read = stream::iter(read).buffered(PARTITION_READS_MAX);
+        let mut pages = Vec::new();
+        let mut bytes = 0;
         while bytes < MESSAGE_BYTES
             && let Some(page) = read.try_next().await?
         {
@@ -151,8 +159,9 @@ impl BackupService {
         })?;
         let (bytes_max, item_bytes_max) =
             if is_alone { (MESSAGE_BYTES, usize::MAX) } else { (2 * PAGE_BYTES_MAX, PAGE_BYTES_MAX) };
-        let (limits, mut page, mut bytes) =
-            (PageLimits { item_bytes_max, ..PageLimits::default() }, ItemsPage::default(), 0);
+        let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+        let mut page = ItemsPage::default();
+        let mut bytes = 0;
         while !page.is_last && bytes < bytes_max {
             let emit = &mut |key: &str, item: &Item<'_>| {
                 let Ok(sort_key) = SortKey::new(key) else { return };
@@ -172,5 +181,165 @@ impl BackupService {
             }
         }
         Ok(page)
+    }
+}
+
+/// Returns whether the bucket exists now.
+async fn create_bucket(control: &Control, id: BucketId) -> Result<bool, BackupError> {
+    match control.change(Command::CreateBucket { id, global_alias: None, local_alias: None }).await {
+        Err(ControlError::BucketIdTaken(_)) => Ok(control.snapshot().bucket(id).is_some()),
+        created => Ok(created.map(|()| true)?),
+    }
+}
+
+/// Returns whether the key exists now.
+async fn create_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
+    let id = key.id.parse()?;
+    let name = key.name.parse()?;
+    let secret = key.secret.as_ref().ok_or(BackupError::Protocol)?.parse()?;
+    let KeyEntry { expires_ms, may_create_buckets, limits, .. } = *key;
+    let snapshot = control.snapshot();
+    // An import would update a key that exists, which a follower may have revoked meanwhile.
+    let command = if key.is_imported && snapshot.key_by_id(id).is_none() {
+        let changes = vec![ImportChange::Key { id, secret, name, expires_ms, may_create_buckets }];
+        Command::Import { revision: snapshot.import_revision, changes }
+    } else {
+        Command::CreateKey { id, secret, name, expires_ms, may_create_buckets, limits }
+    };
+    drop(snapshot);
+    match control.change(command).await {
+        Err(ControlError::KeyIdTaken(id)) => Ok(control.snapshot().key_by_id(*id).is_some()),
+        created => Ok(created.map(|()| true)?),
+    }
+}
+
+/// Adds the restrictions that a key lacks, and lifts none. Returns whether the key exists.
+async fn restrict_key(control: &Control, key: &KeyEntry) -> Result<bool, BackupError> {
+    let Some(commands) = restrictions(control, key) else { return Ok(false) };
+    for command in commands {
+        control.change(command).await?;
+    }
+    Ok(true)
+}
+
+fn restrictions(control: &Control, key: &KeyEntry) -> Option<Vec<Command>> {
+    let control = control.snapshot();
+    let mut commands = Vec::new();
+    let present = control.key(&key.id)?;
+    let id = present.id;
+    // Without the mark, the key would outlive its deletion in Garage.
+    if key.is_imported && !control.imported.contains(&Imported::Key(id)) {
+        let changes = vec![ImportChange::Key {
+            id,
+            secret: present.secret.clone(),
+            name: present.name.clone(),
+            expires_ms: present.expires_ms,
+            may_create_buckets: present.may_create_buckets,
+        }];
+        commands.push(Command::Import { revision: control.import_revision, changes });
+    }
+    let lacking = |present: Option<NonZeroU64>, wanted: Option<NonZeroU64>| {
+        wanted.filter(|_| present.is_none()).map(Some)
+    };
+    let limits = LimitChanges {
+        requests_per_second: lacking(present.limits.requests_per_second, key.limits.requests_per_second),
+        bytes_per_second: lacking(present.limits.bytes_per_second, key.limits.bytes_per_second),
+        stored_bytes: lacking(present.limits.stored_bytes, key.limits.stored_bytes),
+    };
+    let expires_ms = key.expiry_before(present.expires_ms).map(Some);
+    if expires_ms.is_some() || limits != LimitChanges::default() {
+        commands.push(Command::UpdateKey { id, name: None, expires_ms, may_create_buckets: None, limits });
+    }
+    for revocations in key.revocations.chunks(DECREE_REVOCATIONS_MAX) {
+        commands.push(Command::Revoke { key: id, revocations: revocations.to_vec() });
+    }
+    Some(commands)
+}
+
+/// Returns the aliases that belong to other buckets.
+async fn configure(control: &Control, wanted: &BucketEntry) -> Result<Vec<String>, BackupError> {
+    let mut taken = Vec::new();
+    for command in commands(control, wanted)? {
+        match control.change(command).await {
+            Err(ControlError::AliasTaken(alias)) => taken.push(alias.to_string()),
+            Err(ControlError::NoSuchKey(_)) => {}
+            changed => changed?,
+        }
+    }
+    Ok(taken)
+}
+
+/// The commands for what the bucket lacks. They change no quota, rule or prefix that is set.
+fn commands(control: &Control, wanted: &BucketEntry) -> Result<Vec<Command>, BackupError> {
+    let control = control.snapshot();
+    let id = wanted.id;
+    let mut commands = Vec::new();
+    let present = control.bucket(id).ok_or(ControlError::NoSuchBucket(id))?;
+    let quotas = Quotas {
+        bytes_max: present.quotas.bytes_max.or(wanted.quotas.bytes_max),
+        items_max: present.quotas.items_max.or(wanted.quotas.items_max),
+    };
+    if quotas != present.quotas {
+        commands.push(Command::SetQuotas { id, quotas });
+    }
+    if present.cors_rules.is_empty() && !wanted.cors_rules.is_empty() {
+        commands.push(Command::SetCorsRules { id, rules: wanted.cors_rules.clone() });
+    }
+    for grant in &wanted.grants {
+        let Some(key) = control.key(&grant.key) else { continue };
+        let held = key.permissions(id);
+        let wanted = grant.permissions;
+        let none = Permissions::default();
+        let parts = [
+            (Permissions { read: wanted.read && !held.read, ..none }, grant.read_prefix.clone()),
+            (Permissions { write: wanted.write && !held.write, ..none }, grant.write_prefix.clone()),
+            (Permissions { owner: wanted.owner && !held.owner, ..none }, None),
+        ];
+        let parts = parts.into_iter().filter(|(permissions, _)| permissions.any());
+        commands.extend(parts.map(|(permissions, prefix)| Command::AllowWithin {
+            key: key.id,
+            id,
+            permissions,
+            prefix,
+        }));
+    }
+    for (key, alias) in &wanted.local_aliases {
+        let name = (key.parse()?, alias.parse()?);
+        if !present.local_aliases.contains(&name) {
+            commands.push(Command::AddLocalAlias { id, key: name.0, alias: name.1 });
+        }
+    }
+    for alias in &wanted.aliases {
+        let alias = alias.parse()?;
+        if !present.global_aliases.contains(&alias) {
+            commands.push(Command::AddGlobalAlias { id, alias });
+        }
+    }
+    if wanted.is_imported {
+        commands.push(Command::Import {
+            revision: control.import_revision,
+            changes: vec![ImportChange::Bucket(id)],
+        });
+    }
+    Ok(commands)
+}
+
+impl From<ControlError> for BackupError {
+    fn from(error: ControlError) -> BackupError {
+        match error {
+            ControlError::NoMajority { .. }
+            | ControlError::Undecided { .. }
+            | ControlError::Unconfirmed { .. }
+            | ControlError::Busy
+            | ControlError::ImportOutdated
+            | ControlError::Stopped => BackupError::Unavailable(error.to_string()),
+            _ => BackupError::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<NameError> for BackupError {
+    fn from(error: NameError) -> BackupError {
+        BackupError::Refused(error.to_string())
     }
 }

@@ -50,7 +50,8 @@ pub(super) async fn plan(
         Ok::<_, BackupError>((plan.counts, plan.writes))
     });
     let mut plans = stream::iter(plans).buffer_unordered(PARTITION_READS_MAX);
-    let (mut counts, mut writes) = (RestoreCounts::default(), Vec::new());
+    let mut counts = RestoreCounts::default();
+    let mut writes = Vec::new();
     while let Some(plan) = plans.try_next().await? {
         counts += plan.0;
         writes.extend(plan.1);
@@ -122,8 +123,9 @@ impl PartitionPlan<'_> {
         wanted.retain(|value| {
             value.as_ref().and_then(expiry).is_none_or(|expiry| expiry.left_ms(self.now) > 0)
         });
-        let (is_wanted, is_present, counts) =
-            (wanted.iter().any(Option::is_some), !present.is_tombstone(), &mut self.counts);
+        let is_wanted = wanted.iter().any(Option::is_some);
+        let is_present = !present.is_tombstone();
+        let counts = &mut self.counts;
         match (is_wanted, is_present, self.mode) {
             (true, false, _) => counts.added += 1,
             (true, true, _) if wanted == values_of(present) => return counts.unchanged += 1,

@@ -6,11 +6,11 @@
 //!
 //! A lease ends by itself. Its age is measured by the store's clock alone, and its holder gives up well before that.
 
+use super::Repository;
 use super::names::{Name, RunId};
-use super::store::Repository;
 use crate::error::BackupError;
 use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_VALIDITY};
-use crate::time::BackupTime;
+use crate::record::BackupTime;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 use std::cell::Cell;
@@ -131,7 +131,8 @@ impl<'r> Leases<'r> {
     async fn keep_renewing(&self) -> Result<Infallible, BackupError> {
         loop {
             sleep(LEASE_RENEWAL).await;
-            let (began, held) = ((Instant::now(), BackupTime::now()), self.held.lock().await);
+            let began = (Instant::now(), BackupTime::now());
+            let held = self.held.lock().await;
             // If a lease is gone, the repository was replaced, and the run's earlier objects may be gone too.
             let listed = self.list().await?;
             for purpose in held.iter() {

@@ -12,8 +12,7 @@
 //! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and catalogs are encrypted.
 //! The other objects hold only ids, counts and times, so that `list`, `verify` and `prune` need no private key.
 
-use crate::record::encode;
-use crate::time::BackupTime;
+use crate::record::{BackupTime, encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

@@ -5,10 +5,554 @@
 //! changes, and for `exact` the cluster's keys ─▶ sort ─┴─▶ merge ─▶ count ─▶ (confirmation) ─▶ write
 //! ```
 
-mod plan;
-mod sort;
 mod source;
-mod target;
 
-pub use plan::{Restore, RestoreOptions, RestoreReport, RestoredBucket};
 pub use source::PartitionFilter;
+
+use super::catalog::{BucketEntry, Catalog, KeyEntry};
+use super::cluster::Cluster;
+use super::cluster::request::{Description, Keys, Request, RestoreCounts, RestoreMode};
+use super::error::BackupError;
+use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
+use super::meter::Meter;
+use super::record::{BackupTime, Record, decode};
+use super::repository::Repository;
+use super::repository::names::{Contents, Manifest, Name, ObjectId};
+use crate::limits::BUCKET_IDS_MAX;
+use crate::record::encode;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use source::{Entry, Records, Sorter};
+use std::future::ready;
+use std::pin::pin;
+use troupe_base::ids::{BucketId, ClusterId};
+use troupe_base::limits::PAGE_ITEMS_MAX;
+use troupe_control::Alias;
+
+// The two passes of a restore. The first reads and checks all that the second needs, and changes nothing.
+
+const NEWER_BUCKETS: &str =
+    "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
+
+/// What to restore.
+#[derive(Clone, Debug)]
+pub struct RestoreOptions {
+    /// The id of a bucket, its name in the backup, or else its name now; `None` for everything, into an empty cluster.
+    pub bucket: Option<String>,
+    /// Which of the bucket's partitions.
+    pub partitions: PartitionFilter,
+    /// The name of a new bucket, which gets no permissions.
+    pub into: Option<Alias>,
+    /// The newest backup from this time or before is restored; `None` for the newest of all.
+    pub at: Option<BackupTime>,
+    /// What happens to the items that the cluster holds.
+    pub mode: RestoreMode,
+}
+
+/// What a restore would do, or has done.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreReport {
+    /// The backup holds every write that was acknowledged before this time.
+    pub complete_until: BackupTime,
+    /// The backup holds no write that began after this time.
+    pub time: BackupTime,
+    /// The buckets.
+    pub buckets: Vec<RestoredBucket>,
+    /// The ids of the access keys that are created.
+    pub keys: Vec<String>,
+    /// What the operator may not expect.
+    pub warnings: Vec<String>,
+}
+
+/// One bucket of a [`RestoreReport`].
+#[derive(Clone, Debug, Serialize)]
+pub struct RestoredBucket {
+    /// Its name in the cluster.
+    pub name: String,
+    /// Whether the restore creates it.
+    pub new: bool,
+    /// Its items.
+    #[serde(flatten)]
+    pub items: RestoreCounts,
+}
+
+/// A restore that is planned.
+pub struct Restore<'a> {
+    cluster: Cluster<'a>,
+    repository: &'a Repository,
+    options: &'a RestoreOptions,
+    meter: &'a Meter,
+    present: Catalog,
+    parts: Vec<Part>,
+    keys: Vec<KeyEntry>,
+    /// The keys with restrictions, also those that an operator or an interrupted restore has created.
+    restricted_keys: Vec<KeyEntry>,
+    sorter: Sorter,
+    report: RestoreReport,
+}
+
+/// The restore of one bucket.
+struct Part {
+    target: Target,
+    mode: RestoreMode,
+    chunks: Vec<ObjectId>,
+}
+
+impl<'a> Restore<'a> {
+    /// Chooses the backup, reads it, and counts what would change.
+    ///
+    /// # Errors
+    /// [`BackupError`]. Nothing was changed.
+    pub fn plan(
+        cluster: Cluster<'a>,
+        repository: &'a Repository,
+        options: &'a RestoreOptions,
+        meter: &'a Meter,
+    ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
+        Box::pin(async move {
+            let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
+            let (manifest, contents, catalog) =
+                choose(repository, options, &present, BackupTime(now_ms)).await?;
+            let is_origin = repository.get_if_intact::<ClusterId>(Name::Repository).await? == Some(id);
+            let complete_until = BackupTime(repository.get(Name::Manifest(manifest)).await?);
+            let report = RestoreReport {
+                complete_until,
+                time: manifest.time,
+                buckets: Vec::new(),
+                keys: Vec::new(),
+                warnings: Vec::new(),
+            };
+            let (parts, keys, restricted_keys, sorter) = Default::default();
+            let mut restore = Restore {
+                cluster,
+                repository,
+                options,
+                meter,
+                present,
+                parts,
+                keys,
+                restricted_keys,
+                sorter,
+                report,
+            };
+            let mut records = 0;
+            for source in &catalog.buckets {
+                let scan = contents
+                    .buckets
+                    .get(&source.id)
+                    .ok_or_else(|| BackupError::Damaged(Name::Manifest(manifest).to_string()))?;
+                let target =
+                    Target::find(&restore.present, source, options.into.as_ref().map(Alias::as_str))?;
+                // The interrupted restore may have been of another time.
+                let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
+                let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
+                records += scan.items / all.max(1) as u64 * chunks.len() as u64;
+                restore.parts.push(Part {
+                    target,
+                    mode: if is_private { RestoreMode::Exact } else { options.mode },
+                    chunks,
+                });
+            }
+            if options.bucket.is_none() {
+                restore.check_empty(is_origin).await?;
+                if repository.manifests(options.at).try_next().await? != Some(manifest) {
+                    restore.report.warnings.push(NEWER_BUCKETS.to_owned());
+                }
+            }
+            restore.plan_keys(catalog.keys, is_origin);
+            restore.warn_of_side_effects();
+            restore.sort_present_keys().await?;
+            restore.sort_changes(manifest, &contents).await?;
+            meter.begin("Comparing items", records);
+            for part in &restore.parts {
+                // No bucket has the id zero.
+                let items = restore.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
+                let existing = part
+                    .target
+                    .id()
+                    .and_then(|id| restore.present.bucket(id))
+                    .filter(|_| !part.target.is_new());
+                let name = existing.unwrap_or(&part.target.settings).name();
+                restore.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items });
+            }
+            Ok(restore)
+        })
+    }
+
+    /// What [`Restore::apply`] would do if the cluster stayed as it is.
+    pub fn report(&self) -> &RestoreReport {
+        &self.report
+    }
+
+    /// Carries out the restore. It compares each item again before it writes it.
+    ///
+    /// # Errors
+    /// [`BackupError`]. A part may be restored, and the same restore can be planned and applied again.
+    pub fn apply(mut self) -> LocalBoxFuture<'a, Result<RestoreReport, BackupError>> {
+        Box::pin(async move {
+            self.meter.begin("Restoring items", self.meter.read().map_or(0, |compared| compared.done));
+            for key in &self.keys {
+                if !self.cluster.ask::<bool>(Request::CreateKey(key.clone())).await? {
+                    self.report.keys.retain(|id| *id != key.id);
+                    self.report.warnings.push(stays_deleted(key));
+                }
+            }
+            // Before any permission, so that revoked credentials never work.
+            for key in &self.restricted_keys {
+                self.cluster.ask::<bool>(Request::RestrictKey(key.clone())).await?;
+            }
+            for (at, part) in self.parts.iter().enumerate() {
+                let id = part.target.open(self.cluster, &self.present).await?;
+                self.report.buckets[at].items = self.write(part, id, false).await?;
+                // A bucket that is in use keeps its permissions: one that was revoked must not return with the items.
+                if part.target.is_new() || self.options.bucket.is_none() {
+                    let original = part.target.settings.clone();
+                    let settings = BucketEntry {
+                        id,
+                        is_imported: original.is_imported && id == original.id,
+                        ..original
+                    };
+                    for alias in self.cluster.ask::<Vec<String>>(Request::Configure(settings)).await? {
+                        self.report.warnings.push(format!(
+                            "The bucket {id} did not get the name `{alias}`, which another bucket has."
+                        ));
+                    }
+                }
+            }
+            Ok(self.report)
+        })
+    }
+
+    /// The buckets of the backup may hold items, which an interrupted restore has left.
+    async fn check_empty(&self, is_origin: bool) -> Result<(), BackupError> {
+        if is_origin {
+            return Err(BackupError::NotEmpty("this is the cluster that was backed up".to_owned()));
+        }
+        for bucket in &self.present.buckets {
+            if !self.parts.iter().any(|part| part.target.id() == Some(bucket.id))
+                && self.cluster.partitions(bucket.id, "").try_next().await?.is_some()
+            {
+                return Err(BackupError::NotEmpty(format!("this one has items in `{}`", bucket.name())));
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_keys(&mut self, keys: Vec<KeyEntry>, is_origin: bool) {
+        let is_recreated = self.options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
+        if self.options.bucket.is_some() && !is_recreated {
+            return;
+        }
+        if !is_origin {
+            self.restricted_keys = keys.iter().filter(|key| key.is_restricted()).cloned().collect();
+        }
+        for key in &self.restricted_keys {
+            let present = self.present.keys.iter().find(|present| present.id == key.id);
+            if let Some(expires_ms) = present.and_then(|present| key.expiry_before(present.expires_ms)) {
+                self.report.warnings.push(format!(
+                    "The key {} gets its expiration from the backup: {}. `troupe key set` changes it.",
+                    key.id,
+                    BackupTime(expires_ms)
+                ));
+            }
+        }
+        for key in keys.into_iter().filter(|key| self.present.keys.iter().all(|present| present.id != key.id))
+        {
+            if is_origin {
+                self.report.warnings.push(stays_deleted(&key));
+            } else if key.secret.is_some() {
+                self.report.keys.push(key.id.clone());
+                self.keys.push(key);
+            } else {
+                self.report.warnings.push(format!(
+                    "The backup lacks the secret of the key {0} ({1:?}). To restore its permissions, run `troupe key import \
+                     {0} SECRET` before the restore.",
+                    key.id, key.name
+                ));
+            }
+        }
+    }
+
+    fn warn_of_side_effects(&mut self) {
+        let RestoreOptions { bucket, partitions, into, .. } = self.options;
+        for Part { target, .. } in &self.parts {
+            let name = target.settings.name();
+            if let Some(original) = self.present.bucket(target.settings.id)
+                && matches!(target.state, TargetState::Existing(id) if id != original.id)
+            {
+                self.report.warnings.push(format!(
+                    "`{name}` is now another bucket than in the backup. For the original, use `--bucket {}`.",
+                    original.name()
+                ));
+            }
+            if target.is_new() && into.is_none() && *partitions != PartitionFilter::All {
+                self.report
+                    .warnings
+                    .push(format!("The bucket `{name}` returns with only the chosen partitions."));
+            }
+            let Some(present) =
+                target.id().and_then(|id| self.present.bucket(id)).filter(|_| bucket.is_none())
+            else {
+                continue;
+            };
+            for grant in target
+                .settings
+                .grants
+                .iter()
+                .filter(|grant| !target.is_new() && !present.grants.contains(grant))
+            {
+                if self.present.keys.iter().any(|key| key.id == grant.key) {
+                    let warning = format!(
+                        "The key {} gets the permissions on `{name}` that it has in the backup.",
+                        grant.key
+                    );
+                    self.report.warnings.push(warning);
+                }
+            }
+        }
+    }
+
+    /// For [`RestoreMode::Exact`]. An item that is created after this is not deleted, unless the backup names its key.
+    async fn sort_present_keys(&mut self) -> Result<(), BackupError> {
+        let filter = &self.options.partitions;
+        for part in self.parts.iter().filter(|part| part.mode == RestoreMode::Exact) {
+            let Some(id) = part.target.id() else { continue };
+            self.meter
+                .begin("Listing the cluster's items", self.cluster.ask(Request::Count(vec![id])).await?);
+            let partitions = self
+                .cluster
+                .partitions(id, filter.prefix())
+                .try_take_while(|listed| ready(Ok(filter.admits(&listed.key))));
+            let mut reads =
+                partitions.map_ok(|listed| (listed.key, Keys::After(None))).try_chunks(PAGE_ITEMS_MAX);
+            while let Some(reads) = reads.try_next().await.map_err(|failure| failure.1)? {
+                let add = async |record: Record, _| {
+                    if record.is_deleted() {
+                        return Ok(());
+                    }
+                    self.meter.advance(1);
+                    let entry =
+                        Entry { record: Record { values: Vec::new(), ..record }, overrides_base: false };
+                    self.sorter.push(part.target.settings.id, entry).map_err(BackupError::TemporaryFile)
+                };
+                self.cluster.read(id, &reads, add).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn sort_changes(&mut self, manifest: Manifest, contents: &Contents) -> Result<(), BackupError> {
+        let numbers = manifest.changes_of(contents);
+        let repository = self.repository;
+        self.meter.begin("Reading changes", numbers.end - numbers.start);
+        let name = |number| Name::Changes(manifest.run, number);
+        let download = async |number| repository.content(name(number)).await.map(|content| (number, content));
+        let mut objects = stream::iter(numbers).map(download).buffered(DOWNLOADS_MAX);
+        while let Some((number, content)) = objects.try_next().await? {
+            let changes: Vec<(BucketId, Record)> =
+                decode(&content).ok_or_else(|| BackupError::Damaged(name(number).to_string()))?;
+            for (bucket, record) in changes {
+                if contents.buckets.get(&bucket).is_some_and(|scan| scan.first_changes <= number)
+                    && self.options.partitions.admits(&record.partition)
+                {
+                    self.sorter
+                        .push(bucket, Entry { record, overrides_base: true })
+                        .map_err(BackupError::TemporaryFile)?;
+                }
+            }
+            self.meter.advance(1);
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        part: &Part,
+        bucket: BucketId,
+        is_dry_run: bool,
+    ) -> Result<RestoreCounts, BackupError> {
+        let source = Records::new(
+            self.repository,
+            &self.options.partitions,
+            &part.chunks,
+            &self.sorter,
+            part.target.settings.id,
+        )?;
+        let requests = stream::try_unfold(source, |mut source| async move {
+            let mut records = Vec::new();
+            let mut bytes = 0;
+            while records.len() < PAGE_ITEMS_MAX
+                && bytes < MESSAGE_BYTES
+                && let Some(record) = source.next().await?
+            {
+                if part.mode == RestoreMode::Exact || !record.is_deleted() {
+                    bytes += record.weight();
+                    records.push(record);
+                }
+            }
+            self.meter.advance(records.len() as u64);
+            Ok((!records.is_empty())
+                .then_some((Request::Write { bucket, mode: part.mode, is_dry_run, records }, source)))
+        });
+        let mut answers =
+            pin!(requests.map_ok(|request| self.cluster.ask(request)).try_buffer_unordered(REQUESTS_MAX));
+        let mut counts = RestoreCounts::default();
+        while let Some(answer) = answers.try_next().await? {
+            counts += answer;
+        }
+        Ok(counts)
+    }
+}
+
+/// The newest backup that has what `options` ask for, narrowed to that. A damaged backup is an error, and is never passed
+/// over for an older one.
+async fn choose(
+    repository: &Repository,
+    options: &RestoreOptions,
+    present: &Catalog,
+    now: BackupTime,
+) -> Result<(Manifest, Contents, Catalog), BackupError> {
+    let latest = now.plus(CLOCK_SKEW_MAX);
+    let mut manifests = repository.manifests(options.at.or(Some(latest)));
+    if let Some(at) = options.at.filter(|at| *at > latest)
+        && repository.manifests(Some(at)).try_next().await?.is_none_or(|manifest| manifest.time != at)
+    {
+        return Err(BackupError::Future(at, now));
+    }
+    let mut passed = None;
+    while let Some(manifest) = manifests.try_next().await? {
+        if passed.replace((manifest.run, manifest.contents)) == Some((manifest.run, manifest.contents)) {
+            continue;
+        }
+        let mut contents = repository.contents(manifest).await?;
+        let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
+        let find = |name: &str| catalog.named(name).or_else(|| catalog.bucket(present.named(name)?.id));
+        match options.bucket.as_ref().map(|name| (name, find(name).map(|bucket| bucket.id))) {
+            Some((name, Some(id))) => {
+                catalog.narrow_to(&[id]);
+                // The name that the operator gave decides which bucket of the cluster is meant.
+                if let Some(same) =
+                    present.named(name).filter(|same| same.id == id && !same.aliases.is_empty())
+                {
+                    catalog.buckets[0].aliases.clone_from(&same.aliases);
+                }
+                catalog.buckets[0].aliases.sort_by_key(|alias| alias != name);
+                contents.buckets.retain(|bucket, _| *bucket == id);
+            }
+            _ if !contents.is_whole => continue,
+            Some((name, None)) => {
+                let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
+                let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+                return Err(BackupError::NotInBackup { name: name.clone(), time: manifest.time, names });
+            }
+            None => {}
+        }
+        return Ok((manifest, contents, catalog));
+    }
+    let what = options
+        .bucket
+        .as_ref()
+        .map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
+    Err(BackupError::NoBackup { what, at: options.at.unwrap_or(now) })
+}
+
+fn stays_deleted(key: &KeyEntry) -> String {
+    format!("The key {} ({:?}) was deleted in this cluster, and stays deleted.", key.id, key.name)
+}
+
+// Which bucket of the cluster receives a bucket of the backup.
+//
+// A new bucket is filled first, and gets its permissions and names last, so no application sees it half restored. Its id
+// follows from the backup, so that a restore that is run again finds it.
+
+struct Target {
+    /// The settings of a new bucket, under the id that it has in the backup.
+    settings: BucketEntry,
+    state: TargetState,
+    /// Whether it is made beside the original, and so must not take its id.
+    is_copy: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TargetState {
+    /// The bucket is in use.
+    Existing(BucketId),
+    /// An interrupted restore has created it. It `is_private` while no key has a permission on it.
+    Unfinished {
+        id: BucketId,
+        is_private: bool,
+    },
+    Absent,
+}
+
+impl Target {
+    fn find(present: &Catalog, source: &BucketEntry, into: Option<&str>) -> Result<Target, BackupError> {
+        let settings =
+            into.map_or_else(|| source.clone(), |name| BucketEntry::new(source.id, name.to_owned()));
+        let mut target = Target { settings, state: TargetState::Absent, is_copy: into.is_some() };
+        let named = present.named(&target.settings.name());
+        let original = present.bucket(source.id).filter(|_| into.is_none());
+        if let Some((name, _)) = into.zip(named) {
+            return Err(BackupError::NameTaken(name.to_owned()));
+        }
+        // Only an imported bucket can lose its last name, so another one without any has never had one.
+        let is_nameless =
+            |bucket: &&BucketEntry| bucket.aliases.is_empty() && bucket.local_aliases.is_empty();
+        let made = || {
+            let candidates: Vec<_> =
+                present.buckets.iter().filter(|bucket| bucket.aliases.is_empty()).collect();
+            let mut ids = target.ids().take_while(|_| !candidates.is_empty());
+            ids.find_map(|id| candidates.iter().copied().find(|bucket| bucket.id == id))
+        };
+        target.state = match named.or(original).or_else(made) {
+            None => TargetState::Absent,
+            Some(bucket)
+                if !bucket.is_imported && is_nameless(&bucket) && !is_nameless(&&target.settings) =>
+            {
+                TargetState::Unfinished {
+                    id: bucket.id,
+                    is_private: bucket.grants.is_empty() && bucket.id != source.id,
+                }
+            }
+            Some(_) if target.is_copy => TargetState::Absent,
+            Some(bucket) => TargetState::Existing(bucket.id),
+        };
+        Ok(target)
+    }
+
+    fn id(&self) -> Option<BucketId> {
+        match self.state {
+            TargetState::Existing(id) | TargetState::Unfinished { id, .. } => Some(id),
+            TargetState::Absent => None,
+        }
+    }
+
+    fn is_new(&self) -> bool {
+        !matches!(self.state, TargetState::Existing(_))
+    }
+
+    /// Creates the bucket if it is absent.
+    async fn open(&self, cluster: Cluster<'_>, present: &Catalog) -> Result<BucketId, BackupError> {
+        if let Some(id) = self.id() {
+            return Ok(id);
+        }
+        for id in self.ids().filter(|id| present.bucket(*id).is_none()) {
+            if cluster.ask(Request::CreateBucket(id)).await? {
+                return Ok(id);
+            }
+        }
+        Err(BackupError::NameTaken(self.settings.name()))
+    }
+
+    /// A cluster never uses an id twice, so there are many to try.
+    fn ids(&self) -> impl Iterator<Item = BucketId> + use<> {
+        let original = self.settings.id;
+        let name = self.settings.name();
+        let derived = (0..BUCKET_IDS_MAX)
+            .map(move |attempt| BucketId(Sha256::digest(encode(&(original, &name, attempt))).into()));
+        (!self.is_copy).then_some(original).into_iter().chain(derived)
+    }
+}

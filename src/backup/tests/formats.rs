@@ -3,14 +3,15 @@ use super::world::RECIPIENT;
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::{Contents, Manifest, Name, ObjectId, RunId, Scan};
-use crate::repository::object::{pack, unpack};
+use crate::repository::{pack, unpack};
 use crate::{BackupError, BackupTime, RepositoryLocation};
 use proptest::prelude::*;
 use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
 
 #[test]
 fn what_is_stored_has_fixed_bytes() {
-    let ((partition, sort_key), bucket) = (key(1, 2), "01".repeat(32));
+    let (partition, sort_key) = key(1, 2);
+    let bucket = "01".repeat(32);
     let values = vec![None, Some(RecordValue { bytes: vec![7], expires_ms: Some(9) })];
     assert_eq!(
         hex::encode(encode(&Record { partition: partition.clone(), sort_key, values })),
@@ -115,9 +116,11 @@ proptest! {
     #[test]
     fn names_and_objects_are_read_as_they_were_written(numbers: [u64; 5], content: Vec<u8>) {
         let [time, run, position, contents, changes] = numbers;
-        let (time, run) = (BackupTime(time >> 20), RunId(run));
+        let time = BackupTime(time >> 20);
+        let run = RunId(run);
         let manifest = Manifest { time, run, position, contents, changes };
-        let (manifest, receipt) = (Name::Manifest(manifest), Name::Receipt(manifest));
+        let receipt = Name::Receipt(manifest);
+        let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));
         for name in [manifest, receipt, items, Name::Changes(run, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));

@@ -55,8 +55,8 @@ pub(super) fn key(partition: u32, item: u32) -> Key {
 
 impl Model {
     pub(super) fn new(seed: u64) -> Model {
-        let (mut rng, (faults, items_read, rows, log, holds, is_writing)) =
-            (StdRng::seed_from_u64(seed), Default::default());
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (faults, items_read, rows, log, holds, is_writing) = Default::default();
         let history = RefCell::new(vec![(BackupTime(0), BackupTime(0), Items::new())]);
         Model {
             id: ClusterId(rng.random()),

@@ -19,7 +19,8 @@ fn filled(small: u32) -> World {
 async fn a_backup_reads_only_what_has_changed_and_an_interrupted_one_is_continued() {
     let world = filled(200);
     assert!(timeout(Duration::from_secs(1), world.create()).await.is_err());
-    let (before, all) = (world.cluster.items_read.take(), world.cluster.items().len());
+    let before = world.cluster.items_read.take();
+    let all = world.cluster.items().len();
     assert!(before > 100 && world.times().await.is_empty(), "{before}");
     world.create().await.unwrap();
     assert!(world.cluster.items_read.take() < all - before / 2);
@@ -44,7 +45,8 @@ async fn verify_names_each_damaged_or_missing_object_and_every_backup_that_canno
         }
     };
     tokio::join!(world.ship(4), write).0.unwrap();
-    let (times, paths) = (world.times().await, world.paths().await);
+    let times = world.times().await;
+    let paths = world.paths().await;
     assert!(times.len() > 2 && paths.iter().any(|path| path.as_ref().contains("changes")));
     for (path, is_damaged) in paths.iter().flat_map(|path| [(path, true), (path, false)]) {
         if !is_damaged && path.as_ref().starts_with("receipts") {
@@ -107,7 +109,8 @@ async fn a_partition_or_a_prefix_is_restored_and_nothing_beside_it() {
         {
             let is_covered =
                 |key: &PartitionKey| key.as_str() == text || (is_prefix && key.as_str().starts_with(text));
-            let (target, mut expected) = (Model::new(0), world.cluster.items());
+            let target = Model::new(0);
+            let mut expected = world.cluster.items();
             (0..31).for_each(|partition| target.set(key(partition, 99), Some(Vec::new())));
             expected.retain(|key, _| is_covered(&key.0));
             expected.extend(target.items().into_iter().filter(|(key, _)| !is_covered(&key.0)));
@@ -140,7 +143,8 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
 
 #[tokio::test(start_paused = true)]
 async fn a_prune_keeps_what_a_restore_to_the_cutoff_needs_and_deletes_the_rest() {
-    let (mut world, mut times) = (filled(8), Vec::new());
+    let mut world = filled(8);
+    let mut times = Vec::new();
     for day in 0..4 {
         world.cluster.set(key(1, 1), Some(vec![day]));
         times.push(world.create().await.unwrap().time);
@@ -173,7 +177,8 @@ async fn a_prune_deletes_nothing_if_it_cannot_read_what_a_backup_needs() {
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_and_a_prune_wait_for_each_other() {
-    let (world, minute) = (filled(8), Duration::from_secs(60));
+    let world = filled(8);
+    let minute = Duration::from_secs(60);
     world.create().await.unwrap();
     let other = Leases::new(&world.repository);
     other.take(Purpose::Scan).await.unwrap();

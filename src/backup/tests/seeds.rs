@@ -11,7 +11,9 @@ const SEEDS: u64 = 30;
 
 /// Returns how many backups were checked, or the broken promise.
 async fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
-    let (mut world, target, mut checked) = (World::new(seed), Model::new(seed), 0);
+    let mut world = World::new(seed);
+    let target = Model::new(seed);
+    let mut checked = 0;
     world.cluster.flaw = flaw;
     world.cluster.faults.set(3);
     for _ in 0..3 {

@@ -33,7 +33,9 @@ impl World {
     pub(super) fn new(seed: u64) -> World {
         simulate_clocks(WallMs(1_000_000_800_000 - 5_000));
         let store = Arc::new(InMemory::new());
-        let (repository, options, meter) = (slow(&store, None), BackupOptions::default(), Meter::default());
+        let repository = slow(&store, None);
+        let options = BackupOptions::default();
+        let meter = Meter::default();
         World { cluster: Model::new(seed), store, repository, options, meter }
     }
 
@@ -49,7 +51,8 @@ impl World {
 
     /// Takes `count` backups in one run.
     pub(super) async fn ship(&self, mut count: usize) -> Result<CreatedBackup, BackupError> {
-        let (World { cluster, options, meter, .. }, leases) = (self, &Leases::new(&self.repository));
+        let World { cluster, options, meter, .. } = self;
+        let leases = &Leases::new(&self.repository);
         self.repository.claim(cluster.id, options.recipient.is_some()).await?;
         leases.take(Purpose::Ship(NodeId([0; 32]))).await?;
         let run = Run {

@@ -1,11 +1,11 @@
 //! The results of `troupe backup` as text.
 
-use crate::cli::table::table;
+use crate::report::table;
 use troupe_backup::{
     BackupSpan, BackupTime, CreatedBackup, Pruned, RestoreCounts, RestoreOptions, RestoreReport, Verification,
 };
 use troupe_config::Bytes;
-use troupe_config::duration::duration;
+use troupe_config::duration;
 
 pub(super) fn created(backup: &CreatedBackup) -> String {
     let CreatedBackup { time, buckets, items, .. } = backup;
@@ -16,7 +16,8 @@ pub(super) fn created(backup: &CreatedBackup) -> String {
             "It is not encrypted, so it lacks the secrets of access keys. --recipient or --plain-secrets adds them."
         }
     };
-    let (items, buckets) = (counted(*items, "item"), counted(*buckets as u64, "bucket"));
+    let items = counted(*items, "item");
+    let buckets = counted(*buckets as u64, "bucket");
     format!(
         "The backup of {time} is complete: {items} in {buckets}, {} uploaded.\n{protection}",
         Bytes(backup.uploaded_bytes)
@@ -83,7 +84,8 @@ pub(super) fn verified(found: &Verification) -> String {
 pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
     let verb = if is_dry_run { "Would delete" } else { "Deleted" };
     let oldest = pruned.oldest.map(|time| format!(", the oldest of {time}")).unwrap_or_default();
-    let (deleted, kept) = (counted(pruned.deleted_backups, "backup"), counted(pruned.kept_backups, "backup"));
+    let deleted = counted(pruned.deleted_backups, "backup");
+    let kept = counted(pruned.kept_backups, "backup");
     format!("{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.", Bytes(pruned.deleted_bytes))
 }
 

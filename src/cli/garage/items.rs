@@ -1,21 +1,23 @@
 //! The items of an import: one copy for each bucket. Both servers take a bucket's id as its name, so it needs no alias.
 
-use super::temporary_key::TemporaryKey;
-use crate::cli::client::Client;
-use crate::cli::error::{CliError, ImportError};
-use crate::cli::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_PROGRESS_INTERVAL};
-use crate::cli::table::table;
+use crate::client::{Client, ClientError};
+use crate::error::{CliError, ImportError};
+use crate::limits::{GRANT_CHECKS_MAX, IMPORT_CHECK_INTERVAL, IMPORT_KEY_LIFE, IMPORT_PROGRESS_INTERVAL};
+use crate::report::table;
 use clap::Args;
+use jiff::Timestamp;
 use k2v_client::{Bucket, Error, ItemLimits, K2vClient, KeyRange};
 use k2v_copy::{Copier, CopyError, Difference, Location, Options, Progress, retry_policy};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::fmt;
 use std::path::PathBuf;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
-use troupe_admin::model::ListBucketsResponseItem;
+use troupe_admin::model::{GetKeyInfoResponse, ListBucketsResponseItem, ListKeysResponseItem};
 use troupe_base::clock::wall_now;
-use troupe_garage::{GarageAdmin, GarageState};
+use troupe_garage::{GarageAdmin, GarageState, IMPORT_KEY_NAME};
 
 /// A file beside the records of a bucket: an import has said that applications may switch.
 const SWITCHED: &str = "switched";
@@ -131,7 +133,8 @@ impl<'a> ItemsImport<'a> {
 
     async fn copy(&self, source: &Bucket, name: &str, pass: Pass) -> Result<k2v_copy::Report, CliError> {
         source.read_index(&KeyRange::all().limit(1)).await.map_err(ImportError::GarageK2v)?;
-        let (id, (from, to)) = (source.name(), self.locations(name));
+        let id = source.name();
+        let (from, to) = self.locations(name);
         // A new bucket has deleted nothing, whatever the records of a trial with an earlier Troupe say.
         let is_new = !self.existing.contains(id);
         let options =
@@ -266,5 +269,69 @@ impl fmt::Display for ItemsReport {
         self.unreadable.iter().try_for_each(|name| {
             write!(f, "\n{name}: no valid key of Garage may read its items: run `garage bucket allow --read {name} --key KEY`")
         })
+    }
+}
+
+// The key with which an import reads and writes Troupe's buckets. Garage's keys may lack the permissions.
+//
+// It is created on first use, and its secret is never shown. If the import is killed, the key expires, and the next
+// import deletes it.
+
+pub(super) struct TemporaryKey<'a> {
+    troupe: &'a Client,
+    name: String,
+    key: OnceCell<GetKeyInfoResponse>,
+}
+
+impl<'a> TemporaryKey<'a> {
+    pub(super) fn new(troupe: &'a Client, garage_url: &str) -> Self {
+        TemporaryKey { troupe, name: format!("{IMPORT_KEY_NAME} {garage_url:.80}"), key: OnceCell::new() }
+    }
+
+    /// Returns the id and the secret.
+    pub(super) async fn allow(&self, bucket_id: &str) -> Result<(&str, &str), ClientError> {
+        let settings = self.settings();
+        let key = self.key.get_or_try_init(|| self.troupe.post("CreateKey", &[], &settings)).await?;
+        let permissions = json!({ "read": true, "write": true });
+        let grant =
+            json!({ "bucketId": bucket_id, "accessKeyId": key.access_key_id, "permissions": permissions });
+        self.troupe.post::<Value>("AllowBucketKey", &[], &grant).await?;
+        Ok((&key.access_key_id, key.secret_access_key.as_deref().unwrap_or_default()))
+    }
+
+    pub(super) async fn keep_alive(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(IMPORT_KEY_LIFE / 6).await;
+            if let Err(error) = self.renew().await {
+                eprintln!("The import's key in Troupe was not renewed, which is tried again: {error}");
+            }
+        }
+    }
+
+    pub(super) async fn renew(&self) -> Result<(), ClientError> {
+        let Some(id) = self.id() else { return Ok(()) };
+        self.troupe.post::<Value>("UpdateKey", &[("id", id)], &self.settings()).await.map(drop)
+    }
+
+    pub(super) async fn delete(self) -> Result<(), ClientError> {
+        let Some(id) = self.id() else { return Ok(()) };
+        self.troupe.post("DeleteKey", &[("id", id)], &json!({})).await
+    }
+
+    /// Deletes the keys of earlier imports from the same Garage.
+    pub(super) async fn delete_abandoned(&self) -> Result<(), ClientError> {
+        let keys: Vec<ListKeysResponseItem> = self.troupe.get("ListKeys", &[]).await?;
+        for key in keys.iter().filter(|key| key.name == self.name && self.id() != Some(&key.id)) {
+            self.troupe.post::<()>("DeleteKey", &[("id", &key.id)], &json!({})).await?;
+        }
+        Ok(())
+    }
+
+    fn id(&self) -> Option<&str> {
+        self.key.get().map(|key| key.access_key_id.as_str())
+    }
+
+    fn settings(&self) -> Value {
+        json!({ "name": self.name, "expiration": (Timestamp::now() + IMPORT_KEY_LIFE).to_string() })
     }
 }

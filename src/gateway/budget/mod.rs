@@ -6,33 +6,28 @@
 //!
 //! Connections drop shares under their locks. So a budget never touches a request under its own lock.
 
-mod displacement;
 pub mod limits;
-mod waiting;
-
-pub(crate) use displacement::RequestActivity;
 
 use crate::edge::RequestHandle;
-use displacement::{Urgency, yields};
 use limits::{
     ANONYMOUS_BYTES_MAX, ANSWERS_BYTES_MAX, CANDIDATES_MAX, CANDIDATES_PER_ACCOUNT_MAX, DISPLACE_INTERVAL,
-    PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
+    ESTIMATES_MAX, PATIENCE, REQUESTS_BYTES_MAX, SHARE_TIMEOUT, UNCOUNTED_BYTES_MAX,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
-use troupe_base::account::{Account, LargerHolder, Ledger};
+use troupe_base::account::{Account, FairQueue, LargerHolder, Ledger};
 use troupe_base::clock::monotonic_now;
-use waiting::{EstimateTurn, Waiters};
 
 /// The account of all unauthenticated clients.
 pub(crate) const STRANGERS: Account = Account::of_key(*b"any stranger");
 
 /// A warning if a process that may use `limit_bytes` cannot hold what its budgets admit.
 pub fn memory_warning(limit_bytes: u64) -> Option<String> {
-    let (limit_mib, budgets_mib) = (limit_bytes >> 20, (REQUESTS_BYTES_MAX + ANSWERS_BYTES_MAX) as u64 >> 20);
+    let limit_mib = limit_bytes >> 20;
+    let budgets_mib = (REQUESTS_BYTES_MAX + ANSWERS_BYTES_MAX) as u64 >> 20;
     (limit_mib < budgets_mib).then(|| {
         format!(
             "this node may use {limit_mib} MiB of memory, but admits {budgets_mib} MiB of requests and responses: many large \
@@ -178,7 +173,8 @@ impl Budget {
             if !self.waiters.has_line(account) && share.open_estimate(bytes, Urgency::Patient).await {
                 return;
             }
-            let (line, began) = (self.waiters.join_line(account), monotonic_now());
+            let line = self.waiters.join_line(account);
+            let began = monotonic_now();
             let _front = line.front().await;
             let urgency = || if began.elapsed() < PATIENCE { Urgency::Patient } else { Urgency::Overdue };
             while !share.open_estimate(bytes, urgency()).await {
@@ -198,7 +194,8 @@ impl Budget {
 
     /// Grows `share` to `amount`, within its account's share or at the cost of larger holders.
     fn grow(&self, share: &mut Share, amount: usize, urgency: Urgency) -> bool {
-        let (account, more) = (share.payer.account, (amount - share.amount) as u64);
+        let account = share.payer.account;
+        let more = (amount - share.amount) as u64;
         loop {
             let mut state = self.lock();
             if account == STRANGERS
@@ -240,7 +237,9 @@ fn choose(
     amount: u64,
     urgency: Urgency,
 ) -> Option<Vec<(EntryKey, RequestHandle)>> {
-    let (now, mut chosen, mut freed) = (monotonic_now(), Vec::new(), 0);
+    let now = monotonic_now();
+    let mut chosen = Vec::new();
+    let mut freed = 0;
     for (holder, key, request) in candidates {
         if request.activity(now).is_some_and(|activity| yields(activity, holder, amount, urgency)) {
             freed += key.amount.0 as u64;
@@ -258,7 +257,8 @@ impl BudgetState {
     fn resize(&mut self, share: &mut Share, amount: usize) {
         self.remove(share.key());
         self.entries_made += 1;
-        (share.amount, share.number) = (amount, self.entries_made);
+        share.amount = amount;
+        share.number = self.entries_made;
         if amount > 0 {
             self.ledger.charge(share.payer.account, amount as u64);
             self.entries.insert(share.key(), share.payer.request.clone());
@@ -360,3 +360,128 @@ impl Drop for Share {
 
 #[cfg(test)]
 mod tests;
+
+// The responses that wait for a budget: for a turn to open an estimate, and for room.
+//
+// Each waiter is a request, so the connection limit bounds their number.
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters(Mutex<WaitersState>);
+
+#[derive(Debug, Default)]
+struct WaitersState {
+    open_estimates: usize,
+    for_turn: FairQueue<oneshot::Sender<EstimateTurn>>,
+    /// The length and the front of each account's line. Only the front asks for room, so an account that has none takes
+    /// few turns.
+    for_room: BTreeMap<Account, (usize, Arc<tokio::sync::Mutex<()>>)>,
+}
+
+/// The right to have an estimate open. It passes to the next waiter on drop.
+#[derive(Debug)]
+pub(super) struct EstimateTurn(Arc<Waiters>);
+
+/// A place among the responses of one account that wait for room.
+struct PlaceInLine<'w> {
+    waiters: &'w Waiters,
+    account: Account,
+    front: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Waiters {
+    pub(super) async fn turn(self: &Arc<Waiters>, account: Account) -> Option<EstimateTurn> {
+        let granted = {
+            let mut state = self.lock();
+            if state.open_estimates < ESTIMATES_MAX {
+                state.open_estimates += 1;
+                return Some(EstimateTurn(Arc::clone(self)));
+            }
+            let (sender, granted) = oneshot::channel();
+            state.for_turn.push(Some(account), sender);
+            granted
+        };
+        granted.await.ok()
+    }
+
+    fn has_line(&self, account: Account) -> bool {
+        self.lock().for_room.contains_key(&account)
+    }
+
+    fn join_line(&self, account: Account) -> PlaceInLine<'_> {
+        let mut state = self.lock();
+        let (length, front) = state.for_room.entry(account).or_default();
+        *length += 1;
+        PlaceInLine { waiters: self, account, front: Arc::clone(front) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, WaitersState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PlaceInLine<'_> {
+    /// Waits until the earlier ones have left.
+    async fn front(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.front.lock().await
+    }
+}
+
+impl Drop for PlaceInLine<'_> {
+    fn drop(&mut self) {
+        let mut state = self.waiters.lock();
+        match state.for_room.get_mut(&self.account) {
+            Some((length @ 2.., _)) => *length -= 1,
+            Some(_) | None => _ = state.for_room.remove(&self.account),
+        }
+    }
+}
+
+impl Drop for EstimateTurn {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        let next = std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
+        state.open_estimates -= usize::from(next.is_none());
+        // If the waiter has just gone, its turn is dropped here, which takes the lock again.
+        drop(state);
+        if let Some((_, waiter)) = next {
+            let _ = waiter.send(EstimateTurn(Arc::clone(&self.0)));
+        }
+    }
+}
+
+/// What a request is doing, which decides whether it may be ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestActivity {
+    /// Its client lags behind.
+    Stalled,
+    /// It is a poll or a watch.
+    Polling,
+    /// It reads, or its body is in transit.
+    Moving,
+    /// It is a write whose client does not know the outcome yet.
+    Writing,
+}
+
+/// How badly room is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    /// The request has just begun to wait.
+    Patient,
+    /// The request has waited for a while.
+    Overdue,
+    /// The request is refused otherwise.
+    Immediate,
+}
+
+/// Whether a request of `holder` ends for one that asks for `amount`. A request that makes progress yields only to an
+/// account of less than half the size, or equals would end each other's requests and none would finish.
+fn yields(activity: RequestActivity, holder: LargerHolder, amount: u64, urgency: Urgency) -> bool {
+    match activity {
+        RequestActivity::Stalled => true,
+        RequestActivity::Polling if urgency == Urgency::Immediate => true,
+        RequestActivity::Polling | RequestActivity::Moving => {
+            urgency != Urgency::Patient && holder.held / 2 > holder.asker_held.saturating_add(amount)
+        }
+        RequestActivity::Writing => false,
+    }
+}

@@ -1,3 +1,4 @@
+use super::RequestActivity::{Moving, Polling, Stalled, Writing};
 use super::*;
 use futures_util::FutureExt;
 
@@ -5,7 +6,7 @@ fn key(digit: u8) -> Payer {
     Payer { account: Account::of_key([digit; 12]), request: None }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_share_is_released_on_drop() {
     let budget = Budget::new(1000, 0);
     let mut share = budget.empty_share(key(1));
@@ -19,7 +20,7 @@ async fn a_share_is_released_on_drop() {
     assert_eq!(budget.taken(), 0);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn waiters_are_served_in_order_and_do_not_block_other_accounts() {
     let budget = Budget::new(1000, 0);
     let first = budget.estimate(key(1), 500).await.unwrap();
@@ -37,7 +38,7 @@ async fn waiters_are_served_in_order_and_do_not_block_other_accounts() {
     assert_eq!(budget.taken(), 0);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_cancelled_waiter_holds_nothing() {
     tokio::time::pause();
     let budget = Budget::new(1000, 0);
@@ -53,7 +54,7 @@ async fn a_cancelled_waiter_holds_nothing() {
     );
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
     let budget = Budget::new(1000, 0);
     let mut open = Vec::new();
@@ -76,4 +77,16 @@ async fn accounts_are_served_round_robin_regardless_of_their_waiters() {
 fn less_memory_than_the_budgets_is_a_warning_and_a_gigabyte_is_none() {
     assert!(memory_warning(128 << 20).unwrap().contains("128 MiB"));
     assert_eq!(memory_warning(1_000_000_000), None);
+}
+
+#[test]
+fn progress_protects_a_request_from_its_equals_and_a_write_from_all() {
+    let ended = |held, urgency| {
+        let holder = LargerHolder { account: super::STRANGERS, held, asker_held: 1 };
+        [Stalled, Polling, Moving, Writing].map(|activity| yields(activity, holder, 1, urgency))
+    };
+    assert_eq!(ended(100, Urgency::Patient), [true, false, false, false]);
+    assert_eq!(ended(4, Urgency::Overdue), [true, false, false, false]);
+    assert_eq!(ended(4, Urgency::Immediate), [true, true, false, false]);
+    assert_eq!(ended(100, Urgency::Overdue), [true, true, true, false]);
 }

@@ -7,8 +7,7 @@ use super::connection::ConnectionCore;
 use super::limits::{
     HANDSHAKE_BURST, HANDSHAKE_QUEUES, HANDSHAKE_TIME_DIVISOR, WORKERS_PER_HANDSHAKE_THREAD,
 };
-use super::link::ClientLink;
-use super::shedding::ClientNetwork;
+use super::link::{ClientLink, ClientNetwork};
 use super::tls::Certificate;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
@@ -74,7 +73,8 @@ struct HandshakeThread {
 
 impl HandshakeThread {
     fn start() -> io::Result<HandshakeThread> {
-        let ((stop, stopped), (started, runtime)) = (oneshot::channel(), mpsc::sync_channel(1));
+        let (stop, stopped) = oneshot::channel();
+        let (started, runtime) = mpsc::sync_channel(1);
         // Sockets stay registered with their workers, so this runtime needs no file descriptor.
         let run = move || match Builder::new_current_thread().enable_time().build() {
             Ok(runtime) => {
@@ -102,8 +102,8 @@ struct HandshakeScheduler {
 
 impl HandshakeScheduler {
     fn new() -> Arc<HandshakeScheduler> {
-        let (queues, budget) =
-            (std::array::from_fn(|_| Mutex::new(())), TimeBudget { spent_until: Instant::now() });
+        let queues = std::array::from_fn(|_| Mutex::new(()));
+        let budget = TimeBudget { spent_until: Instant::now() };
         Arc::new(HandshakeScheduler { hasher: RandomState::new(), queues, budget: Mutex::new(budget) })
     }
 
@@ -165,8 +165,10 @@ mod tests {
 
     #[test]
     fn a_flood_gets_a_quarter_of_the_time_and_a_suspended_thread_owes_nothing() {
-        let (start, step) = (Instant::now(), Duration::from_millis(1));
-        let (mut budget, mut now) = (TimeBudget { spent_until: start }, start);
+        let start = Instant::now();
+        let step = Duration::from_millis(1);
+        let mut budget = TimeBudget { spent_until: start };
+        let mut now = start;
         for _ in 0..1001 {
             now = budget.pause_until(now).unwrap_or(now);
             budget.charge(now, step);
@@ -179,8 +181,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_of_another_address_overtakes_a_flood() {
-        let (scheduler, flood, served) =
-            (HandshakeScheduler::new(), ClientNetwork::default(), &RefCell::new(Vec::new()));
+        let scheduler = HandshakeScheduler::new();
+        let flood = ClientNetwork::default();
+        let served = &RefCell::new(Vec::new());
         let mut others = (0..=255).map(|last| ClientNetwork::of([10, 0, 0, last].into()));
         let other = others.find(|other| scheduler.queue_of(*other) != scheduler.queue_of(flood)).unwrap();
         scheduler.budget.lock().await.charge(Instant::now(), HANDSHAKE_BURST);

@@ -9,34 +9,43 @@
 //! the first, polls included, takes a connection slot (`connections_max`). A connection buffers no more unsent response
 //! bytes than an HTTP/1.1 connection does. A request ends when its stream or its connection does.
 
-mod exchange;
-mod outgoing;
-
-pub use self::exchange::WorkerServices;
-
-use self::outgoing::SendQuota;
-use super::limits::{HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX};
+use super::PROBES;
+use super::limits::{
+    CLIENT_SILENCE, HTTP2_HEAD_BYTES_MAX, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES, PIECE_BYTES_MAX,
+};
 use super::link::ClientLink;
 use super::registry::Registry;
-use super::request::InProgress;
+use super::request::{InProgress, ResponseBody, asks_to_close};
 use super::stream::Stream;
-use actix_http::{Request, Response};
+use actix_http::error::PayloadError;
+use actix_http::header::HttpDate;
+use actix_http::{BoxedPayloadStream, HttpMessage, Payload, Request, Response, ResponseHead};
+use actix_server::GracefulShutdownSignal;
 use actix_service::Service;
-use actix_web::body::BoxBody;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::ServiceResponse;
+use actix_web::http::header::{
+    CONNECTION, CONTENT_LENGTH, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TRANSFER_ENCODING, UPGRADE,
+};
+use actix_web::http::{Method, StatusCode, Uri, Version};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::FuturesUnordered;
-use h2::Reason;
-use h2::server::Builder;
+use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream, SendStream};
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncWrite};
-use troupe_base::clock::monotonic_now;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use troupe_base::clock::{monotonic_now, wall_now};
 
 /// Serves a connection until the client disconnects, or until the server stops and the last response is sent.
 ///
@@ -55,7 +64,8 @@ where
     link.with(|connection| connection.multiplex(monotonic_now()));
     let outgoing = Rc::new(SendQuota::new(stream.is_write_pending()));
     let mut connection = settings().handshake::<_, Bytes>(stream).await.map_err(io::Error::other)?;
-    let (mut exchanges, mut is_leaving) = (FuturesUnordered::new(), false);
+    let mut exchanges = FuturesUnordered::new();
+    let mut is_leaving = false;
     let mut stopped = pin!(services.stopping.notified());
     loop {
         let accepted = poll_fn(|context| {
@@ -75,9 +85,10 @@ where
                 let (abort, shed) = AbortHandle::new_pair();
                 match begin(&link, &services.registry, abort) {
                     Some(in_progress) => {
-                        let (services, outgoing) = (Rc::clone(&services), Rc::clone(&outgoing));
+                        let services = Rc::clone(&services);
+                        let outgoing = Rc::clone(&outgoing);
                         let exchange =
-                            async move { exchange::run(&services, in_progress, request, respond, &outgoing).await };
+                            async move { run(&services, in_progress, request, respond, &outgoing).await };
                         exchanges.push(Abortable::new(exchange, shed));
                     }
                     None => respond.send_reset(Reason::REFUSED_STREAM),
@@ -116,4 +127,251 @@ fn begin(link: &Arc<ClientLink>, registry: &Registry, abort: AbortHandle) -> Opt
     // Another thread may have shed the connection just now.
     let number = link.begin_stream(slot, abort, now)?;
     Some(InProgress::of_stream(Arc::clone(link), number))
+}
+
+/// The services that handle the requests of one worker.
+pub struct WorkerServices<App, CheckExpect> {
+    /// Answers requests.
+    pub app: App,
+    /// Decides whether a client that sent `Expect: 100-continue` may send its body.
+    pub check_expect: CheckExpect,
+    /// Fires when the server stops.
+    pub stopping: GracefulShutdownSignal,
+    /// Has the slots for additional requests.
+    pub registry: Arc<Registry>,
+}
+
+/// Serves a request. Returns whether the response asks the client to close the connection.
+pub(super) async fn run<App, CheckExpect>(
+    services: &WorkerServices<App, CheckExpect>,
+    in_progress: InProgress,
+    request: http::Request<RecvStream>,
+    mut respond: SendResponse<Bytes>,
+    outgoing: &SendQuota,
+) -> bool
+where
+    App: Service<Request, Response = ServiceResponse, Error = Response<BoxBody>>,
+    CheckExpect: Fn(&Request) -> Result<(), Response<BoxBody>>,
+{
+    let Some(mut request) = to_http1_request(request) else {
+        respond.send_reset(Reason::PROTOCOL_ERROR);
+        return false;
+    };
+    in_progress.watch_request(&mut request);
+    let is_head = request.method() == Method::HEAD;
+    let has_to_wait = request.headers().contains_key(EXPECT);
+    let refusal = if has_to_wait { (services.check_expect)(&request).err() } else { None };
+    let mut answer = match refusal {
+        Some(refusal) => refusal,
+        None => {
+            if has_to_wait {
+                let mut continue_response = http::Response::new(());
+                *continue_response.status_mut() = http::StatusCode::CONTINUE;
+                // If the client is gone, reading the body fails.
+                let _ = respond.send_informational(continue_response);
+            }
+            tokio::select! {
+                answer = services.app.call(request) => answer.map_or_else(|error| error, Response::from),
+                // A disconnect frees the resources of a poll at once.
+                _ = poll_fn(|context| respond.poll_reset(context)) => return false,
+            }
+        }
+    };
+    let asks_to_leave = asks_to_close(&mut answer);
+    let delivery = match in_progress.account() {
+        _ if is_head => Delivery::HeadOnly,
+        Some(PROBES) => Delivery::BodyIfItFits,
+        None if !answer.status().is_success() => Delivery::BodyIfItFits,
+        Some(_) | None => Delivery::Whole,
+    };
+    if let Err(error) = send(in_progress.answer(answer), delivery, respond, outgoing).await {
+        log::debug!("a response could not be sent: {error}");
+    }
+    asks_to_leave
+}
+
+/// Converts the request to its HTTP/1.1 form: a bare path, and the authority in the `Host` header, which signatures
+/// cover.
+fn to_http1_request(request: http::Request<RecvStream>) -> Option<Request> {
+    let (head, body) = request.into_parts();
+    let payload = if body.is_end_stream() {
+        Payload::None
+    } else {
+        let body: BoxedPayloadStream = Box::pin(StreamBody(body));
+        Payload::from(body)
+    };
+    let mut request = Request::with_payload(payload);
+    let taken = request.head_mut();
+    taken.method = Method::from_bytes(head.method.as_str().as_bytes()).ok()?;
+    taken.uri = Uri::try_from(head.uri.path_and_query().map_or("/", |path| path.as_str())).ok()?;
+    taken.version = Version::HTTP_2;
+    for (name, value) in &head.headers {
+        let name = HeaderName::from_bytes(name.as_str().as_bytes()).ok()?;
+        taken.headers.append(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+    }
+    if let Some(authority) = head.uri.authority() {
+        taken.headers.insert(HOST, HeaderValue::from_str(authority.as_str()).ok()?);
+    }
+    Some(request)
+}
+
+/// A request body that reopens the flow-control window as the application reads it.
+struct StreamBody(RecvStream);
+
+impl futures_util::Stream for StreamBody {
+    type Item = Result<Bytes, PayloadError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let body = &mut self.get_mut().0;
+        let broken = |error| PayloadError::Io(io::Error::other(error));
+        Poll::Ready(match ready!(body.poll_data(context)) {
+            None => None,
+            Some(Err(error)) => Some(Err(broken(error))),
+            Some(Ok(chunk)) => {
+                let taken = body.flow_control().release_capacity(chunk.len());
+                Some(taken.map(|()| chunk).map_err(broken))
+            }
+        })
+    }
+}
+
+/// Connection-level headers, which HTTP/2 forbids in a response.
+const CONNECTION_HEADERS: [HeaderName; 3] = [CONNECTION, TRANSFER_ENCODING, UPGRADE];
+
+fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, http::Error> {
+    let mut head = http::Response::builder().status(answer.status.as_u16());
+    let headers: &HeaderMap = answer.headers();
+    for (name, value) in headers.iter().filter(|(name, _)| !CONNECTION_HEADERS.contains(name)) {
+        head = head.header(name.as_str(), value.as_bytes());
+    }
+    let has_length = ![StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&answer.status);
+    if let BodySize::Sized(bytes) = size
+        && has_length
+        && !headers.contains_key(CONTENT_LENGTH)
+    {
+        head = head.header("content-length", bytes);
+    }
+    let now = UNIX_EPOCH + Duration::from_millis(wall_now().0);
+    head.header("date", HttpDate::from(now).to_string()).body(())
+}
+
+/// How much of a response is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    HeadOnly,
+    /// The status is enough: the body is omitted unless it fits into the client's window now.
+    BodyIfItFits,
+    Whole,
+}
+
+async fn send(
+    answer: Response<ResponseBody>,
+    delivery: Delivery,
+    mut respond: SendResponse<Bytes>,
+    outgoing: &SendQuota,
+) -> io::Result<()> {
+    let (answer, body) = answer.into_parts();
+    let size = body.size();
+    let is_over = delivery == Delivery::HeadOnly || size.is_eof();
+    // The window is known only after the head is sent, so the head states no length.
+    let promised = if delivery == Delivery::BodyIfItFits { BodySize::Stream } else { size };
+    let head = head_of(answer.head(), promised).map_err(io::Error::other)?;
+    let mut stream = respond.send_response(head, is_over).map_err(io::Error::other)?;
+    if is_over {
+        return Ok(());
+    }
+    let mut body = pin!(body);
+    while let Some(piece) = poll_fn(|context| body.as_mut().poll_next(context)).await {
+        let sent = match piece {
+            Ok(piece) if delivery == Delivery::BodyIfItFits && !has_window(&mut stream, piece.len()) => break,
+            Ok(piece) => send_piece(piece, &mut stream, outgoing).await,
+            Err(error) => Err(io::Error::other(error.to_string())),
+        };
+        if let Err(error) = sent {
+            // The client must not mistake the partial body for a complete one.
+            stream.send_reset(Reason::INTERNAL_ERROR);
+            return Err(error);
+        }
+    }
+    stream.send_data(Bytes::new(), true).map_err(io::Error::other)
+}
+
+fn has_window(stream: &mut SendStream<Bytes>, bytes: usize) -> bool {
+    stream.reserve_capacity(bytes);
+    stream.capacity() >= bytes
+}
+
+async fn send_piece(
+    mut piece: Bytes,
+    stream: &mut SendStream<Bytes>,
+    outgoing: &SendQuota,
+) -> io::Result<()> {
+    while !piece.is_empty() {
+        stream.reserve_capacity(piece.len().min(PIECE_BYTES_MAX));
+        let room = match stream.capacity() {
+            0 => {
+                let room = timeout(CLIENT_SILENCE, poll_fn(|context| stream.poll_capacity(context))).await;
+                let gone = || io::Error::from(io::ErrorKind::BrokenPipe);
+                room.map_err(|_| io::ErrorKind::TimedOut)?.ok_or_else(gone)?.map_err(io::Error::other)?
+            }
+            room => room,
+        };
+        let length = room.min(piece.len()).min(PIECE_BYTES_MAX);
+        outgoing.reserve(length).await;
+        // Copy the piece, so that a slow client does not keep the whole response in memory.
+        let copy = Bytes::copy_from_slice(&piece.split_to(length));
+        stream.send_data(copy, false).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Shared by the responses of one connection: together they may queue one piece that is not written yet.
+pub(super) struct SendQuota {
+    handed_over: Cell<usize>,
+    /// Whether the last write to the socket was partial.
+    is_write_pending: Rc<Cell<bool>>,
+    flushed: Notify,
+}
+
+impl SendQuota {
+    pub(super) fn new(is_write_pending: Rc<Cell<bool>>) -> SendQuota {
+        SendQuota { handed_over: Cell::new(0), is_write_pending, flushed: Notify::new() }
+    }
+
+    /// Waits until `bytes` may be queued.
+    pub(super) async fn reserve(&self, bytes: usize) {
+        while self.handed_over.get() > 0 && self.handed_over.get() + bytes > PIECE_BYTES_MAX {
+            self.flushed.notified().await;
+        }
+        self.handed_over.set(self.handed_over.get() + bytes);
+    }
+
+    /// Called after the connection had a chance to write. The queued bytes had flow-control window, so they are sent
+    /// unless the socket is full.
+    fn flushed(&self) {
+        if !self.is_write_pending.get() && self.handed_over.replace(0) > 0 {
+            self.flushed.notify_waiters();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn while_the_socket_is_full_all_responses_together_queue_one_piece() {
+        let is_write_pending = Rc::new(Cell::new(true));
+        let outgoing = SendQuota::new(Rc::clone(&is_write_pending));
+        assert!(outgoing.reserve(PIECE_BYTES_MAX).now_or_never().is_some());
+        let mut waiting: Vec<_> = (0..3).map(|_| Box::pin(outgoing.reserve(PIECE_BYTES_MAX / 2))).collect();
+        let mut served = || waiting.iter_mut().filter_map(FutureExt::now_or_never).count();
+        assert_eq!(served(), 0);
+        outgoing.flushed();
+        assert_eq!(served(), 0, "nothing has left");
+        is_write_pending.set(false);
+        outgoing.flushed();
+        assert_eq!(served(), 2);
+    }
 }

@@ -2,17 +2,19 @@
 
 use super::capacity::{Capacity, PROBES, Purpose, ShareUsedUp, Slot};
 use super::connection::{CloseReason, ConnectionCore};
-use super::limits::{REVOKED_SWEEPS_MAX, STALLED_AFTER};
-use super::progress::{AnswerPace, TransferProgress};
-use super::shedding::{Candidate, ClientNetwork, Holder};
+use super::limits::{
+    ANSWER_BYTES_PER_S_MIN, ANSWER_CREDIT_BYTES_MAX, ANSWER_GRACE_S, PROGRESS_BYTES_PER_S_MIN,
+    REVOKED_SWEEPS_MAX, STALLED_AFTER, SWEEP_INTERVAL,
+};
 use crate::budget::{RequestActivity, Share};
 use futures_util::future::AbortHandle;
 use smallvec::{SmallVec, smallvec};
+use std::cmp::Reverse;
 use std::fmt::Debug;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use troupe_base::account::Account;
 use troupe_control::Control;
 
@@ -76,7 +78,8 @@ struct OpenRequest {
 impl ClientLink {
     pub(super) fn new(connection: ConnectionCore, slot: Slot, address: Option<IpAddr>) -> ClientLink {
         let capacity = Arc::clone(&slot.0);
-        let (slots, requests) = (smallvec![slot], SmallVec::new());
+        let slots = smallvec![slot];
+        let requests = SmallVec::new();
         let state = LinkInner {
             connection,
             waker: None,
@@ -257,7 +260,8 @@ impl ClientLink {
         }
         let waits = |request: &OpenRequest| request.progress.lag(now).is_some();
         let is_waiting = state.requests.iter().any(|request| request.is_answered && waits(request));
-        let (is_slow, mut ended) = (state.pace.sweep(is_waiting), Vec::new());
+        let is_slow = state.pace.sweep(is_waiting);
+        let mut ended = Vec::new();
         for request in state.requests.iter_mut().filter(|request| waits(request)) {
             let credential = request.claim.as_ref().and_then(|claim| claim.credential.clone());
             request.revoked_sweeps += u8::from(credential.is_some_and(|credential| !is_valid(credential)));
@@ -345,5 +349,217 @@ impl LinkInner {
 impl OpenRequest {
     fn account(&self) -> Option<Account> {
         self.claim.as_ref().map(|claim| claim.account)
+    }
+}
+
+/// The lag grows while the server waits for the client, and shrinks with the bytes that move. Speed earns no credit for later.
+#[derive(Debug, Default)]
+pub(super) struct TransferProgress {
+    lag: Duration,
+    waiting_since: Option<Instant>,
+}
+
+impl TransferProgress {
+    /// The server waits for the client.
+    pub(super) fn wait(&mut self, now: Instant) {
+        self.waiting_since.get_or_insert(now);
+    }
+
+    /// The client has sent or received `bytes`, and the server no longer waits.
+    pub(super) fn advance(&mut self, bytes: usize, now: Instant) {
+        let earned = Duration::from_secs(bytes as u64) / PROGRESS_BYTES_PER_S_MIN;
+        self.lag = self.lag(now).unwrap_or(self.lag).saturating_sub(earned);
+        self.waiting_since = None;
+    }
+
+    /// `None` while the client waits for the server.
+    fn lag(&self, now: Instant) -> Option<Duration> {
+        Some(self.lag + now.saturating_duration_since(self.waiting_since?))
+    }
+}
+
+/// The minimum pace of answers. It belongs to the connection, because the streams of HTTP/2 share one link. It counts
+/// sweeps instead of time, so a node that was suspended blames no client.
+#[derive(Debug)]
+struct AnswerPace {
+    credit_bytes: u64,
+}
+
+impl AnswerPace {
+    const FRESH: AnswerPace = AnswerPace { credit_bytes: ANSWER_GRACE_S * ANSWER_BYTES_PER_S_MIN };
+
+    fn sent(&mut self, bytes: usize) {
+        self.credit_bytes = ANSWER_CREDIT_BYTES_MAX.min(self.credit_bytes + bytes as u64);
+    }
+
+    /// Returns whether the client is too slow. `is_waiting` is whether an answer waits for it.
+    fn sweep(&mut self, is_waiting: bool) -> bool {
+        let left = self.credit_bytes.checked_sub(SWEEP_INTERVAL.as_secs() * ANSWER_BYTES_PER_S_MIN);
+        let renewed = self.credit_bytes.max(AnswerPace::FRESH.credit_bytes);
+        self.credit_bytes = left.filter(|_| is_waiting).unwrap_or(renewed);
+        is_waiting && left.is_none()
+    }
+}
+
+// The order in which a full listener reclaims slots.
+//
+// 1. Unauthenticated slots, as far as together they exceed their share.
+// 2. Idle connections and stalled requests of keys and tokens.
+// 3. The remaining unauthenticated slots. A client is unauthenticated until its first request is verified.
+//
+// In each step, the holder with the most candidates loses first, within a key the account with the most, and it loses
+// the slot that lags most.
+
+/// Where a client connects from: an IPv4 address, or an IPv6 /64 network, of which one machine can use every address.
+/// The default stands for a Unix socket.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientNetwork(Option<IpAddr>);
+
+impl ClientNetwork {
+    /// The network of an address.
+    pub fn of(ip: IpAddr) -> ClientNetwork {
+        ClientNetwork(Some(match ip.to_canonical() {
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
+            ip @ IpAddr::V4(_) => ip,
+        }))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Holder {
+    Stranger(ClientNetwork),
+    Account(Account),
+}
+
+/// A slot that may be reclaimed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Candidate {
+    pub(super) holder: Holder,
+    lag: Duration,
+    pub(super) is_in_handshake: bool,
+}
+
+/// The indexes of `candidates` in the order in which they are shed. `random` returns numbers from 0 to 1.
+pub(super) fn order(
+    candidates: &[Candidate],
+    unauthenticated_share: usize,
+    mut random: impl FnMut() -> f64,
+) -> Vec<usize> {
+    // Ordered by age, the handshake of the most distant client would always lose. So handshakes get random lags, all
+    // below those of the older half of the unauthenticated slots.
+    let mut lags: Vec<Duration> =
+        candidates.iter().filter(|one| one.is_unauthenticated()).map(|one| one.lag).collect();
+    lags.sort_unstable();
+    let median = lags.get(lags.len() / 2).copied().unwrap_or_default();
+    let mut lag_of = |one: &Candidate| if one.is_in_handshake { median.mul_f64(random()) } else { one.lag };
+    let all = candidates.iter().enumerate().map(|(at, one)| (lag_of(one), at));
+    let in_account = rank(all, |(_, at)| candidates[*at].holder);
+    let mut in_key = rank(in_account, |(_, (_, at))| candidates[*at].holder.key());
+    in_key.sort_unstable_by_key(|(rank, (_, (lag, at)))| (Reverse((*rank, *lag)), *at));
+    let (strangers, parties): (Vec<usize>, Vec<usize>) =
+        in_key.into_iter().map(|(_, (_, (_, at)))| at).partition(|at| candidates[*at].is_unauthenticated());
+    let (excess, within_share) = strangers.split_at(strangers.len().saturating_sub(unauthenticated_share));
+    [excess, &parties, within_share].concat()
+}
+
+/// Numbers the slots of each holder in ascending order.
+fn rank<T: Ord + Copy>(slots: impl IntoIterator<Item = T>, holder: impl Fn(&T) -> Holder) -> Vec<(usize, T)> {
+    let mut all: Vec<_> = slots.into_iter().map(|slot| (holder(&slot), slot)).collect();
+    all.sort_unstable();
+    let by_holder = all.chunk_by(|(one, _), (other, _)| one == other);
+    by_holder.flat_map(|slots| slots.iter().map(|(_, slot)| *slot).enumerate()).collect()
+}
+
+impl Holder {
+    fn key(self) -> Holder {
+        if let Holder::Account(account) = self { Holder::Account(account.key()) } else { self }
+    }
+}
+
+impl Candidate {
+    fn is_unauthenticated(&self) -> bool {
+        matches!(self.holder, Holder::Stranger(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// The lag in milliseconds of a client that moves each of `pieces` after a second.
+    fn lag_ms(pieces: &[usize]) -> u128 {
+        let mut progress = TransferProgress::default();
+        let mut now = Instant::now();
+        for bytes in pieces {
+            progress.wait(now);
+            now += Duration::from_secs(1);
+            progress.advance(*bytes, now);
+            // The server's own time does not count.
+            now += Duration::from_secs(60);
+            assert_eq!(progress.lag(now), None);
+        }
+        progress.wait(now);
+        progress.lag(now).unwrap().as_millis()
+    }
+
+    #[test]
+    fn a_client_at_the_minimum_pace_is_kept_although_its_socket_hides_that_for_minutes() {
+        let cut_after_s = |bytes, every_s, is_waiting| {
+            let mut pace = AnswerPace::FRESH;
+            (0..3600).find(|second| {
+                pace.sent(if second % every_s == 0 { bytes } else { 0 });
+                pace.sweep(is_waiting)
+            })
+        };
+        assert_eq!(cut_after_s(1440 << 10, 180, true), None);
+        assert_eq!(cut_after_s(0, 1, false), None);
+        assert_eq!(cut_after_s(1 << 10, 1, true), Some(34));
+        assert_eq!(cut_after_s(1 << 30, 3600, true), Some(256));
+    }
+
+    #[test]
+    fn a_trickle_is_no_progress_and_a_fast_start_does_not_excuse_it() {
+        assert_eq!(lag_ms(&[64 << 10; 3]), 0);
+        assert_eq!(lag_ms(&[64 << 20, 1, 1, 1]), 2999);
+        assert_eq!(lag_ms(&[1, 1, 1, 1 << 20]), 0);
+    }
+
+    fn unauthenticated(ip: &str, lag_s: u64) -> Candidate {
+        let holder = Holder::Stranger(ClientNetwork::of(ip.parse().unwrap()));
+        Candidate { holder, lag: Duration::from_secs(lag_s), is_in_handshake: false }
+    }
+
+    #[test]
+    fn unauthenticated_clients_lose_their_excess_and_then_the_account_with_most_slots_loses() {
+        let of =
+            |account, lag_s| Candidate { holder: Holder::Account(account), ..unauthenticated("::", lag_s) };
+        let [small, large] = [1, 2].map(|number| Account::of_key([number; 12]));
+        let parties = [of(small, 60), of(large, 5), of(large, 6)];
+        let strangers = [1, 2, 3].map(|lag_s| unauthenticated("::", lag_s));
+        assert_eq!(order(&[parties, strangers].concat(), 1, rand::random), [5, 4, 2, 0, 1, 3]);
+        let [ann, eve] = ["ann", "eve"].map(|prefix| large.user("bucket", prefix));
+        assert_eq!(order(&[of(ann, 60), of(eve, 5), of(eve, 6)], 1, rand::random), [2, 0, 1]);
+    }
+
+    #[test]
+    fn a_flood_displaces_its_own_network_first() {
+        let all = [
+            unauthenticated("10.0.0.1", 9),
+            unauthenticated("fd00::1", 3),
+            unauthenticated("fd00::2", 2),
+            unauthenticated("fd00::3", 1),
+        ];
+        assert_eq!(order(&all, 0, rand::random), [1, 2, 0, 3]);
+    }
+
+    #[test]
+    fn an_old_silent_connection_is_shed_or_else_a_random_handshake() {
+        let silent = |lag_s| unauthenticated("::", lag_s);
+        let handshake = |lag_s| Candidate { is_in_handshake: true, ..silent(lag_s) };
+        let first =
+            |all: &[Candidate]| (0..200).map(|_| order(all, 0, rand::random)[0]).collect::<BTreeSet<_>>();
+        assert_eq!(first(&[handshake(9), silent(3), silent(2), handshake(1)]), [1].into());
+        assert_eq!(first(&[handshake(9), handshake(2), handshake(1), silent(0)]), [0, 1, 2].into());
     }
 }

@@ -22,29 +22,26 @@ mod bound_socket;
 mod capacity;
 mod claim;
 mod connection;
-mod correlation;
-mod descriptors;
 mod handshakes;
 pub mod http2;
 pub mod limits;
 mod link;
-mod progress;
 mod registry;
 mod request;
 mod server;
-mod shedding;
 mod stream;
 mod tls;
 
 pub use bound_socket::{AcceptGate, BoundSocket};
-pub use capacity::{Capacity, PROBES, Purpose, ShareUsedUp};
+pub use capacity::{
+    Capacity, ConnectionLimits, PROBES, Purpose, ShareUsedUp, TooFewDescriptors, check as check_descriptors,
+};
 pub(crate) use claim::RequestHandle;
-pub use descriptors::{ConnectionLimits, TooFewDescriptors, check as check_descriptors};
+pub use link::ClientNetwork;
 pub(crate) use link::Credential;
 pub use registry::Registry;
 pub(crate) use request::handle;
 pub use request::{claim, client_address};
 pub use server::{Listener, NOT_APPLIED, requests, serve};
-pub use shedding::ClientNetwork;
 pub use stream::Stream;
 pub use tls::{Certificate, CertificateError};

@@ -11,8 +11,7 @@
 use super::capacity::{Capacity, Slot};
 use super::connection::ConnectionCore;
 use super::limits::{SHED_DIVISOR, SWEEP_INTERVAL, UNAUTHENTICATED_DIVISOR};
-use super::link::ClientLink;
-use super::shedding;
+use super::link::{self, ClientLink};
 use crate::budget::Share;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -109,7 +108,8 @@ impl Registry {
 /// Frees some slots, if any can be shed.
 fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) {
     let links: Vec<Arc<ClientLink>> = links.iter().filter_map(Weak::upgrade).collect();
-    let (mut slots, mut candidates) = (Vec::new(), Vec::new());
+    let mut slots = Vec::new();
+    let mut candidates = Vec::new();
     for link in &links {
         link.candidates(now, |request, candidate| {
             slots.push((link, request));
@@ -117,7 +117,7 @@ fn shed(links: &[Weak<ClientLink>], unauthenticated_share: usize, now: Instant) 
         });
     }
     let in_order =
-        shedding::order(&candidates, unauthenticated_share, rand::random).into_iter().map(|at| slots[at]);
+        link::order(&candidates, unauthenticated_share, rand::random).into_iter().map(|at| slots[at]);
     // A candidate may have made progress since it was listed. The next one is shed instead.
     let shed = in_order.filter(|(link, request)| link.shed(*request, now));
     let count = shed.take(candidates.len().div_ceil(SHED_DIVISOR)).count();
@@ -156,7 +156,7 @@ mod tests {
         link.with(|connection| connection.close_reason().is_some())
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_full_listener_sheds_the_stalest_connection() {
         let fixture = begin(2);
         let oldest = fixture.admit(0).unwrap();
@@ -165,7 +165,7 @@ mod tests {
         assert!(is_cut(&oldest) && !is_cut(&second) && !is_cut(&newcomer));
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_client_that_waits_for_its_response_is_not_shed() {
         let fixture = begin(1);
         let busy = fixture.admit(0).unwrap();
@@ -176,17 +176,18 @@ mod tests {
         assert!(fixture.admit(60_000).is_some());
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn the_sweep_checks_every_deadline_and_removes_closed_connections() {
         let fixture = begin(2);
-        let (slow, gone) = (fixture.admit(0).unwrap(), fixture.admit(0).unwrap());
+        let slow = fixture.admit(0).unwrap();
+        let gone = fixture.admit(0).unwrap();
         drop(gone);
         fixture.registry.sweep(fixture.now + super::super::limits::HEAD_TIMEOUT);
         assert!(is_cut(&slow));
         assert_eq!(fixture.registry.lock().links.len(), 1);
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn ten_thousand_users_have_a_poll_each_and_further_ones_displace_the_oldest() {
         let fixture = begin(CONNECTIONS_MAX_DEFAULT);
         let poll = |user: u32| {
@@ -201,7 +202,7 @@ mod tests {
         assert!(poll(5000).is_err(), "no user holds more than this one");
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn an_answer_that_is_not_taken_ends_and_a_request_that_waits_for_the_node_does_not() {
         let fixture = begin(2);
         let [unread, waiting] = [0, 0].map(|ms| fixture.admit(ms).unwrap());
@@ -216,7 +217,7 @@ mod tests {
 
     /// Regression test: a worker used to shed only its own connections. If it was delayed while the others took all
     /// slots, it refused clients despite any number of idle connections.
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_worker_without_connections_sheds_those_of_another() {
         let fixture = begin(2);
         std::thread::scope(|workers| {
@@ -227,7 +228,7 @@ mod tests {
         });
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn workers_that_are_full_at_once_shed_one_connection_for_each_newcomer() {
         let fixture = begin(40);
         let old: Vec<_> = (0..40).map(|i| fixture.admit(i).unwrap()).collect();
@@ -244,7 +245,7 @@ mod tests {
         assert!(!newcomers.iter().any(|link| is_cut(link)));
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_verified_request_is_shed_only_once_it_stalls_and_a_cut_connection_begins_none() {
         let fixture = begin(1);
         let link = fixture.admit(0).unwrap();
@@ -256,7 +257,7 @@ mod tests {
         assert_eq!(link.begin(false, fixture.now), None);
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn a_stream_is_shed_without_the_others_of_its_connection_and_is_not_served_afterwards() {
         let fixture = begin(2);
         let link = fixture.admit(0).unwrap();

@@ -2,7 +2,6 @@
 
 use super::bound_socket::BoundSocket;
 use super::capacity::Capacity;
-use super::correlation;
 use super::handshakes::Handshakes;
 use super::http2::{self, WorkerServices};
 use super::limits::{CLIENT_SILENCE, LEFTOVER_TIMEOUT};
@@ -14,26 +13,32 @@ use super::tls::{Certificate, HTTP2};
 use crate::budget::Budget;
 use crate::watchdog::{Beats, HTTP_WORKER};
 use actix_http::error::DispatchError;
-use actix_http::header::{HeaderName, HeaderValue};
-use actix_http::{ConnectionType, HttpService, KeepAlive, Protocol, Request, Response};
+use actix_http::header::{HeaderMap, HeaderName, HeaderValue};
+use actix_http::{ConnectionType, HttpMessage, HttpService, KeepAlive, Protocol, Request, Response};
 use actix_server::{GracefulShutdownSignal, Server, ServerBuilder};
 use actix_service::{
     IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_factory, fn_service,
     map_config,
 };
 use actix_web::Error;
-use actix_web::body::BoxBody;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::http::StatusCode;
 use actix_web::rt::net::{TcpStream, UnixStream};
+use bytes::Bytes;
+use futures_util::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
 use std::future::ready;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
+use troupe_base::request_context::CorrelationId;
+use troupe_base::request_context::{RequestContext, set_current_traceparent};
 use troupe_control::Control;
 
 /// The socket, TLS settings and limits of a server.
@@ -85,8 +90,8 @@ where
         server = server.workers(workers);
     }
     let check_expect = move |request: &Request| {
-        let context = correlation::context_of(request);
-        context.enter(|| check_expect(request)).map_err(|refusal| correlation::named(&context, refusal))
+        let context = context_of(request);
+        context.enter(|| check_expect(request)).map_err(|refusal| named(&context, refusal))
     };
     let stopping = server.graceful_shutdown_signal();
     let admission = Admission { registry: Registry::start(capacity, control), requests, beats };
@@ -95,7 +100,9 @@ where
             let handshakes =
                 certificate.map(|certificate| Handshakes::start(certificate, workers)).transpose()?;
             for listener in listeners {
-                let (app, check_expect, stopping) = (app.clone(), check_expect.clone(), stopping.clone());
+                let app = app.clone();
+                let check_expect = check_expect.clone();
+                let stopping = stopping.clone();
                 let admission = admission.clone();
                 server = match handshakes.clone() {
                     None => server.listen(name, listener, move || {
@@ -106,8 +113,8 @@ where
                         ))
                     })?,
                     Some(handshakes) => server.listen(name, listener, move || {
-                        let (registry, handshakes) =
-                            (Arc::clone(&admission.registry), Arc::clone(&handshakes));
+                        let registry = Arc::clone(&admission.registry);
+                        let handshakes = Arc::clone(&handshakes);
                         let either =
                             https(app.clone(), check_expect.clone(), stopping.clone(), registry, handshakes);
                         admission.clone().service(prepare).and_then(either)
@@ -191,11 +198,14 @@ where
     Factory: ServiceFactory<Request, Config = AppConfig, Response = ServiceResponse, Error = Error> + 'static,
     Factory::InitError: std::fmt::Debug,
 {
-    let (http1, requests) = (http(app(), check_expect.clone(), stopping.clone()), requests(app()));
+    let http1 = http(app(), check_expect.clone(), stopping.clone());
+    let requests = requests(app());
     fn_factory(move || {
-        let (http1, app) = (http1.new_service(()), requests.new_service(()));
-        let (check_expect, stopping, registry) =
-            (check_expect.clone(), stopping.clone(), Arc::clone(&registry));
+        let http1 = http1.new_service(());
+        let app = requests.new_service(());
+        let check_expect = check_expect.clone();
+        let stopping = stopping.clone();
+        let registry = Arc::clone(&registry);
         let handshakes = Arc::clone(&handshakes);
         async move {
             let http1 = Rc::new(http1.await?);
@@ -203,7 +213,8 @@ where
             let services = Rc::new(WorkerServices { app, check_expect, stopping, registry });
             Ok(fn_service(move |(tcp, link): (TcpStream, Arc<ClientLink>)| {
                 let handshakes = Arc::clone(&handshakes);
-                let (http1, services) = (Rc::clone(&http1), Rc::clone(&services));
+                let http1 = Rc::clone(&http1);
+                let services = Rc::clone(&services);
                 async move {
                     // Boxed, or the connection's task would reserve memory for both for its whole lifetime.
                     let tls = Box::new(Box::pin(handshakes.secure(tcp, &link)).await?);
@@ -236,7 +247,7 @@ where
     let app = map_config(app.into_factory(), |()| AppConfig::default())
         .map_err(|error| Response::from(error.error_response()));
     apply_fn_factory(app, |request: Request, app: &_| {
-        correlation::serve(correlation::context_of(&request), Service::call(app, request))
+        serve_in_context(context_of(&request), Service::call(app, request))
     })
 }
 
@@ -291,7 +302,7 @@ fn shed_response(request: &Request) -> Response<BoxBody> {
     let mut answer = Response::new(StatusCode::SERVICE_UNAVAILABLE);
     answer.head_mut().set_connection_type(ConnectionType::Close);
     answer.headers_mut().insert(NOT_APPLIED.0, NOT_APPLIED.1);
-    correlation::named(&correlation::context_of(request), answer)
+    named(&context_of(request), answer)
 }
 
 /// Handles `Expect: 100-continue`: lets the request through, or refuses it at once.
@@ -329,5 +340,109 @@ fn set_dead_client_timeouts(stream: &TcpStream) {
         .and_then(|()| stream.set_nodelay(true));
     if let Err(error) = set {
         log::debug!("cannot set the timeouts of a connection: {error}");
+    }
+}
+
+/// The header with the [`CorrelationId`] of a response. A client cannot choose the id.
+const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-request-id");
+
+static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+
+/// Runs the application's `call` for a request.
+fn serve_in_context<F: Future<Output = Result<ServiceResponse, Response<BoxBody>>>>(
+    context: RequestContext,
+    call: F,
+) -> impl Future<Output = F::Output> {
+    context.scope(call).map(move |answer| {
+        let mut response = answer.map_err(|refusal| named(&context, refusal))?;
+        insert_id(&context, response.headers_mut());
+        if response.response().body().size() != BodySize::Stream {
+            return Ok(response);
+        }
+        Ok(response.map_body(|_, body| BoxBody::new(BodyInContext { body, context })))
+    })
+}
+
+/// The context of a request that has just arrived.
+fn context_of(request: &Request) -> RequestContext {
+    let context = RequestContext::new(CorrelationId(rand::random::<u64>().to_ne_bytes()));
+    let mut lines = request.headers().get_all(&TRACEPARENT);
+    if let (Some(line), None) = (lines.next(), lines.next())
+        && let Some(traceparent) = line.to_str().ok().and_then(valid_traceparent)
+    {
+        context.enter(|| set_current_traceparent(traceparent));
+    }
+    context
+}
+
+/// Adds the request's id to a refusal.
+pub(super) fn named(context: &RequestContext, mut refusal: Response<BoxBody>) -> Response<BoxBody> {
+    insert_id(context, refusal.headers_mut());
+    refusal
+}
+
+fn insert_id(context: &RequestContext, headers: &mut HeaderMap) {
+    if let Some(id) = context.ids().iter().next() {
+        headers.insert(REQUEST_ID_HEADER, HeaderValue::from_bytes(&id.digits()).expect("digits are ASCII"));
+    }
+}
+
+/// The four fields of W3C Trace Context, section 3.2, without those that a later version appends.
+fn valid_traceparent(text: &str) -> Option<&str> {
+    let (known, rest) = text.split_at_checked(55)?;
+    let mut fields = known.split('-');
+    let is_hex = |field: &str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let mut next = |digits| fields.next().filter(|field| field.len() == digits && is_hex(field));
+    let version = next(2)?;
+    let trace = next(32)?;
+    let parent = next(16)?;
+    let _flags = next(2)?;
+    let are_set = [trace, parent].iter().all(|id| id.bytes().any(|digit| digit != b'0'));
+    let ends_well = rest.is_empty() || (version != "00" && rest.starts_with('-'));
+    (version != "ff" && are_set && ends_well).then_some(known)
+}
+
+/// A streamed body. The connection polls it after the application's call has returned.
+struct BodyInContext {
+    body: BoxBody,
+    context: RequestContext,
+}
+
+impl MessageBody for BodyInContext {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        let BodyInContext { body, context } = self.get_mut();
+        context.enter(|| Pin::new(body).poll_next(task))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VALID: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+
+    #[test]
+    fn only_the_known_fields_of_a_valid_traceparent_reach_the_log() {
+        assert_eq!(valid_traceparent(VALID), Some(VALID));
+        let later = VALID.replacen("00", "01", 1);
+        assert_eq!(valid_traceparent(&format!("{later}- key=forged")), Some(&*later));
+        for invalid in [
+            VALID[1..].to_owned(),
+            VALID.to_uppercase(),
+            VALID.replacen("00", "ff", 1),
+            VALID.replace("4bf9", " a=b"),
+            VALID.replace(&VALID[3..35], &"0".repeat(32)),
+            VALID.replace(&VALID[36..52], &"0".repeat(16)),
+            format!("{VALID}-more"),
+            format!("{later}0"),
+        ] {
+            assert_eq!(valid_traceparent(&invalid), None, "{invalid}");
+        }
     }
 }

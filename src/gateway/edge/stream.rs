@@ -52,7 +52,8 @@ const AHEAD_STEP_BYTES: usize = 4 << 10;
 impl<Io: AsyncRead + AsyncWrite + Unpin> Stream<Io> {
     /// Wraps a socket that the registry has admitted as `link`.
     pub fn new(io: Io, link: Arc<ClientLink>, stopping: GracefulShutdownSignal) -> Stream<Io> {
-        let (is_write_pending, ahead) = (Rc::default(), BytesMut::new());
+        let is_write_pending = Rc::default();
+        let ahead = BytesMut::new();
         Stream { io, link, stopping, is_write_pending, is_read_paused: false, ahead, heads: 0, written: 0 }
     }
 

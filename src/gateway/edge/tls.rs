@@ -4,6 +4,8 @@
 
 use super::limits::TLS_WRITE_BYTES_MAX;
 use arc_swap::ArcSwap;
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode, Reader, SliceReader, Tag};
 use jiff::Timestamp;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -16,8 +18,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_config::{Secret, SecretFileError, TlsFiles};
-use x509_parser::parse_x509_certificate;
-use x509_parser::time::ASN1Time;
 
 /// A certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -142,22 +142,43 @@ fn server_config(
 }
 
 fn expiry_of(certificate: &CertificateDer<'_>) -> Option<WallMs> {
-    let (_, read) = parse_x509_certificate(certificate).ok()?;
-    let seconds = u64::try_from(read.validity().not_after.timestamp()).unwrap_or(0);
-    Some(WallMs(seconds.saturating_mul(1000)))
+    let (_, to) = validity(certificate).ok()?;
+    Some(WallMs(to.as_millisecond().unsigned_abs()))
 }
 
 /// Checks the validity period against the clock. If the dates cannot be parsed, the check is left to clients.
 fn check_dates(path: &Path, certificate: &CertificateDer<'_>) -> IsValidNow {
-    let Ok((_, read)) = parse_x509_certificate(certificate) else { return Ok(()) };
-    let validity = read.validity();
-    let time = |time: ASN1Time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX);
-    let (from, to) = (time(validity.not_before), time(validity.not_after));
+    let Ok((from, to)) = validity(certificate) else { return Ok(()) };
     let now = i64::try_from(wall_now().0 / 1000).unwrap_or(i64::MAX);
     if (from.as_second()..=to.as_second()).contains(&now) {
         return Ok(());
     }
     Err(CertificateError::OutOfDate { path: path.to_owned(), from, to })
+}
+
+/// The first and the last second in which a certificate is valid (RFC 5280, section 4.1).
+fn validity(certificate: &CertificateDer<'_>) -> der::Result<(Timestamp, Timestamp)> {
+    let signed = AnyRef::from_der(certificate)?;
+    let mut fields = contents_of_next(&mut SliceReader::new(signed.value())?)?;
+    // The version is optional. The serial number, the algorithm and the issuer follow.
+    let skipped = if Tag::peek(&fields)?.is_context_specific() { 4 } else { 3 };
+    for _ in 0..skipped {
+        fields.tlv_bytes()?;
+    }
+    let mut times = contents_of_next(&mut fields)?;
+    Ok((next_time(&mut times)?, next_time(&mut times)?))
+}
+
+fn contents_of_next<'a>(reader: &mut SliceReader<'a>) -> der::Result<SliceReader<'a>> {
+    SliceReader::new(AnyRef::decode(reader)?.value())
+}
+
+fn next_time(reader: &mut SliceReader<'_>) -> der::Result<Timestamp> {
+    let since_1970 = match Tag::peek(reader)? {
+        Tag::UtcTime => UtcTime::decode(reader)?.to_unix_duration(),
+        _ => GeneralizedTime::decode(reader)?.to_unix_duration(),
+    };
+    Ok(Timestamp::UNIX_EPOCH.checked_add(since_1970).unwrap_or(Timestamp::MAX))
 }
 
 /// The ALPN name of HTTP/2.

@@ -116,7 +116,8 @@ impl<'b> UnreadBody<'b> {
         }
         let started = Instant::now();
         let mut timeout = pin!(sleep_until(started + Duration::from_secs(BODY_GRACE_S)));
-        let (mut all, mut has_waited) = (BytesMut::new(), false);
+        let mut all = BytesMut::new();
+        let mut has_waited = false;
         loop {
             // Even a body that came with its head arrives only after the first wait. That wait needs no timer.
             let timed_out = poll_fn(|context| {

@@ -483,10 +483,10 @@ fn write_status(error: &WriteError) -> (StatusCode, &'static str) {
     }
 }
 
-fn percent_status(error: super::percent::PercentError) -> (StatusCode, &'static str) {
+fn percent_status(error: super::query::PercentError) -> (StatusCode, &'static str) {
     match error {
-        super::percent::PercentError::Escape => (StatusCode::BAD_REQUEST, "InvalidRequest"),
-        super::percent::PercentError::Utf8 => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
+        super::query::PercentError::Escape => (StatusCode::BAD_REQUEST, "InvalidRequest"),
+        super::query::PercentError::Utf8 => (StatusCode::BAD_REQUEST, "InvalidUtf8String"),
     }
 }
 

@@ -12,7 +12,6 @@
 //! client would miss a revocation and block a layout change. A request without a body is admitted in one snapshot.
 
 use super::body::{Body, UnreadBody, announced_length, process};
-use super::cors;
 use super::error::ApiError;
 use super::grant::{Grant, Requester, live_key};
 use super::k2v::rules::check_serving;
@@ -21,7 +20,6 @@ use super::limits::{
     BATCH_ITEMS_MAX, BATCH_QUERIES_MAX, ECHO_BYTES_MAX, ELEMENT_BYTES, THROTTLE_PAUSE_MIN,
     UNUSED_BODY_BYTES_MAX, WATCH_BODY_BYTES_MAX,
 };
-use super::preconditions;
 use super::query::Query;
 use super::request_log::{RequestInfo, RequestLog};
 use super::response_budget::hold;
@@ -31,7 +29,7 @@ use super::sigv4::{
     VerifierConfig, authenticate, diagnose,
 };
 use super::throttle::{self, MeteredBody};
-use super::words;
+use super::{cors, preconditions, words};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::budget::{BudgetExhausted, Payer, Share};
 use crate::call::{Access, Call};
@@ -39,12 +37,11 @@ use crate::edge::{self, Purpose};
 use crate::metrics::CallKind;
 use crate::rate::RateLimiter;
 use actix_http::{ConnectionType, Request, Response};
-use actix_web::HttpMessage;
 use actix_web::body::BoxBody;
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::http::Method;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use memchr::memchr_iter;
 use std::cell::OnceCell;
@@ -53,8 +50,9 @@ use troupe_base::account::processor::in_turns;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_base::request_context::set_current_account;
+use troupe_config::Config;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
 
 /// A request's value comes back in the response, so that a client can tell whether the response is the one to its request.
@@ -106,7 +104,8 @@ impl Trail {
             self.grant = Some(grant.clone());
             if *is_poll {
                 grant.claim(Purpose::Poll)?;
-                (self.is_poll, self.share) = (true, None);
+                self.is_poll = true;
+                self.share = None;
             }
         }
         Ok(outcome)
@@ -116,7 +115,8 @@ impl Trail {
 impl Gateway {
     /// Serves one request. Never fails: every error is an answer.
     pub(crate) async fn serve(&self, request: &mut ServiceRequest) -> HttpResponse {
-        let (started, _in_flight) = (monotonic_now(), self.log.metrics.begin());
+        let started = monotonic_now();
+        let _in_flight = self.log.metrics.begin();
         let mut trail = Trail::default();
         let begun = {
             let payload = std::mem::replace(request.parts_mut().1, Payload::None);
@@ -238,7 +238,8 @@ impl Gateway {
         };
         let Routed { target, query, call } = routed;
         words::check_body(call, head.method, &body)?;
-        (trail.is_poll, trail.grant) = (call.is_poll(), Some(grant.clone()));
+        trail.is_poll = call.is_poll();
+        trail.grant = Some(grant.clone());
         trail.body_bytes = body.len() as u64;
         let bytes = body.len() + bytes_when_parsed(call, &body);
         if let Some(share) = share.as_mut().filter(|_| bytes > UNCOUNTED_BYTES_MAX) {
@@ -270,7 +271,7 @@ impl Gateway {
         }
         let limits =
             || Ok(HttpResponse::Ok().content_type("application/json").body(self.item_limits.clone()));
-        (request.path() == super::item_limits::PATH && request.method() == Method::GET).then(limits)
+        (request.path() == PATH && request.method() == Method::GET).then(limits)
     }
 
     /// The newest control snapshot, unless this node is cut off from the control plane.
@@ -534,4 +535,22 @@ impl<'a> Routed<'a> {
             granted => granted,
         }
     }
+}
+
+// The node's limits for one item, so that a copy can foresee refusals. They are public, because the plan of an import
+// needs them before a key or a bucket exists.
+
+/// No bucket name begins with a dot.
+pub(super) const PATH: &str = "/.well-known/k2v-limits";
+
+/// The body of the answer.
+pub(super) fn document(config: &Config) -> Bytes {
+    let limits = serde_json::json!({
+        "partitionKeyBytesMax": PARTITION_KEY_BYTES_MAX,
+        "sortKeyBytesMax": SORT_KEY_BYTES_MAX,
+        "valueBytesMax": config.requests.value_bytes_max,
+        "concurrentValuesMax": config.requests.concurrent_values_max,
+        "itemBytesMax": config.requests.item_bytes_max,
+    });
+    limits.to_string().into()
 }

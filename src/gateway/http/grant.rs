@@ -126,7 +126,8 @@ impl Requester {
 
     /// Empty for the whole bucket; `None` without the permission.
     fn prefix(&self, key: &AccessKey, bucket: BucketId, access: Access) -> Option<String> {
-        let ((permissions, prefixes), policy) = (key.grant(bucket)?, self.policy.as_deref());
+        let (permissions, prefixes) = key.grant(bucket)?;
+        let policy = self.policy.as_deref();
         let (is_allowed, prefix) = match access {
             Access::Read => (permissions.read && policy.is_none_or(|policy| policy.read), &prefixes.read),
             Access::Write => (permissions.write && policy.is_none_or(|policy| policy.write), &prefixes.write),
@@ -233,7 +234,8 @@ impl Grant {
         prefix: String,
         read_prefix: Option<String>,
     ) -> Grant {
-        let (also_reads, used) = (AtomicBool::new(false), Mutex::new(None));
+        let also_reads = AtomicBool::new(false);
+        let used = Mutex::new(None);
         Grant {
             terms: Arc::new(GrantTerms {
                 requester,
@@ -302,11 +304,13 @@ impl Grant {
 
     /// The quotas of the key and the user. `None` if only the bucket's own can apply.
     pub(super) fn quotas(&self, control: &Control) -> Option<CallerQuotas> {
-        let (policy, key_max) = (self.terms.requester.policy.as_deref(), self.terms.key_limits.stored_bytes);
+        let policy = self.terms.requester.policy.as_deref();
+        let key_max = self.terms.key_limits.stored_bytes;
         if policy.is_none() && key_max.is_none() {
             return None;
         }
-        let (control, bucket) = (control.snapshot(), self.bucket());
+        let control = control.snapshot();
+        let bucket = self.bucket();
         let key =
             key_max.and_then(|max| Some((QuotaScope::of_key(control.key_by_id(self.key())?), max.get())));
         let has_share = key.is_some() || control.bucket(bucket)?.quotas != Quotas::default();
@@ -384,7 +388,8 @@ impl Grant {
     pub(crate) fn check(&self, control: &Control) -> Result<(), ApiError> {
         let GrantTerms { requester, bucket, access, also_reads, .. } = &*self.terms;
         control.with_snapshot(|control| {
-            let (key, bucket) = (requester.live_key(control)?, control.bucket(*bucket));
+            let key = requester.live_key(control)?;
+            let bucket = control.bucket(*bucket);
             let check = |access| self.check_used(&requester.authorise(key, bucket, access)?, access);
             check(*access)?;
             if also_reads.load(Ordering::Relaxed) { check(Access::Read) } else { Ok(()) }

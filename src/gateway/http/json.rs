@@ -2,7 +2,6 @@
 //!
 //! Strings carry no needless escape (non-ASCII and `/` stand as they are): clients borrow them from the answer.
 
-use super::base64::BASE64;
 use base64::Engine;
 use std::io::Write;
 
@@ -89,6 +88,16 @@ fn push_escape(out: &mut Vec<u8>, byte: u8) {
     };
     out.extend_from_slice(&[b'\\', short]);
 }
+
+// The base64 engine for values in JSON. It uses SIMD where the processor has it.
+
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+pub(crate) static BASE64: std::sync::LazyLock<base64::engine::Simd> =
+    std::sync::LazyLock::new(|| base64::engine::Simd::standard(base64::engine::general_purpose::PAD));
+
+/// For other processors the crate has no vector instructions.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+pub(crate) use base64::engine::general_purpose::STANDARD as BASE64;
 
 #[cfg(test)]
 mod tests {

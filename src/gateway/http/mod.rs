@@ -1,18 +1,14 @@
 //! The HTTP gateway: what turns a request on the wire into a call on the actors, and back.
 
-mod base64;
 mod body;
 mod cors;
 pub mod delegation;
-mod denial;
 mod error;
 mod gateway;
 mod grant;
-mod item_limits;
 mod json;
 pub mod k2v;
 pub mod limits;
-mod percent;
 mod preconditions;
 mod query;
 mod request_log;

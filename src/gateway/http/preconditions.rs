@@ -102,7 +102,8 @@ pub(super) fn parse_condition(text: &str) -> Result<Condition, ApiError> {
 
 /// `None` if the lines are neither `*` nor a list of at least one entity tag.
 fn parse_tags<'h>(lines: impl Iterator<Item = &'h [u8]>, accepts_weak: bool) -> Option<Vec<Condition>> {
-    let (mut tags, mut stars) = (Vec::new(), 0);
+    let mut tags = Vec::new();
+    let mut stars = 0;
     for line in lines {
         let mut rest = line.trim_ascii();
         if rest == b"*" {

@@ -1,15 +1,15 @@
 //! Counts and logs requests, and keeps the last slow and refused ones for `troupe activity`. Sort keys and values are never
 //! logged. The logger adds the request's id to each line.
 
-use super::denial;
 use super::error::ApiError;
 use super::grant::{LoggedPrefix, Requester};
-use super::limits::REFUSAL_DETAIL_CHARS;
+use super::limits::{DENIAL_KEY_CHARS, REFUSAL_DETAIL_CHARS};
 use super::query::Query;
 use super::route::{Target, route};
-use super::sigv4::RequestHead;
+use super::sigv4::{Mismatch, RequestHead, SigV4Error, claimed_key_id};
+use crate::call::Access;
 use crate::metrics::top::partition_digest;
-use crate::metrics::{CallKind, CallMetrics, NotedRequest, Top};
+use crate::metrics::{CallKind, CallMetrics, Denials, NotedRequest, Top};
 use actix_web::http::StatusCode;
 use actix_web::http::header::HeaderMap;
 use std::fmt;
@@ -18,7 +18,8 @@ use std::time::Duration;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::{BucketId, Partition};
 use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, current_correlation_id};
-use troupe_control::{Control, KeyId};
+use troupe_control::{AccessKey, Control, ControlSnapshot, KeyId};
+use troupe_shard::WriteError;
 
 /// Where the requests of a gateway are recorded.
 #[derive(Clone)]
@@ -73,7 +74,7 @@ impl RequestLog {
             return;
         }
         let control = control.snapshot();
-        let id = key_of(requester).or_else(|| denial::loggable_key_id(&control, head));
+        let id = key_of(requester).or_else(|| loggable_key_id(&control, head));
         let key = id.and_then(|id| control.key_by_id(id));
         let target = Target::parse(head.raw_path).ok();
         let bucket = target.as_ref().and_then(|target| match key {
@@ -83,11 +84,13 @@ impl RequestLog {
         let call = || route(head.method, target.as_ref()?, &Query::parse(head.raw_query).ok()?).ok();
         let call =
             if head.method == "OPTIONS" { Some(CallKind::Options) } else { call().map(CallKind::Call) };
-        let (call, status) = (call.unwrap_or(CallKind::Unknown).name(), error.status().as_u16());
-        let (bucket, prefix) = (bucket.map(|bucket| bucket.id), requester.and_then(Requester::user_prefix));
+        let call = call.unwrap_or(CallKind::Unknown).name();
+        let status = error.status().as_u16();
+        let bucket = bucket.map(|bucket| bucket.id);
+        let prefix = requester.and_then(Requester::user_prefix);
         let reason = if error.status() == StatusCode::FORBIDDEN {
-            denial::record(&self.metrics.denials, &control, head, requester, error);
-            denial::reason(error, key)
+            record(&self.metrics.denials, &control, head, requester, error);
+            reason(error, key)
         } else {
             log::warn!(
                 target: "troupe::http",
@@ -120,8 +123,8 @@ impl RequestLog {
     }
 
     fn slow(&self, asked: &RequestInfo<'_>, status: u16, took: Duration) {
-        let (context, partition) =
-            (RequestContext::current().unwrap_or_default(), self.partition_name(asked));
+        let context = RequestContext::current().unwrap_or_default();
+        let partition = self.partition_name(asked);
         log::warn!(
             target: "troupe::http",
             call = asked.call.name(), bucket:% = OrDash(asked.bucket), key:% = OrDash(key_of(asked.requester)),
@@ -210,4 +213,68 @@ fn detail(error: &ApiError, reason: &str, key: Option<KeyId>, has_bucket: bool) 
         _ => return error.to_string(),
     };
     text.to_owned()
+}
+
+// Logs and counts each 403 with its key, bucket and reason. The response does not distinguish an unknown key from a
+// wrong secret; the log and the metrics do.
+
+/// Logs and counts a 403. `requester` is known if the signature was verified.
+fn record(
+    denials: &Denials,
+    control: &ControlSnapshot,
+    head: &RequestHead<'_, HeaderMap>,
+    requester: Option<&Requester>,
+    error: &ApiError,
+) {
+    let id = requester.map(|requester| requester.key).or_else(|| loggable_key_id(control, head));
+    let known = id.and_then(|id| control.key_by_id(id));
+    let key = id.as_ref().map_or("-", |id| if id.looks_random() { abbreviated(id) } else { id.as_str() });
+    let target = Target::parse(head.raw_path).ok().filter(|target| match known {
+        Some(known) => control.resolve_bucket(&target.bucket, known).is_some(),
+        None => control.resolve_global(&target.bucket).is_some(),
+    });
+    let bucket = target.as_ref().map_or("-", |target| &target.bucket);
+    let reason = reason(error, known);
+    log::warn!(target: "troupe::http", reason, key, bucket, prefix:% = LoggedPrefix(requester); "a request was denied");
+    // Invented ids would exhaust the limit of metric series.
+    denials.count(reason, known.map_or("-", |key| abbreviated(&key.id)), bucket);
+}
+
+/// The key id that a request claims, unless it may be a misplaced secret: many secrets are valid ids.
+fn loggable_key_id(control: &ControlSnapshot, head: &RequestHead<'_, HeaderMap>) -> Option<KeyId> {
+    let id: KeyId = claimed_key_id(head)?.parse().ok()?;
+    (id.looks_random() || control.key_by_id(id).is_some()).then_some(id)
+}
+
+/// At most half of an id, because metrics are often open to the whole network.
+fn abbreviated(id: &KeyId) -> &str {
+    let id = id.as_str();
+    &id[..DENIAL_KEY_CHARS.min(id.len() / 2)]
+}
+
+pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str {
+    match error {
+        ApiError::Signature(SigV4Error::NoCredentials) => "unsigned",
+        ApiError::Signature(SigV4Error::TimeTooSkewed { .. }) => "clock_skew",
+        ApiError::Signature(SigV4Error::Expired) => "expired_url",
+        ApiError::Signature(_) | ApiError::Mismatch(Mismatch::Unexplained { .. }) => match key {
+            None => "unknown_key",
+            Some(key) if key.is_expired(wall_now().0) => "expired_key",
+            Some(_) => "wrong_signature",
+        },
+        ApiError::Mismatch(Mismatch::Host { .. }) => "host_rewritten",
+        ApiError::Mismatch(Mismatch::PathEncodedOnce) => "path_encoded_once",
+        ApiError::Mismatch(Mismatch::EmptyBody) => "empty_body_signed",
+        ApiError::Mismatch(Mismatch::StraySessionToken) => "stray_session_token",
+        ApiError::ExpiredToken => "expired_token",
+        ApiError::RevokedToken => "revoked_token",
+        ApiError::MayNotRevoke => "may_not_revoke",
+        ApiError::OutsidePrefix { .. } => "outside_prefix",
+        ApiError::Element { cause, .. } => reason(cause, key),
+        ApiError::Forbidden { needed: Access::Read } => "no_read_permission",
+        ApiError::Forbidden { needed: Access::Write } => "no_write_permission",
+        ApiError::CorsForbidden => "cors",
+        ApiError::Write(WriteError::QuotaExceeded(_)) => "quota",
+        other => other.code(),
+    }
 }

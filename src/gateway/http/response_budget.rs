@@ -74,7 +74,8 @@ impl ResponseBudget {
         small_bytes: usize,
         mut read: impl AsyncFnMut(usize) -> Result<T, ReadError>,
     ) -> Result<(T, Option<Share>), ApiError> {
-        let (mut bytes_max, mut share) = (small_bytes, None);
+        let mut bytes_max = small_bytes;
+        let mut share = None;
         loop {
             let outcome = {
                 let attempt = pin!(read(bytes_max));
@@ -84,7 +85,8 @@ impl ResponseBudget {
                 // The item may have grown since the last attempt. No share is held while waiting for one.
                 Err(ReadError::TooLarge(bytes)) => {
                     drop(share.take());
-                    (bytes_max, share) = (bytes, Some(self.item(bytes).await?));
+                    share = Some(self.item(bytes).await?);
+                    bytes_max = bytes;
                 }
                 read => return Ok((read?, share)),
             }

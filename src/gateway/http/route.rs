@@ -1,7 +1,6 @@
 //! Which call a request is: from its method, its raw path and its query keywords.
 
-use super::percent::{PercentError, decode};
-use super::query::Query;
+use super::query::{PercentError, Query, decode};
 use super::split::split_once;
 use crate::call::Call;
 use std::borrow::Cow;

@@ -100,7 +100,8 @@ impl K2vStop {
 /// # Errors
 /// The address cannot be bound.
 pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K2vServer> {
-    let (leaving, stopping) = (Stop::default(), Stop::default());
+    let leaving = Stop::default();
+    let stopping = Stop::default();
     let budgets = Budgets::default();
     let gateway = Gateway {
         service: Service {
@@ -124,7 +125,7 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
             clock_window: config.requests.clock_window,
         },
         body_bytes_max: config.requests.body_bytes_max,
-        item_limits: super::item_limits::document(config),
+        item_limits: super::gateway::document(config),
     };
     let judge = {
         let gateway = gateway.clone();
@@ -145,7 +146,9 @@ pub fn bind(addr: &ListenAddr, config: &Config, parts: K2vParts) -> io::Result<K
         App::new().default_service(fn_service(serve))
     };
     let bound = BoundSocket::reserve(addr)?;
-    let (addrs, gate, closing) = (bound.addrs(), bound.gate()?, bound.gate()?);
+    let addrs = bound.addrs();
+    let gate = bound.gate()?;
+    let closing = bound.gate()?;
     let listener = Listener {
         name: "K2V API",
         bound,

@@ -87,7 +87,9 @@ pub(super) fn send(
     };
     // The edge does not count the pauses of a stream against its client.
     response.map_body(|_, body| {
-        let (rates, grant, control) = (Arc::clone(rates), grant.clone(), control.clone());
+        let rates = Arc::clone(rates);
+        let grant = grant.clone();
+        let control = control.clone();
         let stream = ThrottledStream { body, is_small, unsent: Bytes::new(), rates, grant, control };
         BoxBody::new(BodyStream::new(try_unfold(stream, ThrottledStream::next_slice)))
     })

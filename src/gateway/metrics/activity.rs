@@ -2,16 +2,16 @@
 //!
 //! A request that is served in time costs one atomic addition. An idle node wakes once a minute.
 
-use super::histogram::{BOUNDS_US, bucket_of};
-use super::limits::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
+use super::exposition::{BOUNDS_US, bucket_of};
+use super::{RECENT_REQUESTS_MAX, TRAFFIC_MINUTES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use troupe_base::account::Account;
 use troupe_base::clock::{WallMs, wall_now};
-use troupe_base::correlation::CorrelationId;
 use troupe_base::ids::BucketId;
+use troupe_base::request_context::CorrelationId;
 use troupe_control::KeyId;
 
 const MINUTE_MS: u64 = 60_000;
@@ -105,7 +105,8 @@ impl Activity {
 
     /// The minutes of the last hour that had requests, including the one that is under way.
     pub fn last_hour(&self, now: WallMs) -> Vec<MinuteCounts> {
-        let (minutes, minute) = (lock(&self.minutes), now.0 / MINUTE_MS);
+        let minutes = lock(&self.minutes);
+        let minute = now.0 / MINUTE_MS;
         let current = self.counts(minute, |counter| counter.load(Ordering::Relaxed));
         let is_recent = |counts: &MinuteCounts| {
             minute.checked_sub(counts.minute).is_some_and(|age| age < TRAFFIC_MINUTES)
@@ -133,7 +134,8 @@ impl Activity {
     /// `None` if there was no request.
     fn counts(&self, minute: u64, read: impl Fn(&AtomicU64) -> u64) -> Option<MinuteCounts> {
         let latencies = self.latencies.each_ref().map(&read);
-        let (polls, refused) = (read(&self.polls), read(&self.refused));
+        let polls = read(&self.polls);
+        let refused = read(&self.refused);
         let is_used = polls + refused + latencies.iter().sum::<u64>() > 0;
         is_used.then_some(MinuteCounts { minute, latencies, polls, refused })
     }
@@ -146,7 +148,8 @@ fn keep(list: &mut VecDeque<NotedRequest>, new: NotedRequest) {
     if list.len() <= RECENT_REQUESTS_MAX {
         return;
     }
-    let (mut of_keys, mut of_accounts) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    let mut of_keys = BTreeMap::<_, usize>::new();
+    let mut of_accounts = BTreeMap::<_, usize>::new();
     for NotedRequest { account, .. } in &*list {
         *of_keys.entry(account.map(Account::key)).or_default() += 1;
         *of_accounts.entry(*account).or_default() += 1;
@@ -165,7 +168,8 @@ mod tests {
     use super::*;
 
     fn refusal(status: u16) -> NotedRequest {
-        let (detail, at) = (String::new(), WallMs(0));
+        let detail = String::new();
+        let at = WallMs(0);
         NotedRequest {
             at,
             call: "",
@@ -201,8 +205,9 @@ mod tests {
 
     #[test]
     fn one_user_displaces_no_other_and_the_users_of_one_key_displace_no_other_key() {
-        let (activity, key, other_key) =
-            (Activity::default(), Account::of_key([1; 12]), Account::of_key([2; 12]));
+        let activity = Activity::default();
+        let key = Account::of_key([1; 12]);
+        let other_key = Account::of_key([2; 12]);
         let note = |account, status| {
             activity.note_refusal(NotedRequest { account: Some(account), ..refusal(status) });
             activity.note_slow(NotedRequest { account: Some(account), ..refusal(status) });

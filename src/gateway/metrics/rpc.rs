@@ -1,5 +1,5 @@
 use super::Exposition;
-use super::histogram::Histogram;
+use super::exposition::Histogram;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::BTreeMap;
@@ -92,7 +92,8 @@ impl Transport for CountedPeers {
         deadline: Duration,
         on_outcome: OnOutcome,
     ) -> Result<(), NotSent> {
-        let (counts, began) = (Arc::clone(&self.counts), monotonic_now());
+        let counts = Arc::clone(&self.counts);
+        let began = monotonic_now();
         let counted: OnOutcome = Box::new(move |outcome| {
             let of_subsystem = of(&counts, subsystem);
             of_subsystem.requests.inc();

@@ -2,7 +2,7 @@
 //!
 //! Operations are counted only while an operator takes a sample. At other times an operation costs one atomic load.
 
-use super::limits::{TOP_COUNTED_MAX, TOP_REPORTED_MAX, TOP_SAMPLES_MAX};
+use super::{TOP_COUNTED_MAX, TOP_REPORTED_MAX, TOP_SAMPLES_MAX};
 use crate::call::Access;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -192,7 +192,9 @@ mod tests {
 
     #[test]
     fn a_user_who_is_only_refused_is_found_among_ten_thousand() {
-        let (top, key, bucket) = (Top::default(), KeyId::from_random([1; 12]), BucketId([2; 32]));
+        let top = Top::default();
+        let key = KeyId::from_random([1; 12]);
+        let bucket = BucketId([2; 32]);
         let sampling = top.begin().unwrap();
         for user in 0..10_000 {
             top.count(&key, Some(&format!("u/{user}/")), bucket, None, Access::Read);

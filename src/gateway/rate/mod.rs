@@ -1,8 +1,6 @@
 //! Requests and bytes a second, for access keys and their users. Each node counts by itself, in memory.
 
 mod core;
-mod leaky_bucket;
-mod limits;
 
 use self::core::RateCore;
 pub use self::core::RateExceeded;

@@ -37,7 +37,8 @@ impl Listing {
 
     fn contains(&self, key: &str) -> bool {
         let has_prefix = self.prefix.as_deref().is_none_or(|prefix| key.starts_with(prefix));
-        let (start, end) = (self.start.as_deref(), self.end.as_deref());
+        let start = self.start.as_deref();
+        let end = self.end.as_deref();
         let is_between = if self.reverse {
             start.is_none_or(|start| key <= start) && end.is_none_or(|end| key > end)
         } else {

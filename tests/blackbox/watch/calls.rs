@@ -34,7 +34,8 @@ fn a_stream_lists_the_present_items_and_then_sends_each_change_with_a_usable_tok
 
 #[test]
 fn a_stream_resumes_with_what_changed_meanwhile_also_in_new_and_emptied_partitions() {
-    let (node, is_cluster) = (shared_node(), std::env::var_os("TROUPE_TEST_CLUSTER").is_some());
+    let node = shared_node();
+    let is_cluster = std::env::var_os("TROUPE_TEST_CLUSTER").is_some();
     for query in [&[("partitions", r#"["emptied","new","quiet"]"#)], WHOLE] {
         let client = in_own_bucket(&node, "watched");
         let keys: Vec<String> = (0..100).map(|number| number.to_string()).collect();
@@ -128,7 +129,8 @@ fn an_id_resumes_only_what_it_was_issued_for() {
     };
     let first_events =
         |query: (&str, &str), id: &str| client.watch(&[query, ("last_event_id", id)]).until("ready");
-    let (listed, prefixed) = (id_of(LISTED), id_of(&[("prefix", "a")]));
+    let listed = id_of(LISTED);
+    let prefixed = id_of(&[("prefix", "a")]);
     let events = first_events(("partitions", r#"["c","a"]"#), &listed);
     assert!(events.contains(&"reset c".to_owned()) && events.contains(&"item c/1".to_owned()), "{events:?}");
     assert_eq!(events.iter().filter(|event| event.starts_with("reset")).count(), 1);

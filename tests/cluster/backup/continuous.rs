@@ -17,7 +17,9 @@ fn another_node_takes_over_from_a_dead_one_and_each_time_can_be_restored() {
     let mut cluster = Cluster::start_under(3, "", &repository.settings());
     let first = the_shipper(&cluster);
     let other = (first + 1) % 3;
-    let (client, cli, mut states) = (cluster.client(other), cluster.members[other].cli.clone(), Vec::new());
+    let client = cluster.client(other);
+    let cli = cluster.members[other].cli.clone();
+    let mut states = Vec::new();
     for step in 0..4 {
         if step == 2 {
             cluster.kill(first);

@@ -11,7 +11,8 @@ use troupe_harness::{BUCKET, Cluster, Node, Process, run, wait_until};
 
 #[test]
 fn a_backup_through_a_node_that_is_behind_has_everything_although_another_node_dies() {
-    let (mut cluster, repository) = (Cluster::start(3), Repository::folder());
+    let mut cluster = Cluster::start(3);
+    let repository = Repository::folder();
     cluster.stop(0);
     fill(&cluster.client(1), "p", 40, 100, 1000);
     let stored = items(&cluster.client(1));
@@ -30,8 +31,10 @@ fn a_backup_through_a_node_that_is_behind_has_everything_although_another_node_d
 #[test]
 fn batches_over_several_partitions_are_in_a_backup_whole_or_not_at_all() {
     const PARTITIONS: usize = 8;
-    let (cluster, repository) = (Cluster::start(3), Repository::folder());
-    let (cli, clients) = (&cluster.members[0].cli, [0, 1, 2].map(|at| cluster.client(at)));
+    let cluster = Cluster::start(3);
+    let repository = Repository::folder();
+    let cli = &cluster.members[0].cli;
+    let clients = [0, 1, 2].map(|at| cluster.client(at));
     let commands = [(); 3].map(|()| repository.command(cli, "create"));
     let backups = thread::spawn(|| commands.map(run));
     thread::scope(|scope| {
@@ -61,8 +64,10 @@ fn batches_over_several_partitions_are_in_a_backup_whole_or_not_at_all() {
 #[test]
 fn the_deletion_of_a_long_range_is_in_a_backup_whole_or_not_at_all() {
     const ITEMS: usize = 30_000;
-    let (cluster, repository) = (Cluster::start(1), Repository::folder());
-    let (client, deleter) = (cluster.client(0), cluster.client(0));
+    let cluster = Cluster::start(1);
+    let repository = Repository::folder();
+    let client = cluster.client(0);
+    let deleter = cluster.client(0);
     fill(&client, "p", 1, ITEMS, 1);
     thread::scope(|scope| {
         let deletion = scope.spawn(move || deleter.delete_batch(&json!([{ "partitionKey": "p0" }])));
@@ -76,8 +81,11 @@ fn the_deletion_of_a_long_range_is_in_a_backup_whole_or_not_at_all() {
 
 #[test]
 fn a_command_that_is_killed_at_any_moment_damages_nothing_and_can_be_run_again() {
-    let (cluster, repository, mut rng) = (Cluster::start(1), Repository::folder(), StdRng::seed_from_u64(1));
-    let (client, cli) = (cluster.client(0), &cluster.members[0].cli);
+    let cluster = Cluster::start(1);
+    let repository = Repository::folder();
+    let mut rng = StdRng::seed_from_u64(1);
+    let client = cluster.client(0);
+    let cli = &cluster.members[0].cli;
     let mut took = [Duration::ZERO; 3];
     for round in 0..6 {
         fill(&client, &format!("round{round}-"), 10, 30, 2000);
@@ -96,7 +104,8 @@ fn a_command_that_is_killed_at_any_moment_damages_nothing_and_can_be_run_again()
                 repository.run(cli, "verify");
             }
             expire_leases(&repository);
-            let (began, again) = (Instant::now(), run(repository.command(cli, line)));
+            let began = Instant::now();
+            let again = run(repository.command(cli, line));
             assert!(again.is_success() || again.err.contains("is taken"), "{line}: {again:?}");
             *took = began.elapsed();
         }
@@ -119,7 +128,8 @@ fn expire_leases(repository: &Repository) {
 
 #[test]
 fn a_flipped_bit_fails_the_verification_and_the_restore_until_the_object_is_uploaded_again() {
-    let (node, repository) = (Node::dev(), Repository::folder());
+    let node = Node::dev();
+    let repository = Repository::folder();
     fill(&node.client(), "p", 1, 3, 1000);
     let time = repository.run(&node.cli, "create")["time"].clone();
     repository.refuses(&node.cli, "verify --max-age 1ms", "--max-age");
@@ -139,7 +149,8 @@ fn a_flipped_bit_fails_the_verification_and_the_restore_until_the_object_is_uplo
 
 #[test]
 fn a_prune_follows_no_link_into_another_repository() {
-    let (node, [pruned, other]) = (Node::dev(), [(); 2].map(|()| Repository::folder()));
+    let node = Node::dev();
+    let [pruned, other] = [(); 2].map(|()| Repository::folder());
     pruned.run(&node.cli, "create");
     other.run(&node.cli, "create");
     let run = fs::read_dir(Path::new(&other.location).join("runs")).unwrap().next().unwrap().unwrap();

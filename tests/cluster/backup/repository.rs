@@ -92,7 +92,8 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 pub(super) fn items(client: &Client) -> Items {
-    let (index, mut items) = (client.index(&[]).expect(200).json(), Items::new());
+    let index = client.index(&[]).expect(200).json();
+    let mut items = Items::new();
     for rows in index["partitionKeys"].as_array().unwrap().chunks(100) {
         let queries = rows.iter().map(|row| json!({ "partitionKey": row["pk"] })).collect();
         for page in client.search(&queries).expect(200).json().as_array().unwrap() {

@@ -10,7 +10,8 @@ fn settings(admin: &Admin, alias: &str) -> [Value; 4] {
 
 /// Creates the bucket `mail` with every kind of setting.
 fn create_mail(cluster: &Cluster) {
-    let (admin, key) = (cluster.admin(0), &cluster.credentials);
+    let admin = cluster.admin(0);
+    let key = &cluster.credentials;
     let id = admin.create_bucket("mail");
     admin.allow(&id, key, &["read", "write"]);
     admin.allow_prefix(&id, &admin.create_key("ann", "garage"), &["read"], "ann/");
@@ -22,9 +23,11 @@ fn create_mail(cluster: &Cluster) {
 
 #[test]
 fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
-    let (cluster, repository) = (Cluster::start(4), Repository::folder());
+    let cluster = Cluster::start(4);
+    let repository = Repository::folder();
     create_mail(&cluster);
-    let (client, expires) = (cluster.client(0).in_bucket("mine"), now_s() + 9_000);
+    let client = cluster.client(0).in_bucket("mine");
+    let expires = now_s() + 9_000;
     fill(&client, "session", 1_200, 1, 10);
     fill(&client, "large", 1, 2_500, 600);
     fill(&client, "wide", 2, 3, 1 << 20);
@@ -61,8 +64,10 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
 
 #[test]
 fn each_mode_changes_what_it_announces_and_followers_see_it() {
-    let (node, repository) = (Node::dev(), Repository::folder());
-    let (client, cli) = (node.client(), &node.cli);
+    let node = Node::dev();
+    let repository = Repository::folder();
+    let client = node.client();
+    let cli = &node.cli;
     fill(&client, "p", 2, 3, 4);
     let before = items(&client);
     repository.run(cli, "create");
@@ -71,7 +76,8 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
         client.write(partition, "1", Some(&client.read(partition, "1").token), "newer");
         client.write(partition, "3", None, "new");
     }
-    let (changed, mut follower) = (items(&client), client.watch(&[]));
+    let changed = items(&client);
+    let mut follower = client.watch(&[]);
     follower.until("ready");
     let restore =
         |options: &str| written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)));
@@ -91,10 +97,12 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
 
 #[test]
 fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permission_does_not() {
-    let (cluster, repository) = (Cluster::start(3), Repository::folder());
+    let cluster = Cluster::start(3);
+    let repository = Repository::folder();
     create_mail(&cluster);
-    let (client, cli, admin) =
-        (cluster.client(0).in_bucket("mail"), &cluster.members[0].cli, cluster.admin(0));
+    let client = cluster.client(0).in_bucket("mail");
+    let cli = &cluster.members[0].cli;
+    let admin = cluster.admin(0);
     fill(&client, "p", 1, 3, 4);
     let before = (items(&client), settings(&admin, "mail"));
     repository.run(cli, "create --bucket mail");
@@ -121,7 +129,9 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
 
 #[test]
 fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_restore() {
-    let (node, new, repository) = (Node::dev(), Node::dev(), Repository::folder());
+    let node = Node::dev();
+    let new = Node::dev();
+    let repository = Repository::folder();
     let key = node.admin().create_key("app", "garage");
     node.admin().create_bucket("mail");
     let token = node.cli.run(&["admin-token", "create", "backups", "--scope", "CreateBackup", "-q"]);
@@ -145,8 +155,10 @@ fn a_plain_backup_holds_secrets_only_on_request_and_a_token_for_backups_cannot_r
 
 #[test]
 fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() {
-    let (node, repository) = (Node::dev(), Repository::folder());
-    let (cli, name) = (&node.cli, node.bucket.as_str());
+    let node = Node::dev();
+    let repository = Repository::folder();
+    let cli = &node.cli;
+    let name = node.bucket.as_str();
     fill(&node.client(), "p", 1, 3, 4);
     repository.run(cli, "create");
     cli.run(&["bucket", "alias", name, "archive"]);
@@ -160,8 +172,8 @@ fn a_renamed_bucket_is_found_by_its_new_name_and_its_successor_gets_a_warning() 
 
 #[test]
 fn a_key_that_was_imported_by_hand_gets_its_restrictions_back() {
-    let ([old, new], repository) =
-        ([(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[])), Repository::folder());
+    let [old, new] = [(); 2].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
+    let repository = Repository::folder();
     let key = old.admin(0).create_key("app", "garage");
     old.admin(0).allow(&old.admin(0).create_bucket("mail"), &key, &["read"]);
     old.command(0, &["key", "set", "app", "--requests-per-second", "50", "--stored-bytes", "5"]);

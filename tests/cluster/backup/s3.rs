@@ -8,7 +8,8 @@ use std::time::Duration;
 use troupe_harness::{Cluster, Credentials, Garage, Home, KEY};
 
 fn s3_server() -> Option<(Garage, Repository)> {
-    let (server, key) = (Garage::start()?, Credentials::of(KEY));
+    let server = Garage::start()?;
+    let key = Credentials::of(KEY);
     server.run("bucket create backups");
     server.run(&format!("key import --yes {} {}", key.key_id, key.secret));
     server.run(&format!("bucket allow backups --read --write --key {}", key.key_id));
@@ -58,7 +59,8 @@ fn slow_link(server: SocketAddr) -> SocketAddr {
 fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_harms_no_earlier_one() {
     let Some((mut server, mut repository)) = s3_server() else { return };
     let cluster = Cluster::start(1);
-    let (client, cli) = (cluster.client(0), &cluster.members[0].cli);
+    let client = cluster.client(0);
+    let cli = &cluster.members[0].cli;
     for _ in 0..2 {
         fill(&client, "p", 10, 20, 2000);
         repository.run(cli, "create");
@@ -85,7 +87,8 @@ fn a_node_ships_over_a_slow_link_beside_a_prune_and_serves_and_stops_while_the_s
     let direct = repository.environment.insert("AWS_ENDPOINT_URL", slow).unwrap();
     let mut cluster = Cluster::start_under(1, "", &repository.settings());
     repository.environment.insert("AWS_ENDPOINT_URL", direct);
-    let (client, cli) = (cluster.client(0), cluster.members[0].cli.clone());
+    let client = cluster.client(0);
+    let cli = cluster.members[0].cli.clone();
     for _ in 0..2 {
         server.process.signal("STOP");
         fill(&client, "p", 10, 20, 2000);

@@ -27,7 +27,8 @@ pub(super) fn wait_for_alarm(cluster: &Cluster, text: &str) {
 }
 
 fn bucket_and_key(garage: &Garage) -> (String, Credentials) {
-    let (bucket, key) = (garage.create_bucket("mail"), garage.create_key("app"));
+    let bucket = garage.create_bucket("mail");
+    let key = garage.create_key("app");
     garage.allow(&bucket, &key, &["read", "write"]);
     (bucket, key)
 }
@@ -39,7 +40,8 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
         garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets,GetBucketInfo troupe");
     let mut cluster = following(3, garage.admin_addr, token.trim());
     let (bucket, key) = bucket_and_key(&garage);
-    let (client, id) = (cluster.client(1).with_key(&key).in_bucket("mail"), [("id", key.key_id.as_str())]);
+    let client = cluster.client(1).with_key(&key).in_bucket("mail");
+    let id = [("id", key.key_id.as_str())];
     wait_for_write(&client, 204);
     garage.deny(&bucket, &key, &["write"]);
     wait_for_write(&client, 403);
@@ -61,7 +63,9 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
 #[test]
 fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
     let Some(garage) = Garage::start() else { return };
-    let ((bucket, key), gone, home) = (bucket_and_key(&garage), garage.create_key("gone"), Home::new());
+    let (bucket, key) = bucket_and_key(&garage);
+    let gone = garage.create_key("gone");
+    let home = Home::new();
     let repository = home.path().join("backups").display().to_string();
     garage.allow(&bucket, &gone, &["read", "write"]);
     let old = following(1, garage.admin_addr, Garage::TOKEN);
@@ -74,7 +78,8 @@ fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
 
     let new = Cluster::start(1);
     new.command(0, &["backup", "restore", &repository, "--yes"]);
-    let (of_bucket, of_key) = (new.client(0).with_key(&key).in_bucket("mail"), new.client(0).with_key(&gone));
+    let of_bucket = new.client(0).with_key(&key).in_bucket("mail");
+    let of_key = new.client(0).with_key(&gone);
     wait_for_read(&of_bucket, 200);
     wait_for_read(&of_key, 404);
     let _follower = home.start(garage.command(&new.members[0].cli, "follow"));
@@ -85,7 +90,8 @@ fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
 #[test]
 fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
     let Some(garage) = Garage::start() else { return };
-    let (cluster, bucket) = (following(1, garage.admin_addr, Garage::TOKEN), garage.create_bucket("mail"));
+    let cluster = following(1, garage.admin_addr, Garage::TOKEN);
+    let bucket = garage.create_bucket("mail");
     // Rounds read one key each, in order, so the turn of the last comes after these waits have ended.
     let key = (0..40).map(|_| garage.create_key("app")).max_by_key(|key| key.key_id.clone()).unwrap();
     let client = cluster.client(0).with_key(&key).in_bucket("mail");
@@ -119,8 +125,11 @@ fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_
 #[test]
 fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_it_dies() {
     let Some(garage) = Garage::start() else { return };
-    let (cluster, home, (bucket, key)) = (Cluster::start(1), Home::new(), bucket_and_key(&garage));
-    let (cli, client) = (&cluster.members[0].cli, cluster.client(0).with_key(&key).in_bucket("mail"));
+    let cluster = Cluster::start(1);
+    let home = Home::new();
+    let (bucket, key) = bucket_and_key(&garage);
+    let cli = &cluster.members[0].cli;
+    let client = cluster.client(0).with_key(&key).in_bucket("mail");
     let wrong = home.write("token", "a-wrong-secret\n");
     let refused = run(garage.command(cli, &format!("follow --garage-token-file {}", wrong.display())));
     assert!(

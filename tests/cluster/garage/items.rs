@@ -76,7 +76,8 @@ fn every_write_during_the_move_arrives_and_none_after_the_switch_is_undone() {
     let is_paused = AtomicBool::new(false);
     let during = std::thread::scope(|scope| {
         for pk in ["w0", "w1"] {
-            let ([old, _], is_paused) = (moving.clients(), &is_paused);
+            let [old, _] = moving.clients();
+            let is_paused = &is_paused;
             scope.spawn(move || {
                 for round in (0..100_000).take_while(|_| !is_paused.load(Ordering::Relaxed)) {
                     replace(
@@ -175,7 +176,8 @@ fn a_poller_misses_nothing_across_the_move() {
     let Some(moving) = Move::start() else { return };
     let [old, new] = moving.clients();
     old.fill("p", &["a", "b"]);
-    let (token, page) = (old.read("p", "a").token, old.poll_range("p", &json!({})).expect(200).json());
+    let token = old.read("p", "a").token;
+    let page = old.poll_range("p", &json!({})).expect(200).json();
     replace(&old, "p", "a", Some("unseen"));
     replace(&old, "p", "b", None);
     moving.import("--yes", 0, &[SWITCH]);

@@ -93,7 +93,8 @@ fn client(cluster: &Cluster, at: usize) -> Client {
 fn empty_lists_errors_and_partial_answers_raise_alarms_and_take_nothing_away() {
     let bucket = "a".repeat(64);
     let garage = FakeGarage::start(&bucket, 0..1);
-    let (cluster, id) = (following(1, garage.addr, "token"), key(0).key_id);
+    let cluster = following(1, garage.addr, "token");
+    let id = key(0).key_id;
     wait_for_write(&client(&cluster, 0), 204);
     let mut partial = key_info(0, &bucket, true);
     partial.as_object_mut().unwrap().remove("buckets");

@@ -17,7 +17,9 @@ fn bucket_info(cluster: &Cluster, id: &str) -> Value {
 #[test]
 fn an_import_plans_first_and_brings_all_settings_but_quotas() {
     let Some(garage) = Garage::start() else { return };
-    let (cluster, bucket, key) = (Cluster::start(1), garage.create_bucket("mail"), garage.create_key(""));
+    let cluster = Cluster::start(1);
+    let bucket = garage.create_bucket("mail");
+    let key = garage.create_key("");
     for bucket in [&bucket, &garage.create_bucket("without-rules")] {
         garage.allow(bucket, &key, &["read", "write", "owner"]);
     }
@@ -52,7 +54,8 @@ fn an_import_plans_first_and_brings_all_settings_but_quotas() {
     let client = cluster.client(0).with_key(&key);
     client.in_bucket("mine").put("p", "s", None, "v").expect(204);
     client.in_bucket("mail").get("p", "s").expect(200);
-    let (bucket, key) = (bucket_info(&cluster, &bucket), cluster.admin(0).get("/v2/GetKeyInfo", &id).json());
+    let bucket = bucket_info(&cluster, &bucket);
+    let key = cluster.admin(0).get("/v2/GetKeyInfo", &id).json();
     assert!(
         ["app.example", "PUT", "77"].iter().all(|part| bucket["corsRules"].to_string().contains(part)),
         "{bucket}"
@@ -67,7 +70,8 @@ fn an_import_plans_first_and_brings_all_settings_but_quotas() {
 #[test]
 fn a_name_that_troupe_has_given_fails_the_import_and_opens_nothing() {
     let Some(garage) = Garage::start() else { return };
-    let (cluster, key) = (Cluster::start(1), garage.create_key("app"));
+    let cluster = Cluster::start(1);
+    let key = garage.create_key("app");
     garage.allow(&garage.create_bucket(BUCKET), &key, &["read"]);
     cluster.client(0).put("p", "s", None, "v").expect(204);
     let ran = import(&garage, &cluster, "--yes --skip-errors");
@@ -87,7 +91,8 @@ impl TroupeAccess for FirstNode<'_> {
 
 #[tokio::test]
 async fn the_admin_port_of_a_troupe_is_not_taken_for_that_of_a_garage() {
-    let (cluster, other) = (Cluster::start(1), Node::dev());
+    let cluster = Cluster::start(1);
+    let other = Node::dev();
     let garage = GarageAdmin::new(&format!("http://{}", other.admin_addr()), "token").unwrap();
     let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(&cluster) };
     assert!(import.apply().await.is_err_and(|error| error.to_string().contains("admin port of a Troupe")));
@@ -95,7 +100,8 @@ async fn the_admin_port_of_a_troupe_is_not_taken_for_that_of_a_garage() {
 
 #[tokio::test]
 async fn huge_cors_rules_are_refused_for_their_bucket_alone() {
-    let (cluster, bucket) = (Cluster::start(1), "a".repeat(64));
+    let cluster = Cluster::start(1);
+    let bucket = "a".repeat(64);
     let fake = FakeGarage::start(&bucket, 0..1);
     fake.answer(&bucket, 200, json!({ "corsRules": [{ "AllowedOrigin": ["a".repeat(100_000)] }] }));
     let garage = GarageAdmin::new(&format!("http://{}", fake.addr), "token").unwrap();
@@ -115,7 +121,8 @@ fn a_local_alias_does_not_capture_the_id_of_another_bucket() {
 
 #[tokio::test]
 async fn cors_rules_arrive_from_the_admin_api_of_a_newer_garage() {
-    let (cluster, bucket) = (Cluster::start(1), "a".repeat(64));
+    let cluster = Cluster::start(1);
+    let bucket = "a".repeat(64);
     let fake = FakeGarage::start(&bucket, 0..1);
     let garage = GarageAdmin::new(&format!("http://{}", fake.addr), "token").unwrap();
     let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(&cluster) };

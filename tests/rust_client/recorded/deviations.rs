@@ -1,8 +1,8 @@
-//! Where this `k2v-cli` deviates from the older one. `client/README.md` lists the same for users.
+//! Where this `k2v-cli` deviates from the older one. `client/rust/README.md` lists the same for users.
 
 /// One call and what is answered today.
 pub(super) struct Deviation {
-    /// The wording of `client/README.md`.
+    /// The wording of `client/rust/README.md`.
     pub(super) reason: &'static str,
     pub(super) args: &'static [&'static str],
     pub(super) code: i32,
@@ -121,7 +121,7 @@ pub(super) const DEVIATIONS: &[Deviation] = &[
         reason: OWN_NAME,
         args: &["--version"],
         code: 0,
-        out: concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit unknown)\n"),
+        out: concat!("k2v-cli ", env!("CARGO_PKG_VERSION"), " (commit <COMMIT>)\n"),
         undone_by: None,
     },
 ];

@@ -49,9 +49,9 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 #[test]
 fn dialect_is_found_in_comments_names_and_documents() {
     use crate::check;
-    check(rule, "src/main.rs", "// Whoever hears of it says so.", 3);
-    check(rule, "src/main.rs", "fn look_through_first() {} const MEND_BYTES: u8 = 1;", 2);
-    check(rule, "src/main.rs", "pub struct Standing; enum Told {}", 2);
+    check(rule, "src/cli/main.rs", "// Whoever hears of it says so.", 3);
+    check(rule, "src/cli/main.rs", "fn look_through_first() {} const MEND_BYTES: u8 = 1;", 2);
+    check(rule, "src/cli/main.rs", "pub struct Standing; enum Told {}", 2);
     check(rule, "docs/x.md", "A node that lost its memory.", 1);
 }
 
@@ -59,6 +59,6 @@ fn dialect_is_found_in_comments_names_and_documents() {
 fn longer_words_and_recorded_data_are_not_dialect() {
     use crate::check;
     check(rule, "docs/x.md", "We recommend an amendment. The log says something.", 0);
-    check(rule, "src/main.rs", "struct MemoryStore; enum Kind { Memory } // struct Held", 0);
+    check(rule, "src/cli/main.rs", "struct MemoryStore; enum Kind { Memory } // struct Held", 0);
     check(rule, "tests/rust_client/recorded/calls.jsonl", "whoever", 0);
 }

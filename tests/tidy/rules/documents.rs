@@ -102,7 +102,7 @@ fn what_a_page_names_and_is_not_there_is_found() {
 #[test]
 fn what_is_there_is_not() {
     use crate::check;
-    check(rule, "docs/x.md", "[a](../src/main.rs) [b](https://example.org/x) [c](../tests)", 0);
+    check(rule, "docs/x.md", "[a](../src/cli/main.rs) [b](https://example.org/x) [c](../tests)", 0);
     check(
         rule,
         "README.md",

@@ -10,25 +10,19 @@ const SHELLS: &[&str] =
 const ADDITIONS: &[(&str, &str)] = &[
     ("actors/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
     ("actors/store/integrity/lost_files.rs", "reads a data file before LMDB maps it"),
-    ("actors/store/integrity/witness.rs", "the file that proves a clean close"),
+    ("actors/store/integrity/lost_files.rs", "the file that proves a clean close"),
     ("actors/store/journalled/folders.rs", "the folder of the store"),
     ("actors/integrity/checksums.rs", "reads the files of a snapshot"),
-    ("actors/integrity/restores.rs", "the file that tells a restore from a crash"),
+    ("actors/integrity/data_loss.rs", "the file that tells a restore from a crash"),
     ("actors/integrity/repair.rs", "the file with the progress of a repair"),
     ("actors/shard/batch_sender.rs", "what the shells of a thread's shards send together"),
     ("actors/replication/transact/shell.rs", "a task for each shard that this node leads"),
     (
-        "actors/replication/anti_entropy/expiries/shell.rs",
+        "actors/garbage_collection/expiries/mod.rs",
         "the tasks that delete expired values, on the thread that it is given",
     ),
-    (
-        "actors/replication/anti_entropy/tombstones/shell.rs",
-        "the task that collects tombstones, on the same thread",
-    ),
-    (
-        "actors/replication/anti_entropy/compare/pace.rs",
-        "times the steps of repairs, and the rests between them",
-    ),
+    ("actors/garbage_collection/tombstones/mod.rs", "the task that collects tombstones, on the same thread"),
+    ("actors/anti_entropy/actor.rs", "times the steps of repairs, and the rests between them"),
     ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     ("actors/base/machine.rs", "the limits of the process's control groups"),
@@ -124,8 +118,8 @@ fn io_in_a_shell_and_words_about_io_are_not_found() {
     check(rule, "actors/shard/actor.rs", "use actix::Actor; impl Actor for A {} std::thread::spawn(f)", 0);
     check(rule, "actors/shard/handle.rs", "use actix::Addr;", 0);
     check(rule, "actors/store/lmdb.rs", "use heed::Env; use std::fs;", 0);
-    check(rule, "actors/store/lmdb/open.rs", "use heed::Env; use std::fs;", 0);
+    check(rule, "actors/store/lmdb/tree.rs", "use heed::Env; use std::fs;", 0);
     check(rule, "actors/shard/core.rs", "// std::fs\n//! heed\nuse std::time::Instant;", 0);
     check(rule, "actors/shard/core.rs", "#[cfg(test)]\nmod tests { use std::fs; }", 0);
-    check(rule, "src/main.rs", "use std::fs;", 0);
+    check(rule, "src/cli/main.rs", "use std::fs;", 0);
 }

@@ -14,7 +14,7 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 fn a_drawer_is_found() {
     use crate::check;
     check(rule, "src/gateway/http/utils.rs", "", 1);
-    check(rule, "actors/src/common/mod.rs", "", 1);
+    check(rule, "actors/engine/common/mod.rs", "", 1);
     check(rule, "src/gateway/http/commons.rs", "", 0);
     check(rule, "docs/types.md", "", 0);
 }

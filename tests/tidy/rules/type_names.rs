@@ -41,7 +41,7 @@ fn complaints_about(one: &str, other_path: &str, other: &str) -> usize {
 
 #[test]
 fn two_public_types_of_one_name_are_found() {
-    assert_eq!(complaints_about("pub struct Page<T>(T);", "actors/src/b.rs", "pub enum Page {}"), 1);
+    assert_eq!(complaints_about("pub struct Page<T>(T);", "actors/engine/b.rs", "pub enum Page {}"), 1);
     assert_eq!(complaints_about("pub type Page = u8;", "src/b.rs", "    pub trait Page: Send {}"), 1);
 }
 
@@ -50,7 +50,7 @@ fn private_types_test_types_and_the_types_of_cores_may_repeat() {
     assert_eq!(complaints_about("pub struct Page;", "src/b.rs", "pub(crate) struct Page;"), 0);
     assert_eq!(complaints_about("pub struct Page;", "src/b.rs", "pub struct Pages; // pub struct Page;"), 0);
     assert_eq!(complaints_about("pub struct Page;", "src/b/tests.rs", "pub struct Page;"), 0);
-    assert_eq!(complaints_about("pub struct Page;", "client/src/b.rs", "pub struct Page;"), 0);
+    assert_eq!(complaints_about("pub struct Page;", "client/rust/src/b.rs", "pub struct Page;"), 0);
     assert_eq!(complaints_about("pub enum Event {}", "src/b.rs", "pub enum Event {}"), 0);
     assert_eq!(complaints_about("pub struct $name;", "src/b.rs", "pub struct $name;"), 0);
 }

@@ -23,17 +23,17 @@ pub(crate) fn rule(source: &Source) -> Vec<String> {
 #[test]
 fn unfinished_and_unsafe_code_is_found() {
     use crate::check;
-    check(rule, "src/main.rs", "fn f() { todo!() }", 1);
-    check(rule, "src/main.rs", "fn f() { unimplemented!(\"x\") } fn g() { dbg!(1) }", 2);
-    check(rule, "src/main.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}", 1);
-    check(rule, "src/main.rs", "addr.do_send(x); addr.do_send::<X>(x)", 2);
-    check(rule, "src/main.rs", "fn f() { unsafe { g() } }", 1);
+    check(rule, "src/cli/main.rs", "fn f() { todo!() }", 1);
+    check(rule, "src/cli/main.rs", "fn f() { unimplemented!(\"x\") } fn g() { dbg!(1) }", 2);
+    check(rule, "src/cli/main.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}", 1);
+    check(rule, "src/cli/main.rs", "addr.do_send(x); addr.do_send::<X>(x)", 2);
+    check(rule, "src/cli/main.rs", "fn f() { unsafe { g() } }", 1);
     check(rule, "actors/store/memory.rs", "unsafe fn f() {}", 1);
 }
 
 #[test]
 fn words_about_it_are_not() {
     use crate::check;
-    check(rule, "src/main.rs", "// todo! do_send\nlet x = \"dbg!\"; #![deny(unsafe_code)]", 0);
+    check(rule, "src/cli/main.rs", "// todo! do_send\nlet x = \"dbg!\"; #![deny(unsafe_code)]", 0);
     check(rule, UNSAFE_ALLOWED[0], "unsafe { open() }", 0);
 }

@@ -73,7 +73,8 @@ impl Book for OfRange {
         self.is_done = true;
         for (sk, values) in &truth {
             if self.shown.get(sk) != Some(values) {
-                let (shown, pk) = (self.shown.get(sk), &self.pk);
+                let shown = self.shown.get(sk);
+                let pk = &self.pk;
                 caller.findings.add(format!(
                     "a follower of {pk} was last shown {shown:?} of {sk}, and {node} holds {values:?}"
                 ));
@@ -134,7 +135,9 @@ impl Book for OfItem {
         self.is_done = true;
         let shown: Vec<_> = self.shown.iter().flat_map(|(_, values)| values).flatten().cloned().collect();
         if !shown.iter().eq(&truth.values) {
-            let (pk, sk, held) = (self.pk, &self.sk, truth.values.len());
+            let pk = self.pk;
+            let sk = &self.sk;
+            let held = truth.values.len();
             caller.findings.add(format!("a follower of {pk}/{sk} was not shown the {held} values of {node}"));
         }
         Some(())

@@ -99,7 +99,8 @@ impl Book for Operator {
             return;
         }
         self.turns += 1;
-        let (node, other) = (caller.pick(), caller.pick());
+        let node = caller.pick();
+        let other = caller.pick();
         match caller.rng.random_range(0..8) {
             0 if !self.acknowledged().is_denied => self.deny(node),
             0..2 => self.revoke_a_key(node, other),

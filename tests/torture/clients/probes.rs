@@ -26,7 +26,8 @@ impl Probe {
 
 impl Book for Probe {
     fn turn(&mut self, caller: &mut Caller) {
-        let (pk, sk) = (format!("probe-{}", self.turns % PARTITIONS), self.node.to_string());
+        let pk = format!("probe-{}", self.turns % PARTITIONS);
+        let sk = self.node.to_string();
         self.turns += 1;
         std::thread::sleep(Duration::from_millis(40));
         // Overwriting without a token would pile values up: what it holds is read and then covered.

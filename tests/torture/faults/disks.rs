@@ -48,7 +48,8 @@ pub(super) fn slow_down(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resul
     let group = group(at);
     fs::create_dir_all(&group).map_err(|error| format!("no cgroup of the controller blkio: {error}"))?;
     let device = fs::metadata(arena.meta(at)).map_err(problem)?.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let major = rustix::fs::major(device);
+    let minor = rustix::fs::minor(device);
     let writes = rng.random_range(4..40);
     let throttle = format!("{major}:{minor} {writes}");
     fs::write(group.join("blkio.throttle.write_iops_device"), throttle).map_err(problem)?;
@@ -123,7 +124,8 @@ pub(super) fn put_back_stopped(arena: &mut Arena, at: usize, rng: &mut StdRng) -
 
 fn put_back(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
     arena.lost_data = true;
-    let (meta, image) = (arena.meta(at), image(arena, at));
+    let meta = arena.meta(at);
+    let image = image(arena, at);
     if image.exists() {
         remove_contents(&meta, &[]).map_err(problem)?;
         copy(&image, &meta)?;

@@ -78,7 +78,8 @@ fn set_role(arena: &mut Arena, at: usize, has_role: bool) {
 }
 
 pub(super) fn add(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let (spare, by) = (spare(arena), operator(arena, at));
+    let spare = spare(arena);
+    let by = operator(arena, at);
     if arena.members[spare].has_role {
         return Ok(());
     }
@@ -90,7 +91,8 @@ pub(super) fn add(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), St
 
 pub(super) fn take_away(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.wait_until_whole()?;
-    let (spare, by) = (spare(arena), operator(arena, at));
+    let spare = spare(arena);
+    let by = operator(arena, at);
     if arena.members[spare].has_role {
         unassign(arena, by, spare)?;
         set_role(arena, spare, false);
@@ -124,7 +126,8 @@ pub(super) fn give_back(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Resul
 
 /// The spare node in the place of another one, in one version.
 pub(super) fn replace(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    let (spare, by) = (spare(arena), operator(arena, at));
+    let spare = spare(arena);
+    let by = operator(arena, at);
     if arena.members[spare].has_role {
         return Ok(());
     }
@@ -138,7 +141,8 @@ pub(super) fn replace(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<()
 
 pub(super) fn replace_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
     arena.wait_until_whole()?;
-    let (spare, by) = (spare(arena), operator(arena, at));
+    let spare = spare(arena);
+    let by = operator(arena, at);
     if !arena.members[at].has_role {
         take_in(arena, by, at, &format!("zone{at}"))?;
         unassign(arena, by, spare)?;
@@ -158,12 +162,14 @@ pub(super) fn rezone(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(
 
 /// Two operators stage and apply different layouts at two nodes in the same moment: one version follows, or none.
 pub(super) fn apply_at_once(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
-    let (one, other) = (operator(arena, at), at);
+    let one = operator(arena, at);
+    let other = at;
     let next = (version(arena, one)? + 1).to_string();
     let zone: u32 = rng.random_range(0..5);
     let place = |by: usize| {
         let arena = &*arena;
-        let (next, zone) = (&next, format!("both{zone}-{by}"));
+        let next = &next;
+        let zone = format!("both{zone}-{by}");
         move || {
             assign(arena, by, at, &zone)?;
             arena.command(by, &["layout", "apply", "--version", next]).map(drop)
@@ -199,7 +205,8 @@ pub(super) fn revoke(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(),
     let made = made.json();
     let text = |field: &str| made[field].as_str().unwrap_or_default().to_owned();
     let mut key = arena.credentials.clone();
-    (key.key_id, key.secret) = (text("accessKeyId"), text("secretAccessKey"));
+    key.key_id = text("accessKeyId");
+    key.secret = text("secretAccessKey");
     let bucket = arena.command(
         operator(arena, at),
         &["bucket", "allow", BUCKET, "--read", "--write", "--key", &key.key_id],

@@ -256,7 +256,8 @@ impl Rig {
 
 impl Machines {
     fn cut(&self, victims: &[usize], seed: u64) -> u64 {
-        let (mut processes, flushes) = (self.lock(), self.disks.flushes());
+        let mut processes = self.lock();
+        let flushes = self.disks.flushes();
         processes.is_cut = true;
         self.disks.cut(
             victims,

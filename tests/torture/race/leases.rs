@@ -23,7 +23,8 @@ pub(super) struct Lease {
 
 /// Adds a job whose value is its name, at times with a delay.
 pub(super) fn enqueue(sender: &mut Sender, queue: &str, name: &str) {
-    let (delay_ms, began_us) = (draw_delay_ms(sender), now_us());
+    let delay_ms = draw_delay_ms(sender);
+    let began_us = now_us();
     let ops = json!([{ "sk": name, "enqueue": base64(name), "delay": seconds(delay_ms) }]);
     sender.transact(queue, &ops).expect("it has no condition");
     record(sender, name, began_us, JobStep::Enqueued { delay_ms });
@@ -45,7 +46,8 @@ pub(super) fn work(sender: &mut Sender, queue: &str) -> Vec<Lease> {
 }
 
 pub(super) fn acknowledge(sender: &mut Sender, Lease { queue, name, sk, attempt }: &Lease) {
-    let (began_us, attempt) = (now_us(), *attempt);
+    let began_us = now_us();
+    let attempt = *attempt;
     let results =
         sender.transact(queue, &json!([{ "sk": sk, "delete": true }])).expect("it has no condition");
     let existed = results[0]["existed"] == true;
@@ -79,7 +81,8 @@ fn take(sender: &mut Sender, queue: &str, limit: usize) -> Vec<Lease> {
     if sender.caller.rng.random() {
         body["wait"] = json!(seconds(WAIT_MS));
     }
-    let (began_us, mut leases) = (now_us(), Vec::new());
+    let began_us = now_us();
+    let mut leases = Vec::new();
     for mut item in sender.take(queue, body) {
         let name = item["name"].as_str().expect("a job has a name").to_owned();
         assert_eq!(Vec::from_iter(values_of(&item["v"])), [name.as_str()], "a job keeps its value");
@@ -92,7 +95,9 @@ fn take(sender: &mut Sender, queue: &str, limit: usize) -> Vec<Lease> {
 
 /// Extends a lease, or ends it. `None` if another worker has the job.
 fn requeue(sender: &mut Sender, lease: Lease) -> Option<Lease> {
-    let (delay_ms, began_us, attempt) = (draw_delay_ms(sender), now_us(), lease.attempt);
+    let delay_ms = draw_delay_ms(sender);
+    let began_us = now_us();
+    let attempt = lease.attempt;
     let ops = json!([{ "sk": lease.sk, "requeue": true, "delay": seconds(delay_ms) }]);
     let results = sender.transact(&lease.queue, &ops).ok();
     let step = if results.is_some() {
@@ -122,7 +127,9 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
     let mut history = history.to_vec();
     // One worker makes all steps of an attempt, one after the other.
     history.sort_by_key(|operation| (operation.step.attempt(), operation.began_us));
-    let (mut next_attempt, mut due_us, mut is_done) = (0, 0, false);
+    let mut next_attempt = 0;
+    let mut due_us = 0;
+    let mut is_done = false;
     for Operation { began_us, ended_us, step, .. } in history {
         match *step {
             _ if is_done => return Err("is there after it was acknowledged".to_owned()),
@@ -134,7 +141,8 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
                 return Err("was taken before it was due".to_owned());
             }
             JobStep::Leased { attempt } => {
-                (next_attempt, due_us) = (attempt + 1, began_us + TERM_MS * 1000);
+                next_attempt = attempt + 1;
+                due_us = began_us + TERM_MS * 1000;
             }
             JobStep::Requeued { delay_ms, .. } => due_us = began_us + delay_ms * 1000,
             JobStep::Acknowledged { .. } => is_done = true,

@@ -63,7 +63,8 @@ impl<'a> SequentialSpec for Register<'a> {
 /// Whether the history of one item is linearizable, and each of its ETags names one value.
 pub(super) fn is_linearizable(history: &[&Operation]) -> bool {
     let Some(operations) = register_operations(history) else { return false };
-    let (mut observers, mut events) = (BTreeMap::new(), Vec::new());
+    let mut observers = BTreeMap::new();
+    let mut events = Vec::new();
     for (number, (began_us, ended_us, operation)) in operations.iter().enumerate() {
         if let RegisterOperation::Read(value) | RegisterOperation::Refusal { found: value, .. } = operation {
             *observers.entry(*value).or_default() += 1;

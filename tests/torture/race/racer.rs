@@ -194,7 +194,8 @@ impl Racer {
     /// Writes a new value that begins with `text`, if the item is as it was `read`, or else absent. Returns `None` if the
     /// condition was not decided.
     fn write(&mut self, how: WriteCall, key: &Key, read: Option<Version>, text: &str) -> Option<()> {
-        let ((pk, sk), value) = (key, self.new_value(text));
+        let (pk, sk) = key;
+        let value = self.new_value(text);
         let (expected, etag) = read.map_or((None, None), |(value, etag)| (value, Some(etag)));
         let (header, tag) = etag.as_deref().map_or(("if-none-match", "*"), |etag| ("if-match", etag));
         let put = |query: &[(&str, &str)]| call("PUT", pk, query).with(header, tag).with_body(value.clone());
@@ -233,10 +234,12 @@ impl Racer {
     /// Replaces a slot's value by a `set` that returns the old one, or tries to by a read and a conditional PUT.
     fn replace(&mut self, key: &Key) {
         if self.sender.caller.rng.random() {
-            let (value, began_us) = (self.new_value("set"), now_us());
+            let value = self.new_value("set");
+            let began_us = now_us();
             let ops = json!([{ "sk": key.1, "set": base64(&value), "get": true }]);
             let results = self.sender.transact(&key.0, &ops).expect("it has no condition");
-            let (expected, etag) = (value_of(&results[0]["v"]), etag_of(&results[0]));
+            let expected = value_of(&results[0]["v"]);
+            let etag = etag_of(&results[0]);
             self.record(key, began_us, Step::Written { expected, value, etag });
         } else if let Some(version) = self.read(key) {
             // The checker needs the ETag of each value, and a `set` does not return the old one. So no outcome may be unknown.
@@ -273,7 +276,8 @@ impl Racer {
     fn check_session(&mut self, round: u64) {
         let pk = format!("sessions-{}", self.number);
         if self.sessions.is_empty() || self.sender.caller.rng.random_bool(0.25) {
-            let (sk, expires) = (round.to_string(), now_us() / 1000 + SESSION_MS);
+            let sk = round.to_string();
+            let expires = now_us() / 1000 + SESSION_MS;
             let seconds = format!("{}.{:03}", expires / 1000, expires % 1000);
             let answer = self.sender.call(call("PUT", &pk, &[("expires", &seconds), ("sort_key", &sk)]));
             if self.sender.outcome(&pk, answer.as_ref()) == Outcome::Done {

@@ -92,7 +92,9 @@ impl Sender {
     /// Makes a request with a new id, and returns its outcome: a success or a 412.
     pub(super) fn decide(&mut self, with_id: impl FnOnce(&str) -> Request) -> Response {
         let id = format!("{}-{:032x}", now_us() / 1000, self.caller.rng.random::<u128>());
-        let (began, request, mut delivery) = (Instant::now(), with_id(&id), Delivery::Awaited);
+        let began = Instant::now();
+        let request = with_id(&id);
+        let mut delivery = Delivery::Awaited;
         if self.caller.rng.random_bool(DISTURBED_SHARE) && self.drop_answer(&request).is_some() {
             delivery = Delivery::AfterDrop;
         }

@@ -33,8 +33,10 @@ pub(super) fn count_of(value: &str) -> u64 {
 /// The promises that the records show broken. They end with a read of every item and with empty queues.
 pub(super) fn violations(records: &[Record], has_true_clocks: bool) -> Vec<String> {
     let mut found = queue_violations(records);
-    let (mut registers, mut banks, mut jobs, mut answers) =
-        (Vec::new(), Vec::new(), Vec::new(), BTreeMap::new());
+    let mut registers = Vec::new();
+    let mut banks = Vec::new();
+    let mut jobs = Vec::new();
+    let mut answers = BTreeMap::new();
     for record in records {
         match record {
             Record::Register(operation) => registers.push(operation),
@@ -151,7 +153,8 @@ fn check_register(history: &[&Operation]) -> Result<(), String> {
             Step::Refused { .. } | Step::Unknown { .. } => {}
         }
     }
-    let (writes, counted) = (stored.len() as u64, if is_counter(key) { last.map_or(0, count_of) } else { 1 });
+    let writes = stored.len() as u64;
+    let counted = if is_counter(key) { last.map_or(0, count_of) } else { 1 };
     if writes == counted || is_slot(key) {
         Ok(())
     } else {
@@ -161,7 +164,8 @@ fn check_register(history: &[&Operation]) -> Result<(), String> {
 
 /// No job of a queue without leases is taken twice, and none is lost.
 fn queue_violations(records: &[Record]) -> Vec<String> {
-    let (mut found, mut waiting) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut waiting = BTreeMap::new();
     for record in records {
         if let Record::Queued { job, is_acknowledged } = record {
             waiting.insert(job, *is_acknowledged);

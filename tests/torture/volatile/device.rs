@@ -42,7 +42,8 @@ impl Device {
     }
 
     pub(super) fn read(&self, mut offset: usize, length: usize) -> Vec<u8> {
-        let (mut data, end) = (Vec::with_capacity(length), self.bytes().min(offset + length));
+        let mut data = Vec::with_capacity(length);
+        let end = self.bytes().min(offset + length);
         while offset < end {
             let rest = &self.blocks[offset / BLOCK_BYTES][offset % BLOCK_BYTES..];
             data.extend_from_slice(&rest[..rest.len().min(end - offset)]);
@@ -56,7 +57,8 @@ impl Device {
             return Err(Errno::IO);
         }
         while !data.is_empty() {
-            let (block, start) = (offset / BLOCK_BYTES, offset % BLOCK_BYTES);
+            let block = offset / BLOCK_BYTES;
+            let start = offset % BLOCK_BYTES;
             let (part, rest) = data.split_at(data.len().min(BLOCK_BYTES - start));
             let current = self.blocks.get_mut(block).ok_or(Errno::NOSPC)?;
             // The zeros of a new journal change nothing, and take no memory.
@@ -65,7 +67,8 @@ impl Device {
                 Arc::make_mut(current)[start..][..part.len()].copy_from_slice(part);
                 self.cache.push(CachedWrite { block, before, after: Arc::clone(current) });
             }
-            (offset, data) = (offset + part.len(), rest);
+            offset = offset + part.len();
+            data = rest;
         }
         Ok(())
     }
@@ -78,7 +81,8 @@ impl Device {
 
     /// The device after a power cut. Each sector has its flushed content, or that of any later write.
     pub(super) fn after_cut(&self, seed: u64) -> Device {
-        let (mut rng, survival) = (StdRng::seed_from_u64(seed), SURVIVAL[seed as usize % SURVIVAL.len()]);
+        let mut rng = StdRng::seed_from_u64(seed);
+        let survival = SURVIVAL[seed as usize % SURVIVAL.len()];
         let mut blocks = self.blocks.clone();
         for write in self.cache.iter().rev() {
             blocks[write.block] = Arc::clone(&write.before);

@@ -63,9 +63,12 @@ impl Fuse {
         while let Ok(length) = (&self.0).read(&mut buffer) {
             let u32_at = |at: usize| u32::from_ne_bytes(*buffer[at..].first_chunk().expect("a long buffer"));
             let u64_at = |at: usize| u64::from_ne_bytes(*buffer[at..].first_chunk().expect("a long buffer"));
-            let (id, inode, arguments) = (u64_at(8), u64_at(16), &buffer[HEADER_BYTES..length]);
+            let id = u64_at(8);
+            let inode = u64_at(16);
+            let arguments = &buffer[HEADER_BYTES..length];
             // Reads and writes: handle u64 ‖ offset u64 ‖ length u32 ‖ …[20] ‖ data
-            let (offset, length) = (u64_at(HEADER_BYTES + 8) as usize, u32_at(HEADER_BYTES + 16) as usize);
+            let offset = u64_at(HEADER_BYTES + 8) as usize;
+            let length = u32_at(HEADER_BYTES + 16) as usize;
             match u32_at(4) {
                 INIT => self.reply(id, Ok(&fields(&[], &[7, 31, 0, BIG_WRITES, 0, WRITE_BYTES_MAX], 64))),
                 OPEN => self.reply(id, Ok(&fields(&[0], &[DIRECT_IO], 16))),
@@ -86,8 +89,8 @@ impl Fuse {
     }
 
     pub(super) fn reply(&self, id: u64, result: Result<&[u8], Errno>) {
-        let (data, error) =
-            (result.unwrap_or_default(), result.err().map_or(0, |error| -error.raw_os_error()));
+        let data = result.unwrap_or_default();
+        let error = result.err().map_or(0, |error| -error.raw_os_error());
         let length = 16 + data.len() as u32;
         let parts = [&length.to_ne_bytes()[..], &error.to_ne_bytes(), &id.to_ne_bytes(), data];
         // The kernel refuses the reply to a request that it has given up.

@@ -224,3 +224,48 @@ proptest! {
         check_case(&case)?;
     }
 }
+
+mod quota {
+    use super::super::*;
+
+    fn check(replicas: u64, zones: u64, offers: &[(usize, u64)], most: &[u64], fair: &[u64]) {
+        let offers: Vec<_> =
+            offers.iter().map(|&(zone, capacity_bytes)| StorageNode { zone, capacity_bytes }).collect();
+        let quotas = Demand { shards: 1024, replicas, zones }.quotas(&offers).expect("it fits");
+        assert_eq!((quotas.most.as_slice(), quotas.fair.as_slice()), (most, fair));
+    }
+
+    #[test]
+    fn equal_nodes_share_equally() {
+        check(1, 1, &[(0, 1000), (0, 1000)], &[512, 512], &[512, 512]);
+        check(3, 3, &[(0, 1000), (1, 1000), (2, 1000)], &[1024; 3], &[1024; 3]);
+        check(
+            3,
+            3,
+            &[(0, 500), (0, 500), (1, 1000), (2, 1000)],
+            &[512, 512, 1024, 1024],
+            &[512, 512, 1024, 1024],
+        );
+    }
+
+    #[test]
+    fn capacity_decides_and_no_node_holds_a_shard_twice() {
+        check(2, 1, &[(0, 1000), (0, 1000), (0, 2000)], &[512, 512, 1024], &[512, 512, 1024]);
+        check(2, 1, &[(0, 1000), (0, 1000), (0, 9000)], &[512, 512, 1024], &[512, 512, 1024]);
+    }
+
+    /// Zone 0 limits the capacity. The two nodes of zone 1 have spare capacity and share their shards evenly.
+    #[test]
+    fn nodes_with_spare_capacity_are_equally_full() {
+        check(2, 2, &[(0, 1000), (1, 5000), (1, 5000)], &[1024, 1024, 1024], &[1024, 512, 512]);
+    }
+
+    #[test]
+    fn too_few_nodes_or_zones_do_not_fit() {
+        let offer = |zone| StorageNode { zone, capacity_bytes: 1000 };
+        let demand = |replicas, zones| Demand { shards: 1024, replicas, zones };
+        assert_eq!(demand(3, 1).quotas(&[offer(0), offer(0)]), None);
+        assert_eq!(demand(2, 2).quotas(&[offer(0), offer(0)]), None);
+        assert_eq!(demand(1, 1).quotas(&[]), None);
+    }
+}

@@ -74,7 +74,8 @@ impl Cluster {
 
     /// Control plane rows travel independently, so a tracker may arrive before the version that it refers to.
     fn gossip(&mut self, from: NodeId, to: NodeId, with_versions: bool) {
-        let (known, trackers) = (self.members[&from].known, self.members[&from].trackers.clone());
+        let known = self.members[&from].known;
+        let trackers = self.members[&from].trackers.clone();
         let member = self.member(to);
         let before = (member.known, member.trackers.clone());
         member.known = if with_versions { member.known.max(known) } else { member.known };
@@ -127,7 +128,8 @@ impl Cluster {
             4..44 => self.gossip(node, other, random.random_bool(0.5)),
             44..50 if self.members[&node].layout.has_role(node) => {
                 self.next_value += 1;
-                let (value, member) = (self.next_value, self.member(node));
+                let value = self.next_value;
+                let member = self.member(node);
                 member.writing.push((member.layout.clone(), value));
             }
             50..65 => self.end_write(node, random),
@@ -211,7 +213,8 @@ fn what_was_acknowledged_stays_readable_while_layouts_follow_each_other() {
 
 #[test]
 fn every_hand_over_mutation_is_detected() {
-    let (two_changes, fewer_copies) = (two_changes(), fewer_copies());
+    let two_changes = two_changes();
+    let fewer_copies = fewer_copies();
     // The search for each mutation begins at a seed that is known to detect it.
     for (mutation, versions, first) in [
         (Mutation::ReadsMovedBeforeEveryReplicaSynced, &two_changes, 3),

@@ -191,7 +191,8 @@ fn a_node_acks_only_what_none_of_its_requests_is_behind() {
 #[test]
 fn a_layout_is_in_use_as_long_as_a_request_holds_it() {
     let layout = Layout::of(versions(&[&[1, 2, 3]]), BTreeMap::new(), 0);
-    let (watch, held) = (layout.watch(), layout.clone());
+    let watch = layout.watch();
+    let held = layout.clone();
     drop(layout);
     assert!(watch.is_held());
     drop(held);

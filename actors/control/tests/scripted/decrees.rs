@@ -10,7 +10,8 @@ fn photos() -> Command {
 #[test]
 fn a_change_is_answered_once_a_majority_holds_it_and_the_closing_of_a_bucket_once_all_do() {
     let mut voter = Voter::new();
-    let (created, keyed) = (voter.choose(photos()), voter.choose(create_key(KEY, "key")));
+    let created = voter.choose(photos());
+    let keyed = voter.choose(create_key(KEY, "key"));
     assert_eq!(voter.answers(), []);
     assert_eq!(voter.receive(1, created).answers(), [Ok(())]);
     let closed = voter.choose(Command::CloseBucket { id: BUCKET });

@@ -40,7 +40,8 @@ fn a_founder_asks_all_founders_and_at_once_those_of_a_decree_that_may_be_chosen(
 
 #[test]
 fn the_first_decree_is_only_a_layout_and_replaces_all_that_was_staged_or_queued() {
-    let (mut voter, first) = (newcomer(), with_versions(&[&[1, 2, 3]]));
+    let mut voter = newcomer();
+    let first = with_versions(&[&[1, 2, 3]]);
     let more = ControlState { global_aliases: named("aaa").global_aliases, ..first.clone() };
     assert_eq!(voter.receive(1, decided(1, &more)).writes(), 0);
     voter.receive(9, gossip(&staged(8))).is_disk_held = true;
@@ -51,7 +52,8 @@ fn the_first_decree_is_only_a_layout_and_replaces_all_that_was_staged_or_queued(
 
 #[test]
 fn a_node_that_accepted_a_first_decree_applies_it_on_meeting_its_cluster_and_joins_no_other() {
-    let (mut voter, first) = (newcomer(), with_versions(&[&[1, 2, 3]]));
+    let mut voter = newcomer();
+    let first = with_versions(&[&[1, 2, 3]]);
     voter.receive(1, accept(1, &first)).receive_in(FOREIGN, 9, summary());
     assert_eq!((voter.writes(), &voter.status.as_ref().unwrap().foreign), (0, &[node(9)].into()));
     assert_eq!(voter.receive_in(first.cluster_id(), 1, summary()).position().decided, 1);
@@ -63,7 +65,8 @@ fn a_node_that_accepted_a_first_decree_applies_it_on_meeting_its_cluster_and_joi
 
 #[test]
 fn a_node_that_meets_a_cluster_drops_its_rows_and_waits_for_those_of_the_cluster() {
-    let (mut voter, first) = (newcomer(), with_versions(&[&[1, 2, 3]]));
+    let mut voter = newcomer();
+    let first = with_versions(&[&[1, 2, 3]]);
     voter.receive(1, gossip(&staged(8))).receive_in(first.cluster_id(), 1, summary());
     assert_eq!((voter.told("LayoutWanted"), voter.told("Buckets")), (vec![1], vec![]));
     assert_eq!((voter.position().cluster, voter.state()), (first.cluster_id(), ControlState::default()));
@@ -99,7 +102,8 @@ fn a_voter_that_lost_data_tells_its_peers_and_needs_more_of_them_to_serve() {
 
 #[test]
 fn a_node_takes_no_layout_of_a_format_that_is_too_new_and_does_not_serve_without_voters() {
-    let (mut voter, first) = (newcomer(), with_versions(&[&[1, 2, 3]]));
+    let mut voter = newcomer();
+    let first = with_versions(&[&[1, 2, 3]]);
     let format = ClusterFormat { active: OLD.next().next().newest, ..ClusterFormat::default() };
     voter.receive_in(first.cluster_id(), 1, summary());
     assert_eq!(voter.receive(1, gossip(&ControlState { format, ..first.clone() })).writes(), 0);

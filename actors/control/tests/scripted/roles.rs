@@ -67,7 +67,8 @@ fn only_the_agreement_of_other_voters_lets_a_voter_serve_and_a_change_does_not_u
 #[test]
 fn a_version_is_signed_and_only_a_node_with_a_role_in_the_one_before_applies_it() {
     for (versions, answer) in [(&[&[ME][..]][..], Ok(())), (&[&[ME], &[1]], Err(ControlError::NoRole))] {
-        let (mut voter, version) = (Voter::of(&with_versions(versions)), versions.len() as u64 + 1);
+        let mut voter = Voter::of(&with_versions(versions));
+        let version = versions.len() as u64 + 1;
         voter.command(stage(node(ME), "elsewhere"));
         assert_eq!(voter.command(Command::ApplyLayout { version }).answers(), std::slice::from_ref(&answer));
         assert_eq!(voter.state().layout_signatures.contains_key(&version), answer.is_ok());
@@ -79,8 +80,8 @@ fn a_node_reports_the_shards_that_it_has_synced_only_for_the_version_that_all_wr
     let mut voter = Voter::of(&with_versions(&[&[ME], &[ME, 1]]));
     let shards: ShardSet = ShardIndex::all().take(1).collect();
     let acked = Tracker { acked: 2, ..Tracker::default() };
-    let (incarnations, trackers) =
-        ([(node(1), latest(1, Incarnation(1)))].into(), [((node(1), Incarnation(1)), acked)].into());
+    let incarnations = [(node(1), latest(1, Incarnation(1)))].into();
+    let trackers = [((node(1), Incarnation(1)), acked)].into();
     voter.receive(1, gossip(&ControlState { incarnations, trackers, ..ControlState::default() }));
     voter.step(Event::LayoutsInUse(LayoutsInUse::NONE));
     [2, 3].into_iter().for_each(|version| _ = voter.step(Event::Synced { version, shards }));
@@ -106,8 +107,8 @@ fn a_peer_without_a_role_gets_the_public_rows_and_the_newer_versions_and_changes
 
 #[test]
 fn a_peer_that_has_just_lost_its_role_gets_the_layout_and_the_confirmation_of_its_decree() {
-    let (mut voter, summary) =
-        (Voter::new(), ControlMessage::Summary { digest: 0, asked_ms: 0, is_intact: true });
+    let mut voter = Voter::new();
+    let summary = ControlMessage::Summary { digest: 0, asked_ms: 0, is_intact: true };
     assert_eq!(voter.receive_in(None, STRANGER, summary.clone()).told("Rows"), []);
     assert_eq!(voter.receive(STRANGER, summary).told("Rows"), [STRANGER]);
     let held = [1, 2].map(|number| voter.receive(STRANGER, decided(number, &named("aaa"))).told("Held"));

@@ -28,12 +28,14 @@ fn plan(nodes: u8) -> DecisionPlan {
     static LAYOUTS: [OnceLock<Layout>; 6] = [const { OnceLock::new() }; 6];
     let nodes: Vec<NodeId> = (1..=nodes).map(node).collect();
     let layout = LAYOUTS[nodes.len()].get_or_init(|| held_by(&nodes)).clone();
-    let (peers, limits) = (nodes[1..].to_vec(), ShardLimits::default());
+    let peers = nodes[1..].to_vec();
+    let limits = ShardLimits::default();
     DecisionPlan { node: node(1), shard: partition().shard(), layout, peers, leader: 1, limits }
 }
 
 fn group(condition: Option<Condition>, value: Value<'static>) -> Vec<QueuedTransaction> {
-    let (sort_key, action) = (SortKey::new("key").unwrap(), Some(ItemAction::Set(value)));
+    let sort_key = SortKey::new("key").unwrap();
+    let action = Some(ItemAction::Set(value));
     let body =
         TransactionBody::Operations(vec![ItemOperation { sort_key, condition, wants_values: false, action }]);
     let transaction =
@@ -158,7 +160,8 @@ impl Leader {
             panic!("no promise is due")
         };
         let state = |hash| (hash != Some(self.item.state_hash())).then(|| self.item.encode().into());
-        let (items, newer) = (items.iter().map(|(_, hash)| state(*hash)).collect(), self.newer.clone());
+        let items = items.iter().map(|(_, hash)| state(*hash)).collect();
+        let newer = self.newer.clone();
         let (outcomes, clock) = Default::default();
         RegisterReply::Promised(Box::new(RegisterPromise {
             is_complete,
@@ -224,7 +227,8 @@ fn a_write_is_answered_once_a_majority_has_accepted_and_stored_it() {
         (leader.began.as_str(), leader.ballot()),
         ("prepare 1", RegisterBallot { round: 1, leader: 1 })
     );
-    let (stale, first_phase) = (leader.replied(1, Ok(OUTBID)), leader.asked[&1].0);
+    let stale = leader.replied(1, Ok(OUTBID));
+    let first_phase = leader.asked[&1].0;
     assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2", "accept 1, accept 2"]);
     assert!(matches!(leader.decision.proposed(), Some([Ok(_)])));
     assert_eq!(leader.step(stale), "");

@@ -11,14 +11,16 @@ fn due() -> [(Partition, ScheduleKey); 1] {
 }
 
 fn expiring() -> Item<'static> {
-    let (mut item, value) = (Item::empty(), Value::Expiring(b"v"[..].into(), due()[0].1.at));
+    let mut item = Item::empty();
+    let value = Value::Expiring(b"v"[..].into(), due()[0].1.at);
     item.write(Dot { writer: THEIRS, time: 5 }, &Context::empty(), value);
     item
 }
 
 /// Expires the item, whose row holds `stored`, and commits. Returns the bytes staged, and the changes for range polls.
 fn expire(replica: &mut Replica, stored: &Item<'static>) -> (usize, Since) {
-    let (partition, range) = (item_key("k").partition, troupe_store::range::KeyRange::all());
+    let partition = item_key("k").partition;
+    let range = troupe_store::range::KeyRange::all();
     let marker = replica.core.changes(NOW, partition, &range, &Default::default()).unwrap().marker;
     let staged = replica.core.stage_expiry(NOW, DUE, &due(), &mut |_| found(stored)).unwrap();
     let bytes = staged.bytes();

@@ -122,11 +122,13 @@ fn an_accepted_proposal_is_reported_until_a_leader_records_its_end() {
 
 #[test]
 fn a_promise_has_the_items_that_the_leader_does_not_expect_and_waits_for_their_commit() {
-    let (mut replica, item) = (Replica::new(), value(THEIRS, 5, b"v"));
+    let mut replica = Replica::new();
+    let item = value(THEIRS, 5, b"v");
     replica.ask(&prepare(5), false);
     replica.commit();
     replica.merge(&states("k", &item, Context::empty()));
-    let (hash, encoded) = (item.state_hash(), Some(ByteBuf::from(item.encode())));
+    let hash = item.state_hash();
+    let encoded = Some(ByteBuf::from(item.encode()));
     let request =
         prepare_after(5, ProposalId::default(), &[None, Some(hash), Some(!hash)].map(|hash| ("k", hash)));
     for is_uncommitted in [true, false] {
@@ -141,7 +143,8 @@ fn a_promise_has_the_items_that_the_leader_does_not_expect_and_waits_for_their_c
 
 #[test]
 fn a_promise_has_as_many_rows_as_fit_and_at_least_one() {
-    let (keys, row) = (vec![(item_key("k"), None); 4], ByteBuf::from([0; 10]));
+    let keys = vec![(item_key("k"), None); 4];
+    let row = ByteBuf::from([0; 10]);
     let outcome = |_| Ok(KnownOutcome::Recorded(row.clone()));
     for (bytes_max, count) in [(0, 1), (19, 1), (20, 2), (35, 3), (99, 4)] {
         let (items, outcomes) =
@@ -246,7 +249,8 @@ fn no_write_takes_a_proposal_to_other_replicas_before_its_commit_has_chosen_it()
 
 #[test]
 fn a_copied_promise_binds_at_once_and_is_stored_before_it_is_repeated() {
-    let (mut replica, theirs) = (Replica::new(), Register { promised: ballot(5), ..Register::default() });
+    let mut replica = Replica::new();
+    let theirs = Register { promised: ballot(5), ..Register::default() };
     let state = |replica: &Replica| {
         let acceptor = replica.core.acceptor();
         (acceptor.revision(), acceptor.is_promise_stored())
@@ -286,7 +290,8 @@ fn a_stored_register_binds_after_a_restart_and_a_damaged_one_is_a_loss_of_data()
 #[test]
 fn decided_states_go_to_the_other_replicas_even_if_they_change_nothing_here() {
     let mut replica = Replica::new();
-    let (sent, layout) = (states("k", &decided(7), Context::empty()), replicated_plan().layout);
+    let sent = states("k", &decided(7), Context::empty());
+    let layout = replicated_plan().layout;
     let staged = replica.core.stage_decided(NOW, &sent, layout, &mut |_| found(&decided(7))).unwrap();
     let effects = replica.submit(staged);
     assert!(
@@ -300,7 +305,8 @@ fn decided_states_go_to_the_other_replicas_even_if_they_change_nothing_here() {
 
 #[test]
 fn outcomes_are_stored_and_count_towards_the_bytes_in_flight() {
-    let (mut replica, mut sent) = (Replica::new(), States::default());
+    let mut replica = Replica::new();
+    let mut sent = States::default();
     sent.outcomes.recorded.push((ID, ByteBuf::from([0; 10])));
     assert_eq!(replica.merge(&sent), []);
     assert_eq!(replica.core.bytes_in_flight(), sent.outcomes.bytes());
@@ -312,7 +318,8 @@ fn outcomes_are_stored_and_count_towards_the_bytes_in_flight() {
 fn decided_states_need_a_majority_even_where_a_write_needs_one_copy() {
     let mut version = Arc::unwrap_or_clone(versions(&[&[1, 2, 3]]).remove(0));
     version.parameters.consistency = Consistency::Dangerous;
-    let (mut replica, sent) = (Replica::new(), states("k", &decided(7), Context::empty()));
+    let mut replica = Replica::new();
+    let sent = states("k", &decided(7), Context::empty());
     let staged =
         replica.core.stage_decided(NOW, &sent, Layout::new(version.into()), &mut |_| Ok(None)).unwrap();
     replica.submit(staged);

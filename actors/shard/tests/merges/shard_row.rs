@@ -45,7 +45,8 @@ fn a_round_that_began_before_the_removal_of_the_shard_raises_no_clock() {
 fn a_clean_restart_counts_everything_up_to_the_watermark_as_committed() {
     let meta = ShardMeta::new(Epoch(1), vec![WriterId(5)], 9_000);
     let committed = |epoch| {
-        let (meta, limits) = (Some(meta.clone()), ShardLimits::default());
+        let meta = Some(meta.clone());
+        let limits = ShardLimits::default();
         ShardCore::open(index(), NODE, meta, Epoch(epoch), limits, FENCE, [7; 32]).clock().committed()
     };
     assert_eq!([1, 2].map(committed), [9_000, 0]);

@@ -76,7 +76,8 @@ fn a_replica_that_received_its_shard_mints_under_a_new_writer() {
 /// Regression: range polls were told of the item. They found no value, and took their markers for expired.
 #[test]
 fn a_late_value_that_is_dead_here_and_leaves_only_its_context_is_no_change_for_range_polls() {
-    let (partition, range) = (item_key("k").partition, troupe_store::range::KeyRange::all());
+    let partition = item_key("k").partition;
+    let range = troupe_store::range::KeyRange::all();
     let mut replica = Replica::new();
     replica.write("other", &Context::empty(), b"v");
     replica.step(round(side(B, THEIRS, 9), replica.core.clock().moment()));

@@ -59,7 +59,8 @@ impl Replica {
 
 #[test]
 fn a_live_value_is_removed_only_with_its_shard() {
-    let (mut replica, item) = (Replica::new(), value(THEIRS, 5, b"v"));
+    let mut replica = Replica::new();
+    let item = value(THEIRS, 5, b"v");
     replica.step(Event::AllowCollection { upto: Position(u64::MAX), is_sole_replica: false });
     replica.store_row();
     for why in [Removal::Collected, Removal::Dropped] {

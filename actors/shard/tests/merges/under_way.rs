@@ -19,8 +19,9 @@ impl Replica {
     /// Compares with each of the other replicas now, and finds no difference.
     fn is_compared(&mut self) {
         for side in [side(B, THEIRS, 0), side(C, WriterId(78), 0)] {
-            let (others, under_way, clock) =
-                ([B, C].into(), self.core.under_way().collect(), Context::empty());
+            let others = [B, C].into();
+            let under_way = self.core.under_way().collect();
+            let clock = Context::empty();
             let began = self.core.clock().moment();
             let end = RoundEnd {
                 began,

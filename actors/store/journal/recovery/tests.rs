@@ -264,10 +264,12 @@ proptest! {
     fn every_synced_record_survives_any_crash(steps in prop::collection::vec(step(), 1..60)) {
         let mut disk = Disk::new();
         let (mut journal, _) = replay(&disk, known(RecordStamp::default(), 0)).unwrap();
-        let (mut openings, mut contents) = (1, 0);
+        let mut openings = 1;
+        let mut contents = 0;
         // For each record that the tree lacks: its stamp, its content, and the head after it.
         let mut live: Vec<(RecordStamp, u64, u64)> = Vec::new();
-        let (mut applied, mut synced) = (RecordStamp::default(), 0);
+        let mut applied = RecordStamp::default();
+        let mut synced = 0;
         for step in steps {
             match step {
                 Step::Append { sectors } => {
@@ -339,7 +341,8 @@ fn of_two_records_with_one_sequence_the_later_opening_counts_unless_the_tree_has
 
 #[test]
 fn a_gap_right_after_the_applied_record_is_reported_at_its_end() {
-    let (applied, later) = (intact(1, 1, 0), intact(1, 3, 2));
+    let applied = intact(1, 1, 0);
+    let later = intact(1, 3, 2);
     let gap = follow(vec![applied, later], applied.head.stamp, 1).unwrap_err();
     assert!(
         matches!(gap, JournalGap::Damaged { missing: 2, expected_at, .. } if expected_at == applied.end())

@@ -59,7 +59,8 @@ fn check(
 #[test]
 fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
     let mut core = LaneCore::default();
-    let (a, b) = (put(1, "a", 1, 0), delete(2, "b", 2, 0));
+    let a = put(1, "a", 1, 0);
+    let b = delete(2, "b", 2, 0);
     check(&mut core, 0, Event::Arrived(a.clone()), &[Effect::ScheduleFlush]);
     check(&mut core, 0, Event::Arrived(b.clone()), &[]);
     check(&mut core, 0, Event::Flush, &[Effect::Commit(vec![a.clone(), b.clone()])]);
@@ -73,7 +74,9 @@ fn everything_that_queued_up_is_one_group_and_is_answered_after_it() {
 #[test]
 fn a_group_is_only_made_of_a_mailbox_that_was_drained() {
     let large = |order, name, shard| Batch { bytes: GROUP_BYTES_MAX, ..put(order, name, shard, 0) };
-    let (a, b, c) = (large(1, "a", 1), large(2, "b", 2), large(3, "c", 3));
+    let a = large(1, "a", 1);
+    let b = large(2, "b", 2);
+    let c = large(3, "c", 3);
     let mut core = LaneCore::default();
     check(&mut core, 0, Event::Arrived(a.clone()), &[Effect::ScheduleFlush]);
     check(&mut core, 0, Event::Arrived(b.clone()), &[]);
@@ -90,7 +93,8 @@ fn a_group_is_only_made_of_a_mailbox_that_was_drained() {
 
 #[test]
 fn on_a_full_disk_deletions_are_retried_without_the_growing_batches() {
-    let (grow, shrink) = (put(2, "grow", 1, 0), delete(3, "shrink", 2, 0));
+    let grow = put(2, "grow", 1, 0);
+    let shrink = delete(3, "shrink", 2, 0);
     let mut core = queued(&[grow.clone(), shrink.clone()]);
     let group = vec![grow.clone(), shrink.clone()];
     check(&mut core, 0, Event::Flush, &[Effect::Commit(group.clone())]);
@@ -100,7 +104,9 @@ fn on_a_full_disk_deletions_are_retried_without_the_growing_batches() {
 
 #[test]
 fn batches_after_a_refused_one_are_refused_until_the_shard_raises_its_fence() {
-    let (before, grow, after) = (delete(1, "before", 1, 4), put(2, "grow", 1, 4), delete(3, "after", 1, 4));
+    let before = delete(1, "before", 1, 4);
+    let grow = put(2, "grow", 1, 4);
+    let after = delete(3, "after", 1, 4);
     let mut core = queued(&[before.clone(), grow.clone(), after.clone()]);
     let group = vec![before.clone(), grow.clone(), after.clone()];
     check(&mut core, 0, Event::Flush, &[Effect::Commit(group.clone())]);
@@ -112,8 +118,9 @@ fn batches_after_a_refused_one_are_refused_until_the_shard_raises_its_fence() {
         &[kept(before), Effect::EndEpoch, full(grow), fenced(after)],
     );
 
-    let (late, raised, other) =
-        (delete(4, "late", 1, 4), delete(5, "raised", 1, 5), delete(6, "other", 2, 4));
+    let late = delete(4, "late", 1, 4);
+    let raised = delete(5, "raised", 1, 5);
+    let other = delete(6, "other", 2, 4);
     check(&mut core, 0, Event::Arrived(late.clone()), &[Effect::ScheduleFlush]);
     check(&mut core, 0, Event::Arrived(raised.clone()), &[]);
     check(&mut core, 0, Event::Arrived(other.clone()), &[]);
@@ -128,7 +135,9 @@ fn batches_after_a_refused_one_are_refused_until_the_shard_raises_its_fence() {
 
 #[test]
 fn a_full_lane_refuses_growing_batches_and_probes_once_a_second() {
-    let (first, second, third) = (put(1, "first", 1, 0), put(2, "second", 2, 0), put(3, "third", 3, 0));
+    let first = put(1, "first", 1, 0);
+    let second = put(2, "second", 2, 0);
+    let third = put(3, "third", 3, 0);
     let mut core = queued(std::slice::from_ref(&first));
     check(&mut core, 10, Event::Flush, &[Effect::Commit(vec![first.clone()])]);
     check(&mut core, 10, failed(vec![first.clone()]), &[Effect::EndEpoch, full(first)]);
@@ -147,7 +156,8 @@ fn a_full_lane_refuses_growing_batches_and_probes_once_a_second() {
 
 #[test]
 fn a_deletion_that_succeeds_does_not_end_the_shortage() {
-    let (grow, shrink) = (put(2, "grow", 1, 0), delete(3, "shrink", 2, 0));
+    let grow = put(2, "grow", 1, 0);
+    let shrink = delete(3, "shrink", 2, 0);
     let mut core = queued(std::slice::from_ref(&grow));
     core.step(0, Event::Flush);
     core.step(0, failed(vec![grow]));
@@ -175,7 +185,8 @@ fn deletions_that_do_not_fit_together_are_retried_in_smaller_groups() {
 
 #[test]
 fn after_a_fatal_failure_no_write_is_accepted() {
-    let (a, b) = (put(1, "a", 1, 0), delete(2, "b", 2, 7));
+    let a = put(1, "a", 1, 0);
+    let b = delete(2, "b", 2, 7);
     let mut core = queued(std::slice::from_ref(&a));
     check(&mut core, 0, Event::Flush, &[Effect::Commit(vec![a.clone()])]);
     check(&mut core, 0, Event::Arrived(b.clone()), &[Effect::ScheduleFlush]);
@@ -206,7 +217,8 @@ fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
         core.step(0, failed(vec![grow]));
         old = old.raised();
     }
-    let (fresh, late) = (under(Fence::first(2), 4, "fresh"), under(Fence::first(1), 5, "late"));
+    let fresh = under(Fence::first(2), 4, "fresh");
+    let late = under(Fence::first(1), 5, "late");
     core.step(0, Event::Arrived(fresh.clone()));
     core.step(0, Event::Arrived(late.clone()));
     check(&mut core, 0, Event::Flush, &[Effect::Commit(vec![fresh.clone()])]);
@@ -227,5 +239,64 @@ fn the_first_refusal_of_the_newest_fence_decides_which_batches_are_fenced_off() 
         core.refuse(put(order, "refused", 1, fence), PersistError::Fenced);
         let is_fenced = |(order, fence)| core.is_fenced(&put(order, "other", 1, fence));
         assert_eq!([admitted, fenced].map(is_fenced), [false, true], "after {order} under {fence}");
+    }
+}
+
+mod queue {
+    use super::super::*;
+    use crate::lane::Fence;
+    use troupe_base::ids::ShardIndex;
+
+    fn batch(order: u64, shard: usize, bytes: usize) -> Batch<()> {
+        let owner = Owner::Shard(ShardIndex::new(shard).unwrap());
+        Batch { owner, fence: Fence::first(0), order, grows: true, bytes, writes: Vec::new(), payload: () }
+    }
+
+    /// Checks the groups, as indices, that batches of these shards and sizes form.
+    fn check(batches: &[(usize, usize)], groups: &[&[u64]]) {
+        let mut queue = BatchQueue::default();
+        for (order, &(shard, bytes)) in (0..).zip(batches) {
+            queue.push(batch(order, shard, bytes));
+        }
+        for group in groups {
+            let taken: Vec<_> = queue.take_group().iter().map(|batch| batch.order).collect();
+            assert_eq!(taken, *group, "of {groups:?}");
+        }
+        assert!(queue.is_empty() && queue.take_group().is_empty());
+    }
+
+    const LARGE: usize = GROUP_BYTES_MAX;
+
+    #[test]
+    fn batches_that_fit_form_one_group() {
+        check(&[(1, 10), (2, 20), (1, 30)], &[&[0, 1, 2]]);
+        check(&[(1, 10 * LARGE), (2, LARGE)], &[&[0, 1]]);
+    }
+
+    #[test]
+    fn small_batches_overtake_large_ones_of_other_shards() {
+        check(&[(1, LARGE), (2, LARGE), (3, LARGE), (4, 1), (5, 2)], &[&[0, 3, 4], &[1, 2]]);
+    }
+
+    #[test]
+    fn batches_of_one_shard_keep_their_order() {
+        check(&[(1, LARGE), (2, LARGE), (2, 1), (3, LARGE), (3, 1)], &[&[0, 1], &[2, 3], &[4]]);
+        check(&[(1, LARGE), (1, 1), (2, LARGE), (2, 1)], &[&[0, 1], &[2, 3]]);
+    }
+
+    #[test]
+    fn the_oldest_batch_is_always_taken_however_many_small_ones_come() {
+        let mut queue = BatchQueue::default();
+        queue.push(batch(0, 1, 1));
+        queue.push(batch(1, 2, LARGE));
+        for round in 0..3_u64 {
+            for n in 0..2 * GROUP_BATCHES_MAX {
+                queue.push(batch(10_000 * (round + 1) + n as u64, 3 + n % 500, 1));
+            }
+            let group = queue.take_group();
+            assert_eq!(group.len(), GROUP_BATCHES_MAX);
+            assert!(group.is_sorted_by_key(|batch| batch.order));
+            assert_eq!(group.iter().any(|batch| batch.bytes == LARGE), round == 1, "in its turn");
+        }
     }
 }

@@ -70,7 +70,8 @@ fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows:
 #[test]
 fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
     let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
-    let (view, before) = (tree.view().unwrap(), pages_read());
+    let view = tree.view().unwrap();
+    let before = pages_read();
     assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
     assert!((1..=4).contains(&(pages_read() - before)), "{} pages", pages_read() - before);
     let before = pages_read();
@@ -98,7 +99,8 @@ fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
     else {
         return;
     };
-    let (faults, mut misses) = (major_faults(), 0);
+    let faults = major_faults();
+    let mut misses = 0;
     for turn in 0..300 {
         let low = scattered(turn);
         let read = |view: &crate::lmdb::LmdbSnapshot<'_>| match turn % 3 {

@@ -20,14 +20,16 @@ fn partition() -> Partition {
 }
 
 fn put(store: &NodeStore, name: &str) {
-    let (old, mut new) = (Item::empty(), Item::empty());
+    let old = Item::empty();
+    let mut new = Item::empty();
     new.write(Dot { writer: WriterId(1), time: 1 }, &Context::empty(), Value::Bytes(vec![7; 2000].into()));
     let write = Write::put_item(partition(), SortKey::new(name).unwrap(), Position(1), &old, &new);
     store.commit(&mut std::iter::once(&write)).unwrap();
 }
 
 fn names(store: &NodeStore) -> Vec<String> {
-    let (snapshot, mut names) = (store.snapshot().unwrap(), Vec::new());
+    let snapshot = store.snapshot().unwrap();
+    let mut names = Vec::new();
     let scanned = snapshot.scan_items(partition().hash, &KeyRange::all(), &mut |name, item| {
         assert!(item.is_ok());
         names.push(name.to_owned());
@@ -84,7 +86,8 @@ fn a_file_that_lacks_only_free_pages_opens() {
         let dir = tempfile::tempdir().unwrap();
         let tree = LmdbTree::open(dir.path(), &options()).unwrap();
         let write = |added: u32, removed: u32| {
-            let (table, mut txn) = (tree.tables.of(Keyspace::Items), tree.env.write_txn().unwrap());
+            let table = tree.tables.of(Keyspace::Items);
+            let mut txn = tree.env.write_txn().unwrap();
             (0..added).for_each(|key| table.put(&mut txn, &key.to_be_bytes(), &[7; 900]).unwrap());
             (0..removed).rev().for_each(|key| assert!(table.delete(&mut txn, &key.to_be_bytes()).unwrap()));
             txn.commit().unwrap();
@@ -92,8 +95,8 @@ fn a_file_that_lacks_only_free_pages_opens() {
         // LMDB takes the pages for its list from those that earlier transactions freed.
         (0..3).for_each(|_| write(1, 0));
         write(rows, rows);
-        let (stated, length) =
-            (PageUse::of(&tree.env).file_bytes, || fs::metadata(dir.path().join("data.mdb")).unwrap().len());
+        let stated = PageUse::of(&tree.env).file_bytes;
+        let length = || fs::metadata(dir.path().join("data.mdb")).unwrap().len();
         drop(tree);
         assert!(length() < stated, "{rows}: LMDB wrote its last page");
         LmdbTree::open(dir.path(), &options()).unwrap();
@@ -168,8 +171,10 @@ fn a_newer_format_is_refused_and_left_alone() {
 /// The older program must refuse the store before it reads the journal, whose records it may take for a torn end.
 #[test]
 fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
-    let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (store, next) = (open(dir.path(), 1), SUPPORTED.next().newest);
+    let dir = tempfile::tempdir().unwrap();
+    let copy = tempfile::tempdir().unwrap();
+    let store = open(dir.path(), 1);
+    let next = SUPPORTED.next().newest;
     for version in [next, SUPPORTED.oldest] {
         store.commit(&mut [Write::RaiseFormat(version)].iter()).unwrap();
     }

@@ -1,8 +1,6 @@
-use std::time::Duration;
-
-use k2v_client::RemoteError;
-
 use super::*;
+use k2v_client::RemoteError;
+use std::time::Duration;
 
 fn remote() -> Box<RemoteError> {
     let status = http::StatusCode::BAD_REQUEST;
@@ -62,4 +60,23 @@ fn a_failure_names_its_request() {
     let json = Failure::from(Error::SlowDown(Box::new(remote))).with_hint("wait").to_json();
     assert_eq!(json.message, "over the rate limit: try again in 1 s (400 C: m [request 1f])");
     assert_eq!(json.request_id.as_deref(), Some("1f"));
+}
+
+#[test]
+fn the_hint_for_a_read_never_mentions_writes() {
+    let remote = || {
+        let status = http::StatusCode::SERVICE_UNAVAILABLE;
+        Box::new(RemoteError { status, code: "C".into(), message: "m".into(), ..RemoteError::default() })
+    };
+    for error in [
+        Error::Unavailable(remote()),
+        Error::AccessDenied(remote()),
+        Error::TooLarge(remote()),
+        Error::Timeout { after: Duration::ZERO },
+        Error::Disconnected("reset".into(), None),
+    ] {
+        let hint = |kind| hint_of(&error, kind).unwrap().to_lowercase();
+        assert!(!hint(CallKind::Read).contains("writ"), "{error}: {}", hint(CallKind::Read));
+        assert_ne!(hint(CallKind::Read), hint(CallKind::Write), "{error}");
+    }
 }

@@ -1,15 +1,14 @@
 //! `copy`: a bucket from one server to another.
 
-use clap::Args;
-use k2v_copy::{Copier, CopyError, Location, Options, Progress, Report, Side, retry_policy};
-use tokio::time::Instant;
-
-use super::progress_bar;
 use crate::connection::{self, Connection, ConnectionOptions, Names, Secret, Setting};
 use crate::failure::Failure;
 use crate::manual::profile_names;
 use crate::output::count;
 use crate::session::Session;
+use crate::terminal;
+use clap::Args;
+use k2v_copy::{Copier, CopyError, Location, Options, Progress, Report, Side, retry_policy};
+use tokio::time::Instant;
 
 /// Copy a bucket to another one, of the same or another server
 ///
@@ -84,7 +83,7 @@ impl Copy {
             options: &self.options,
             started: Instant::now(),
         };
-        let bar = progress_bar::bar(session.terminal, &source, self.prefix.as_deref());
+        let bar = terminal::bar(session.terminal, &source, self.prefix.as_deref());
         let bar = bar.await.map_err(Side::Source.failed())?;
         let mut printed = Ok(());
         let mut progress = |progress: Progress<'_>| match progress {

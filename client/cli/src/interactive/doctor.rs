@@ -2,19 +2,17 @@
 //!
 //! Each check depends on the ones before it. The first failure is explained, and the remaining checks are skipped.
 
-use std::time::{Duration, SystemTime};
-
+use crate::connection::Connection;
+use crate::failure::{Exit, Failure};
+use crate::output::{Format, printable, text};
+use crate::session::Session;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
 use futures_util::TryStreamExt;
 use http::header::DATE;
 use k2v_client::{Bucket, Call, Error, KeyRange};
 use serde::Serialize;
-
-use crate::connection::Connection;
-use crate::failure::{Exit, Failure};
-use crate::output::{Format, printable, style};
-use crate::session::Session;
+use std::time::{Duration, SystemTime};
 
 /// Check server, key and bucket, and explain what does not work
 ///
@@ -266,9 +264,9 @@ fn print(session: &mut Session, findings: &[Finding]) -> Result<(), Failure> {
     }
     for finding in findings {
         let mark = match finding.verdict {
-            Verdict::Good => out.styled(style::GOOD, "ok  "),
-            Verdict::Odd => out.styled(style::ODD, "odd "),
-            Verdict::Bad => out.styled(style::BAD, "BAD "),
+            Verdict::Good => out.styled(text::GOOD, "ok  "),
+            Verdict::Odd => out.styled(text::ODD, "odd "),
+            Verdict::Bad => out.styled(text::BAD, "BAD "),
         };
         let mut head = format!("{mark} {:<12} ", finding.check);
         let texts = [Some(&finding.message), finding.advice.as_ref()];

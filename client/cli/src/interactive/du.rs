@@ -1,15 +1,13 @@
 //! `du`: how much a bucket holds.
 
-use std::cmp::Reverse;
-
+use crate::failure::Failure;
+use crate::output::{Cell, Column, Format, Row, Table, bytes, key, text};
+use crate::session::Session;
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use k2v_client::{KeyRange, PartitionCounts};
 use serde::Serialize;
-
-use crate::failure::Failure;
-use crate::output::{Cell, Column, Format, Row, Table, bytes, key, style};
-use crate::session::Session;
+use std::cmp::Reverse;
 
 /// Count items, values and bytes, by partition and in all
 ///
@@ -95,7 +93,7 @@ impl Du {
             }
             match format {
                 Format::Table => {
-                    let name = Cell::styled(key(&partition.partition_key), style::KEY);
+                    let name = Cell::styled(key(&partition.partition_key), text::KEY);
                     table.push(out, self.row(total_of(&partition), name))?;
                 }
                 Format::Json => {
@@ -110,7 +108,7 @@ impl Du {
             Format::Table => {
                 let noun = crate::output::count(total.partitions, "partition");
                 table
-                    .push(out, self.row(total, Cell::styled(format!("(total of {noun})"), style::HEADING)))?;
+                    .push(out, self.row(total, Cell::styled(format!("(total of {noun})"), text::HEADING)))?;
                 table.finish(out)
             }
             Format::Json => {

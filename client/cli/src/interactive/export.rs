@@ -1,18 +1,15 @@
 //! `export`: a bucket as JSON lines.
 
-use std::path::{Path, PathBuf};
-
+use super::export_file::{ExportFile, ExportSource};
+use crate::failure::Failure;
+use crate::output::{Line, Out, count, key};
+use crate::session::Session;
+use crate::terminal::{self, Terminal};
 use clap::Args;
 use futures_util::TryStreamExt;
 use indicatif::ProgressBar;
 use k2v_client::{Bucket, KeyRange};
-
-use super::export_file::{ExportFile, ExportSource};
-use super::progress_bar;
-use crate::failure::Failure;
-use crate::output::{Line, Out, count, key};
-use crate::session::Session;
-use crate::terminal::Terminal;
+use std::path::{Path, PathBuf};
 
 /// Export a bucket, or some of its partitions, as JSON lines
 ///
@@ -111,7 +108,7 @@ impl Export {
 
     async fn bar(&self, session: &Session, bucket: &Bucket) -> Result<ProgressBar, Failure> {
         if self.pk.is_empty() {
-            return Ok(progress_bar::bar(session.terminal, bucket, self.prefix.as_deref()).await?);
+            return Ok(terminal::bar(session.terminal, bucket, self.prefix.as_deref()).await?);
         }
         Ok(session.terminal.counter("items"))
     }

@@ -224,7 +224,9 @@ fn complete_lines(path: &Path) -> io::Result<IntactPart> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(IntactPart::default()),
         Err(error) => return Err(error),
     };
-    let (mut reader, mut text, mut whole) = (BufReader::new(file), Vec::new(), IntactPart::default());
+    let mut reader = BufReader::new(file);
+    let mut text = Vec::new();
+    let mut whole = IntactPart::default();
     loop {
         text.clear();
         let read = reader.read_until(b'\n', &mut text)?;

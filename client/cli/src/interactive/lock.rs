@@ -1,15 +1,13 @@
 //! `lock`: runs a command while it holds a lock.
 
-use std::ffi::OsString;
-use std::time::Duration;
-
-use clap::Args;
-
-use super::expiry::{parse_duration, parse_positive};
 use super::supervisor::Supervisor;
+use super::{parse_duration, parse_positive};
 use crate::failure::Failure;
 use crate::output::key;
 use crate::session::Session;
+use clap::Args;
+use std::ffi::OsString;
+use std::time::Duration;
 
 /// Run a command while holding a lock
 ///

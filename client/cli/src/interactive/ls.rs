@@ -1,13 +1,12 @@
 //! `ls`: the partitions of a bucket, or the items of a partition.
 
+use crate::failure::Failure;
+use crate::filter::{Selection, Span};
+use crate::output::{Cell, Column, Format, Line, Listing, Row, bytes, key, text};
+use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
 use k2v_client::{Bucket, Items, KeyRange, PartitionCounts};
-
-use crate::failure::Failure;
-use crate::filter::{Selection, Span};
-use crate::output::{Cell, Column, Format, Line, Listing, Row, bytes, key, style};
-use crate::session::Session;
 
 /// List partitions, or the items of a partition
 ///
@@ -108,9 +107,9 @@ impl Row for PartitionCounts {
     fn cells(&self) -> Vec<Cell> {
         let conflicts = self.conflicts.to_string();
         vec![
-            Cell::styled(key(&self.partition_key), style::KEY),
+            Cell::styled(key(&self.partition_key), text::KEY),
             Cell::number(self.entries),
-            if self.conflicts == 0 { Cell::plain(conflicts) } else { Cell::styled(conflicts, style::ODD) },
+            if self.conflicts == 0 { Cell::plain(conflicts) } else { Cell::styled(conflicts, text::ODD) },
             Cell::number(self.values),
             Cell::plain(bytes(self.bytes)),
         ]

@@ -1,41 +1,215 @@
 //! The commands for interactive use.
 
-pub(crate) mod conflicts;
 pub(crate) mod copy;
 pub(crate) mod doctor;
 pub(crate) mod du;
-mod expiry;
 pub(crate) mod export;
 pub(crate) mod get;
 pub(crate) mod import;
-pub(crate) mod incr;
 #[cfg(unix)]
 pub(crate) mod lock;
 pub(crate) mod ls;
 pub(crate) mod profile;
-pub(crate) mod put;
 #[cfg(unix)]
 pub(crate) mod queue;
 pub(crate) mod rate_limit;
 pub(crate) mod resolve;
 pub(crate) mod rm;
-pub(crate) mod set;
-pub(crate) mod take;
-pub(crate) mod touch;
-pub(crate) mod transact;
 pub(crate) mod watch;
+pub(crate) mod write;
 
-mod change_command;
-mod deleted;
-mod editor;
-mod empty;
 mod export_file;
-mod import_group;
-mod import_source;
-mod merge_command;
-mod progress_bar;
-mod reconcile;
-mod siblings;
 #[cfg(unix)]
 mod supervisor;
-mod value_source;
+
+use crate::failure::Failure;
+use crate::output::{preview, quoted, sorted};
+use crate::session::Session;
+use crate::terminal::read_input;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use jiff::Timestamp;
+use k2v_client::{Expiry, Item, Seconds, Value};
+use std::io::IsTerminal;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+/// A longer life is a Unix time given by mistake.
+const LIFE_MAX: Duration = Duration::from_secs(30 * 366 * 86_400);
+
+/// The longest delay of a job that a server accepts.
+const DELAY_MAX: Duration = Duration::from_secs(3_650 * 86_400);
+
+#[derive(Debug, Args)]
+struct ExpiryOptions {
+    /// The value expires after this time: seconds, or a number with s, m, h or d
+    #[arg(long, value_name = "TIME", value_parser = parse_positive)]
+    ttl: Option<Duration>,
+    /// The value expires at this future time: Unix seconds, or a date such as 2100-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "ttl")]
+    expires_at: Option<SystemTime>,
+}
+
+impl ExpiryOptions {
+    fn given(&self) -> Option<Expiry> {
+        self.ttl.map(Expiry::In).or(self.expires_at.map(Expiry::At))
+    }
+
+    fn or_never(&self) -> Expiry {
+        self.given().unwrap_or(Expiry::Never)
+    }
+}
+
+/// Seconds with up to three decimals, or such a number with s, m, h or d.
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("", 1)];
+    let in_unit = |(unit, seconds)| Seconds::parse(text.strip_suffix(unit)?)?.duration().checked_mul(seconds);
+    units
+        .into_iter()
+        .find_map(in_unit)
+        .ok_or("give a number of seconds, such as 90 or 0.25, or one with s, m, h or d")
+}
+
+fn parse_positive(text: &str) -> Result<Duration, &'static str> {
+    match parse_duration(text)? {
+        Duration::ZERO => Err("give a time longer than 0"),
+        life if life > LIFE_MAX => {
+            Err("give at most 30 years: it counts from now, so do not add the present time")
+        }
+        life => Ok(life),
+    }
+}
+
+fn parse_delay(text: &str) -> Result<Duration, &'static str> {
+    Some(parse_duration(text)?)
+        .filter(|delay| *delay <= DELAY_MAX)
+        .ok_or("give at most 3650 days: it counts from now, so do not add the present time")
+}
+
+/// Refuses the past: a duration that is given here by mistake would delete the item.
+fn parse_time(text: &str) -> Result<SystemTime, &'static str> {
+    let time = Seconds::parse(text).and_then(Seconds::time).map_or_else(|| text.parse(), Timestamp::try_from);
+    let time =
+        time.map_err(|_| "give Unix seconds, or a date with its zone, such as 2100-01-31T12:00:00Z")?;
+    Some(SystemTime::from(time))
+        .filter(|time| *time > SystemTime::now())
+        .ok_or("this time has passed: --ttl takes a duration, and `rm` deletes")
+}
+
+/// The failure of a command that needs a single value. The siblings are numbered as `resolve --keep` counts them.
+pub(crate) fn conflict(pk: &str, sk: &str, item: &Item) -> Failure {
+    let siblings = sorted(item.values.clone());
+    let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
+    let hint = match siblings.as_slice() {
+        [Value::Tombstone, Value::Data(_)] => format!(
+            "`{resolve} --keep 2` keeps the value, `{resolve} --delete` the deletion; `-o json` prints both."
+        ),
+        _ => format!("`{resolve} --keep N` keeps one of them; `-o json` prints them whole."),
+    };
+    Failure::Conflict { message: explain(&siblings), hint }
+}
+
+/// The failure of a write that would replace concurrent values which the user has not seen.
+fn refused_write(pk: &str, sk: &str, item: &Item) -> Failure {
+    let resolve = format!("k2v-cli resolve {} {}", quoted(pk), quoted(sk));
+    Failure::Conflict {
+        message: format!("nothing was written: {}", explain(&sorted(item.values.clone()))),
+        hint: format!(
+            "`put --force` or `{resolve} --value TEXT` replaces them all with one value; `put --blind` adds a concurrent one."
+        ),
+    }
+}
+
+fn explain(siblings: &[Value]) -> String {
+    let mut message = match siblings {
+        [Value::Tombstone, Value::Data(_)] => {
+            "one writer deleted the item while another wrote a value, without knowing of each other:"
+                .to_owned()
+        }
+        [Value::Tombstone, ..] => format!(
+            "one writer deleted the item while others wrote values, without knowing of each other: it holds {} concurrent values:",
+            siblings.len()
+        ),
+        _ => format!("the item holds {} concurrent values:", siblings.len()),
+    };
+    for (index, value) in siblings.iter().enumerate() {
+        message.push_str(&format!("\n  {}: {}", index + 1, preview(value)));
+    }
+    message
+}
+
+// The value of a write: an argument, a file, or the standard input.
+
+#[derive(Debug, Args)]
+struct ValueSource {
+    /// The value, as text
+    #[arg(allow_hyphen_values = true)]
+    value: Option<String>,
+    /// The value is the content of a file; - is the standard input
+    #[arg(short, long, value_name = "FILE", conflicts_with_all = ["value", "base64"])]
+    file: Option<String>,
+    /// The value, in base64
+    #[arg(long, value_name = "BASE64", allow_hyphen_values = true, conflicts_with = "value")]
+    base64: Option<String>,
+}
+
+impl ValueSource {
+    fn read(&self, session: &Session) -> Result<Vec<u8>, Failure> {
+        if let Some(value) = &self.value {
+            if let Some(path) = named_file(value) {
+                let remark = format!(
+                    "the value is the text {value}: `--file {}` writes what is in the file",
+                    quoted(path)
+                );
+                session.terminal.remark(&remark);
+            }
+            return Ok(value.clone().into_bytes());
+        }
+        if let Some(base64) = &self.base64 {
+            let decoded = STANDARD.decode(base64.trim());
+            return decoded.map_err(|error| Failure::usage(format!("the value is not base64: {error}")));
+        }
+        if let Some(path) = &self.file {
+            return read_input(path);
+        }
+        if std::io::stdin().is_terminal() {
+            return Err(Failure::usage(
+                "there is no value: give it as the last argument, with --file, or on the standard input",
+            ));
+        }
+        let value = read_input("-")?;
+        if value.is_empty() {
+            // The likely cause is an empty, unquoted variable in a script.
+            return Err(Failure::usage(
+                "there is no value, and the standard input is empty: write \"\" or --file - for a value of no bytes",
+            ));
+        }
+        Ok(value)
+    }
+}
+
+/// The existing file that a value seems to name, including in the notations that other programs use for file input.
+fn named_file(value: &str) -> Option<&str> {
+    let path = ["@", "file://"].into_iter().find_map(|before| value.strip_prefix(before)).unwrap_or(value);
+    Path::new(path).is_file().then_some(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unix_time_is_not_a_duration() {
+        assert_eq!(["10950d", "1798761600"].map(|text| parse_positive(text).is_ok()), [true, false]);
+        assert_eq!(["0", "3650d", "3651d"].map(|text| parse_delay(text).is_ok()), [true, true, false]);
+    }
+
+    #[test]
+    fn a_time_to_live_is_positive_and_may_have_a_unit() {
+        let seconds = |text| parse_positive(text).ok().map(|ttl| ttl.as_secs());
+        assert_eq!(["90", "90s", "2m", "1h", "7d"].map(seconds), [90, 90, 120, 3_600, 604_800].map(Some));
+        assert_eq!(["0.25", "1.5m"].map(parse_positive), [250, 90_000].map(Duration::from_millis).map(Ok));
+        assert_eq!(["", "0", "0h", "-5", "1,5h", "1w", "h", "999999999999999999d"].map(seconds), [None; 8]);
+    }
+}

@@ -1,17 +1,15 @@
 //! `profile`: named servers.
 
-use std::io::{self, IsTerminal, Read};
-use std::path::{Path, PathBuf};
-
-use clap::{Args, Subcommand};
-use serde::Serialize;
-
 use crate::connection::{self, NAMES, Profile, Secret};
 use crate::encoding::text_of;
 use crate::failure::Failure;
 use crate::manual::profile_names;
-use crate::output::{Cell, Column, Format, Listing, Row, key, style};
+use crate::output::{Cell, Column, Format, Listing, Row, key, text};
 use crate::session::Session;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use std::io::{self, IsTerminal, Read};
+use std::path::{Path, PathBuf};
 
 /// Manage named profiles of servers and keys
 ///
@@ -83,7 +81,7 @@ impl Row for ProfileRow {
     fn cells(&self) -> Vec<Cell> {
         let text = |text: &Option<String>| Cell::plain(text.as_deref().map_or("-".into(), key));
         vec![
-            Cell::styled(key(&self.name), style::KEY),
+            Cell::styled(key(&self.name), text::KEY),
             Cell::plain(if self.default { "yes" } else { "" }),
             text(&self.endpoint),
             text(&self.region),

@@ -1,22 +1,19 @@
 //! `enqueue` and `work`: the two ends of a job queue.
 
-use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Seek, Write};
-use std::time::Duration;
-
-use clap::Args;
-use k2v_client::{Error, Job, Queue};
-use tokio::sync::oneshot;
-use tokio::time::timeout;
-
-use super::expiry::{parse_delay, parse_duration, parse_positive};
 use super::supervisor::Supervisor;
-use super::value_source::ValueSource;
+use super::{ValueSource, parse_delay, parse_duration, parse_positive};
 use crate::failure::Failure;
 use crate::output::key;
 use crate::session::Session;
 use crate::terminal::Terminal;
+use clap::Args;
+use k2v_client::{Error, Job, Queue};
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Seek, Write};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 /// Add a job to a queue
 ///
@@ -77,7 +74,8 @@ impl Work {
         if let (Some(max_attempts), Some(pk)) = (self.max_attempts, &self.dead_letter) {
             queue = queue.dead_letter(max_attempts, &bucket.partition(pk));
         }
-        let (mut supervisor, terminal) = (Supervisor::new()?, session.terminal);
+        let mut supervisor = Supervisor::new()?;
+        let terminal = session.terminal;
         let wait = self.wait.unwrap_or(Duration::MAX);
         let report_move = |name: String| {
             terminal.remark(&format!("job {} has no attempt left: moved to the dead letters", key(&name)));
@@ -89,7 +87,8 @@ impl Work {
                 jobs = queue.take_reporting(wait, 1, report_move) => jobs.map_err(Failure::write)?,
             };
             let Some(mut job) = jobs.pop() else { return Ok(()) };
-            let (name, is_last_attempt) = (job.name.clone(), job.is_last_attempt());
+            let name = job.name.clone();
+            let is_last_attempt = job.is_last_attempt();
             let code = self.run_job(&mut supervisor, &mut job, terminal).await?;
             let settled = if code == 0 {
                 job.ack().await
@@ -130,7 +129,8 @@ impl Work {
                     Ok(true) => {}
                     Ok(false) => break,
                     Err(error) => {
-                        let (name, reason) = (key(&job.name), Failure::write(error));
+                        let name = key(&job.name);
+                        let reason = Failure::write(error);
                         terminal.remark(&format!("cannot extend the lease of job {name}: {reason}"));
                     }
                 }

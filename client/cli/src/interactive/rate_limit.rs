@@ -1,15 +1,13 @@
 //! `rate-limit`: counts a hit.
 
-use std::time::Duration;
-
-use clap::Args;
-use k2v_client::Seconds;
-use serde_json::json;
-
-use super::expiry::parse_positive;
+use super::parse_positive;
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::session::Session;
+use clap::Args;
+use k2v_client::Seconds;
+use serde_json::json;
+use std::time::Duration;
 
 /// Count a hit, and fail if there were too many
 ///

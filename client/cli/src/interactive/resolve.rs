@@ -1,18 +1,23 @@
 //! `resolve`: merges concurrent values into one.
 
-use bytes::Bytes;
-use clap::Args;
-use k2v_client::{BatchInsert, Bucket, Expiry, Item, Value};
-
-use super::conflicts::{conflicts_of, partitions_with_conflicts};
-use super::expiry::ExpiryOptions;
-use super::siblings::conflict;
-use super::{editor, merge_command};
-use crate::connection;
+use super::{ExpiryOptions, conflict};
 use crate::failure::Failure;
-use crate::output::{count, key, preview, quoted, sorted};
+use crate::output::{
+    Cell, Column, Format, Line, Listing, Row, conflict_preview, count, key, preview, quoted, short_key,
+    sorted, text,
+};
 use crate::session::Session;
-use crate::terminal;
+use crate::{connection, terminal};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use futures_util::TryStreamExt;
+use k2v_client::{BatchInsert, Bucket, Entry, Expiry, Item, Value};
+use serde::Serialize;
+use std::io::{self, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::thread;
 
 /// Merge an item's concurrent values into one
 ///
@@ -106,7 +111,8 @@ impl Resolve {
             Choice { keep: Some(number), .. } => *number == 1,
             _ => true,
         };
-        let (pk, sk) = (quoted(pk), quoted(sk));
+        let pk = quoted(pk);
+        let sk = quoted(sk);
         let found = format!(
             "the item has no concurrent values, so there is nothing to resolve; it holds {}",
             preview(value)
@@ -133,7 +139,8 @@ impl Resolve {
         for _ in 0..MERGES_MAX {
             let value = self.decide(session, pk, sk, &item)?;
             if self.dry_run {
-                let (sk, value) = (key(sk), preview(&value));
+                let sk = key(sk);
+                let value = preview(&value);
                 return session.out.line(&format!("would write {sk}: {value}"));
             }
             let kept = item.expires_at().filter(|_| !self.never_expires).map(Expiry::At);
@@ -158,7 +165,7 @@ impl Resolve {
     fn decide(&self, session: &Session, pk: &str, sk: &str, item: &Item) -> Result<Value, Failure> {
         let siblings = sorted(item.values.clone());
         if let Some(command) = &self.choice.merge {
-            let merged = merge_command::run(command, pk, sk, &siblings)?;
+            let merged = run(command, pk, sk, &siblings)?;
             // Empty output usually means that the command did not work.
             if merged.is_empty() && !siblings.iter().any(|value| value.data().is_some_and(Bytes::is_empty)) {
                 let message =
@@ -175,16 +182,16 @@ impl Resolve {
             return Ok(Value::Tombstone);
         }
         let can_ask = session.terminal.is_interactive();
-        let editor = editor::named(&connection::environment);
+        let editor = named(&connection::environment);
         let is_text = siblings.iter().filter_map(Value::data).all(|data| std::str::from_utf8(data).is_ok());
         let number = match (self.choice.keep, editor) {
             (Some(number), _) => number,
             (None, editor) if self.choice.edit => {
                 let editor = editor.unwrap_or_else(|| EDITOR_DEFAULT.to_owned());
-                return editor::edit(&editor, pk, sk, &siblings).map(Value::from);
+                return edit(&editor, pk, sk, &siblings).map(Value::from);
             }
             (None, Some(editor)) if can_ask && is_text => {
-                return editor::edit(&editor, pk, sk, &siblings).map(Value::from);
+                return edit(&editor, pk, sk, &siblings).map(Value::from);
             }
             (None, _) if can_ask => ask_which(session, pk, sk, item)?,
             (None, _) => {
@@ -204,4 +211,362 @@ fn ask_which(session: &Session, pk: &str, sk: &str, item: &Item) -> Result<usize
     session.terminal.remark(&conflict(pk, sk, item).to_string());
     let answer = terminal::ask("Keep which one? [1, 2, …; nothing to leave it] ")?;
     answer.parse().map_err(|_| Failure::other("nothing was done: the answer is not a number"))
+}
+
+/// Find the items that hold concurrent values
+#[derive(Debug, Args)]
+pub(crate) struct Conflicts {
+    #[command(subcommand)]
+    command: Option<ConflictsCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum ConflictsCommand {
+    Ls(Ls),
+}
+
+/// List every item with concurrent values
+///
+/// Only partitions whose index counts conflicts are read.
+#[derive(Debug, Default, Args)]
+struct Ls {
+    /// Only this partition
+    pk: Option<String>,
+}
+
+/// A row that includes its partition key, which the command does not imply.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Conflict(Line);
+
+impl Row for Conflict {
+    const COLUMNS: &'static [Column] =
+        &[Column::key("PARTITION KEY"), Column::key("SORT KEY"), Column::text("VALUES")];
+
+    fn cells(&self) -> Vec<Cell> {
+        vec![
+            Cell::styled(key(&self.0.pk), text::KEY),
+            Cell::styled(key(&self.0.sk), text::KEY),
+            Cell::styled(conflict_preview(&self.0.v), text::ODD),
+        ]
+    }
+
+    fn raw(&self) -> String {
+        format!("{}\t{}", self.0.pk, self.0.sk)
+    }
+}
+
+impl Conflicts {
+    pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
+        let ConflictsCommand::Ls(ls) = self.command.unwrap_or(ConflictsCommand::Ls(Ls::default()));
+        let bucket = session.bucket()?;
+        let out = &mut session.out;
+        let mut listing = Listing::new::<Conflict>(out.format_or(Format::Table));
+        let mut found = 0;
+        for pk in partitions_with_conflicts(&bucket, ls.pk).await? {
+            let mut items = bucket.items(&pk).conflicts_only();
+            while let Some(entry) = items.try_next().await? {
+                found += 1;
+                listing.push(out, &Conflict(Line::new(&pk, entry)))?;
+            }
+        }
+        listing.finish(out)?;
+        if out.is_terminal() {
+            session.out.flush()?;
+            session.terminal.remark(&format!("{} with concurrent values", count(found, "item")));
+        }
+        Ok(())
+    }
+}
+
+/// The keys of the partitions with conflicts. They are few enough to collect in memory.
+async fn partitions_with_conflicts(bucket: &Bucket, only: Option<String>) -> Result<Vec<String>, Failure> {
+    if let Some(pk) = only {
+        return Ok(vec![pk]);
+    }
+    let mut keys = Vec::new();
+    let mut partitions = bucket.partitions();
+    while let Some(partition) = partitions.try_next().await? {
+        if partition.conflicts > 0 {
+            keys.push(partition.partition_key);
+        }
+    }
+    Ok(keys)
+}
+
+/// Collects every conflict of one partition, to resolve them one after another.
+async fn conflicts_of(bucket: &Bucket, pk: &str) -> Result<Vec<Entry>, Failure> {
+    Ok(bucket.items(pk).conflicts_only().try_collect().await?)
+}
+
+/// A sibling, as the command reads it on a line of its standard input.
+#[derive(Serialize)]
+struct SiblingLine<'a> {
+    /// Base64; null for a tombstone.
+    v: Option<String>,
+    /// The same as text, if it is text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<&'a str>,
+}
+
+/// The largest value that a command may print.
+const OUTPUT_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Runs the command in a shell: siblings as JSON lines on its standard input, the new value on its standard output.
+pub(crate) fn run(command: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>, Failure> {
+    let input = input_of(siblings)?;
+    let mut child = Command::new("sh")
+        .args(["-c", command])
+        .env("K2V_PARTITION_KEY", pk)
+        .env("K2V_SORT_KEY", sk)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .map_err(Failure::io("start the merge command"))?;
+    let output = pipe_through(&mut child, &input);
+    if output.is_err() {
+        // The command may be blocked on its output, which is no longer needed.
+        let _ = child.kill();
+    }
+    let status = child.wait().map_err(Failure::io("wait for the merge command"))?;
+    let output = output.map_err(Failure::io("talk with the merge command"))?;
+    if !status.success() {
+        return Err(Failure::other(format!("the merge command failed ({status}): nothing was written")));
+    }
+    Ok(output)
+}
+
+fn input_of(siblings: &[Value]) -> Result<Vec<u8>, Failure> {
+    let mut input = Vec::new();
+    for value in siblings {
+        let data = value.data();
+        let line = SiblingLine {
+            v: data.map(|data| STANDARD.encode(data)),
+            text: data.and_then(|data| std::str::from_utf8(data).ok()),
+        };
+        serde_json::to_writer(&mut input, &line).map_err(|error| Failure::io("write JSON")(error.into()))?;
+        input.push(b'\n');
+    }
+    Ok(input)
+}
+
+/// Writes and reads concurrently, or a command that prints before it has read everything would deadlock.
+fn pipe_through(child: &mut Child, input: &[u8]) -> io::Result<Vec<u8>> {
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
+    let (Some(mut stdin), Some(stdout)) = (stdin, stdout) else {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    };
+    thread::scope(|scope| {
+        let writer = scope.spawn(move || match stdin.write_all(input) {
+            // The command is free to ignore its input.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            written => written,
+        });
+        let mut output = Vec::new();
+        stdout.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut output)?;
+        writer.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))?;
+        if output.len() as u64 > OUTPUT_BYTES_MAX {
+            return Err(io::Error::other(format!("it printed more than {OUTPUT_BYTES_MAX} bytes")));
+        }
+        Ok(output)
+    })
+}
+
+/// The candidate comment prefixes. The first one that starts no line of any value is used.
+const COMMENTS: [&str; 4] = ["#", ";", "%", "#k2v#"];
+
+/// The user's editor, from VISUAL or EDITOR.
+pub(super) fn named(env: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+    env("VISUAL").or_else(|| env("EDITOR"))
+}
+
+/// Opens the editor with all siblings, and returns the edited text as the item's new value.
+fn edit(editor: &str, pk: &str, sk: &str, siblings: &[Value]) -> Result<Vec<u8>, Failure> {
+    let buffer = Buffer::new(pk, sk, siblings)?;
+    let mut file = tempfile::Builder::new()
+        .prefix("k2v-cli-")
+        .suffix(".txt")
+        .tempfile()
+        .map_err(Failure::io("make a file to edit"))?;
+    let written = file.write_all(buffer.text.as_bytes()).and_then(|()| file.flush());
+    written.map_err(Failure::io("write the file to edit"))?;
+    // The variables may contain arguments, so a shell runs them.
+    let status = Command::new("sh")
+        .arg("-c")
+        .arg(format!("{editor} \"$@\""))
+        .arg("sh")
+        .arg(file.path())
+        .status()
+        .map_err(Failure::io(format!("start the editor {editor}")))?;
+    if !status.success() {
+        return Err(Failure::other(format!("nothing was done: the editor failed ({status})")));
+    }
+    // Reopen by path, because many editors save by renaming a new file.
+    let mut edited = String::new();
+    let read = std::fs::File::open(file.path()).and_then(|mut file| file.read_to_string(&mut edited));
+    read.map_err(Failure::io("read the edited file"))?;
+    buffer.value_of(&edited).map_err(|why| Failure::other(format!("nothing was done: {why}")))
+}
+
+/// The text to edit.
+struct Buffer {
+    text: String,
+    comment: &'static str,
+    /// Editors end the last line with a line feed. It is kept only if the siblings had one.
+    ends_in_line_feed: bool,
+}
+
+impl Buffer {
+    fn new(pk: &str, sk: &str, siblings: &[Value]) -> Result<Self, Failure> {
+        let texts = siblings
+            .iter()
+            .enumerate()
+            .map(|(index, value)| match value.data().map(|data| std::str::from_utf8(data)) {
+                None => Ok(None),
+                Some(Ok(text)) => Ok(Some(text)),
+                Some(Err(_)) => Err(Failure::usage(format!(
+                    "value {} is not text, so it cannot be edited: use --keep, --merge or --delete",
+                    index + 1
+                ))),
+            })
+            .collect::<Result<Vec<_>, _>>()?;
+        let begins_a_line = |comment: &&str| {
+            texts.iter().flatten().any(|text| text.lines().any(|line| line.starts_with(comment)))
+        };
+        let Some(comment) = COMMENTS.into_iter().find(|comment| !begins_a_line(comment)) else {
+            return Err(Failure::usage(
+                "the values hold lines like every mark for comments: use --keep, --value or --merge",
+            ));
+        };
+        let mut text = format!(
+            "{comment} Item {} / {} holds {} concurrent values, one below the other.\n\
+             {comment} Leave what it should hold instead, save and quit. Lines that begin with {comment:?} are\n\
+             {comment} left out. An empty or unchanged file changes nothing; `resolve --delete` deletes.\n",
+            short_key(pk),
+            short_key(sk),
+            siblings.len(),
+        );
+        for (index, value) in texts.iter().enumerate() {
+            let what = if value.is_none() { " (deleted)" } else { "" };
+            text.push_str(&format!("{comment} --- value {} of {}{what}\n", index + 1, texts.len()));
+            if let Some(value) = value.filter(|value| !value.is_empty()) {
+                text.push_str(value);
+                if !value.ends_with('\n') {
+                    text.push('\n');
+                }
+            }
+        }
+        let ends_in_line_feed = texts.iter().flatten().any(|text| text.ends_with('\n'));
+        Ok(Self { text, comment, ends_in_line_feed })
+    }
+
+    /// Extracts the value from the edited file, or returns the reason to refuse it.
+    fn value_of(&self, edited: &str) -> Result<Vec<u8>, &'static str> {
+        if edited == self.text {
+            return Err("the file was not changed");
+        }
+        let lines = edited.split_inclusive('\n').filter(|line| !line.starts_with(self.comment));
+        let value: String = lines.collect();
+        let value = match value.strip_suffix('\n') {
+            Some(value) if !self.ends_in_line_feed => value,
+            _ => value.as_str(),
+        };
+        if value.trim().is_empty() { Err("the file was empty") } else { Ok(value.as_bytes().to_vec()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn buffer(values: &[&str]) -> Buffer {
+        let values: Vec<_> = values.iter().map(|&text| text.into()).collect();
+        Buffer::new("pk", "sk", &values).unwrap()
+    }
+
+    fn check(values: &[&str], edit: impl Fn(String) -> String, expected: Result<&str, &str>) {
+        let buffer = buffer(values);
+        let found = buffer.value_of(&edit(buffer.text.clone()));
+        assert_eq!(found, expected.map(|text| text.as_bytes().to_vec()), "{}", buffer.text);
+    }
+
+    #[test]
+    fn the_edited_text_is_the_value() {
+        check(&["apple", "pear"], |text| text.replace("pear\n", ""), Ok("apple"));
+        check(
+            &["apple", "pear"],
+            |text| text.replace("apple\n", "").replace("pear", "plum\npear"),
+            Ok("plum\npear"),
+        );
+        // Without the line feed that most editors add.
+        check(&["apple", "pear"], |_| "plum".into(), Ok("plum"));
+    }
+
+    #[test]
+    fn a_value_ends_as_its_siblings_did() {
+        check(&["a\nb\n", "c\n"], |text| text.replace("c\n", ""), Ok("a\nb\n"));
+        check(&["a", "c"], |_| "x\n\n".into(), Ok("x\n"));
+    }
+
+    #[test]
+    fn nothing_is_done_if_nothing_is_left_or_changed() {
+        check(&["a", "b"], |text| text, Err("the file was not changed"));
+        check(&["a", "b"], |_| String::new(), Err("the file was empty"));
+        check(
+            &["a", "b"],
+            |text| text.replace("\na\n", "\n").replace("\nb\n", "\n \n"),
+            Err("the file was empty"),
+        );
+    }
+
+    #[test]
+    fn lines_that_look_like_comments_are_kept() {
+        check(&["# a title", "b"], |text| text.replace("\nb\n", "\n"), Ok("# a title"));
+        assert!(buffer(&["# a", "; b"]).text.starts_with("% Item"));
+        let values = ["# a", "; b", "% c", "#k2v# d"].map(Value::from);
+        assert!(Buffer::new("pk", "sk", &values).is_err());
+    }
+
+    #[test]
+    fn a_deletion_is_named_and_bytes_are_refused() {
+        let buffer = Buffer::new("pk", "sk", &[Value::Tombstone, "b".into()]).unwrap();
+        assert!(
+            buffer.text.contains("# --- value 1 of 2 (deleted)\n# --- value 2 of 2\nb\n"),
+            "{}",
+            buffer.text
+        );
+        let refused = Buffer::new("pk", "sk", &["a".into(), [0xff_u8].into()]);
+        assert!(refused.err().unwrap().to_string().starts_with("value 2 is not text"));
+    }
+
+    #[cfg(unix)]
+    mod merge_command {
+        use super::super::*;
+
+        fn merge(command: &str) -> Result<Vec<u8>, Failure> {
+            run(command, "pk", "sk", &["one".into(), Value::Tombstone, [0xff_u8].into()])
+        }
+
+        #[test]
+        fn the_command_reads_siblings_and_prints_the_value() {
+            let lines = String::from_utf8(merge("cat").unwrap()).unwrap();
+            assert_eq!(lines, "{\"v\":\"b25l\",\"text\":\"one\"}\n{\"v\":null}\n{\"v\":\"/w==\"}\n");
+            assert_eq!(merge("printf %s/%s \"$K2V_PARTITION_KEY\" \"$K2V_SORT_KEY\"").unwrap(), b"pk/sk");
+        }
+
+        #[test]
+        fn a_command_that_fails_yields_no_value() {
+            let failure = merge("echo half; exit 3").unwrap_err();
+            assert!(failure.to_string().contains("nothing was written"), "{failure}");
+        }
+
+        #[test]
+        fn a_command_that_prints_before_it_reads_does_not_block() {
+            let siblings = vec![Value::from("x".repeat(1_000_000)); 3];
+            let output = run("head -c 3000000 /dev/zero; cat >/dev/null", "pk", "sk", &siblings).unwrap();
+            assert_eq!(output.len(), 3_000_000);
+            assert_eq!(run("true", "pk", "sk", &siblings).unwrap(), b"");
+        }
+    }
 }

@@ -1,15 +1,15 @@
 //! `watch`: a partition as it is, then every change.
 
+use crate::failure::Failure;
+use crate::filter::Span;
+use crate::output::{Cell, Column, Format, Line, Out, Row, Table, key, text};
+use crate::session::Session;
 use clap::Args;
 use futures_util::TryStreamExt;
 use k2v_client::{Error, SeenMarker, Watch as Changes};
 use serde::Serialize;
-
-use super::change_command::{self, Event};
-use crate::failure::Failure;
-use crate::filter::Span;
-use crate::output::{Cell, Column, Format, Line, Out, Row, Table, style};
-use crate::session::Session;
+use std::io::{self, Write};
+use std::process::{Command, Stdio};
 
 /// Show what a partition holds, then every change
 ///
@@ -70,7 +70,7 @@ impl Watch {
             for entry in changes.items {
                 let event = Event { event, line: Line::new(&self.pk, entry) };
                 if let Some(command) = &self.exec {
-                    let done = tokio::task::block_in_place(|| change_command::run(command, &event));
+                    let done = tokio::task::block_in_place(|| run(command, &event));
                     if let Err(failure) = done {
                         terminal.error(&failure.to_string());
                     }
@@ -129,7 +129,7 @@ impl Printer {
         match self {
             Self::Table(table) => {
                 let is_change = event.event == "change";
-                let style = if is_change { style::GOOD } else { style::FAINT };
+                let style = if is_change { text::GOOD } else { text::FAINT };
                 let mut row = vec![Cell::styled(event.event, style)];
                 row.extend(event.line.cells());
                 table.push(out, row)
@@ -159,4 +159,43 @@ fn explain(error: Error, is_continued: bool) -> Failure {
         );
     }
     failure
+}
+
+/// The current state of an item, and whether it is part of the initial snapshot.
+#[derive(Serialize)]
+pub(super) struct Event {
+    event: &'static str,
+    #[serde(flatten)]
+    pub(super) line: Line,
+}
+
+/// Runs the command in a shell, with the event as a JSON line on its standard input, and waits for its end.
+pub(super) fn run(command: &str, event: &Event) -> Result<(), Failure> {
+    let mut input = serde_json::to_vec(event).map_err(|error| Failure::io("write JSON")(error.into()))?;
+    input.push(b'\n');
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).stdin(Stdio::piped()).env("K2V_EVENT", event.event);
+    for (name, value) in [("K2V_PARTITION_KEY", &event.line.pk), ("K2V_SORT_KEY", &event.line.sk)] {
+        // An environment variable cannot hold a zero byte. The JSON line still has the key.
+        if !value.contains('\0') {
+            shell.env(name, value);
+        }
+    }
+    let mut child = shell.spawn().map_err(Failure::io("start the command of --exec"))?;
+    if let Some(mut stdin) = child.stdin.take() {
+        match stdin.write_all(&input) {
+            // The command is free to ignore its input.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                let _ = child.kill();
+                let _ = child.wait();
+                return Err(Failure::io("talk with the command of --exec")(error));
+            }
+            _ => {}
+        }
+    }
+    let status = child.wait().map_err(Failure::io("wait for the command of --exec"))?;
+    if status.success() {
+        return Ok(());
+    }
+    Err(Failure::other(format!("the command of --exec failed for {} ({status})", key(&event.line.sk))))
 }

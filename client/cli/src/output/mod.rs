@@ -1,18 +1,184 @@
 //! Prints results: the output stream, the formats and the terminal width.
 
-mod entry;
-mod format;
-mod listing;
 mod out;
-mod shell;
-pub(crate) mod style;
 mod table;
-mod text;
+pub(crate) mod text;
 
-pub(crate) use entry::{Line, conflict_preview, describe, readable, sorted};
-pub(crate) use format::{ColorChoice, Format};
-pub(crate) use listing::{Listing, Row};
-pub(crate) use out::{Out, stderr_width};
-pub(crate) use shell::quoted;
+pub(crate) use out::{ColorChoice, Format, Out, stderr_width};
 pub(crate) use table::{Cell, Column, Table};
-pub(crate) use text::{bytes, count, key, preview, printable, short_key, wrap};
+pub(crate) use text::{bytes, count, key, preview, printable, quoted, short_key, wrap};
+
+use super::failure::Failure;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use k2v_client::{Entry, Item, Seconds, Value};
+use k2v_copy::{TimedValue, with_expiry};
+use serde::{Deserialize, Serialize};
+
+/// An item with its address: a row of `ls` and `conflicts ls`, and a line of `export` and `watch`. Its fields have the protocol's names:
+/// partition key, sort key, causality token, ETag, values in base64 (`null` for a tombstone), times of expiry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Line {
+    pub(crate) pk: String,
+    pub(crate) sk: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ct: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) etag: Option<String>,
+    pub(crate) v: Vec<Value>,
+    /// When each value expires, in Unix seconds; empty if none does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) expires: Vec<Option<Seconds>>,
+}
+
+impl Line {
+    pub(crate) fn new(pk: &str, Entry { sort_key, item }: Entry) -> Self {
+        let line = Self::of_values(pk, sort_key, with_expiry(item.values, &item.expires));
+        Self { ct: Some(item.token.into()), etag: item.etag.map(String::from), ..line }
+    }
+
+    /// A line without token and ETag. The values are [`sorted`].
+    pub(crate) fn of_values(pk: &str, sk: String, mut values: Vec<TimedValue>) -> Self {
+        values.sort();
+        let (v, mut expires): (Vec<_>, Vec<_>) = values.into_iter().unzip();
+        if expires.iter().all(Option::is_none) {
+            expires.clear();
+        }
+        Self { pk: pk.to_owned(), sk, ct: None, etag: None, v, expires }
+    }
+
+    pub(crate) fn timed_values(&self) -> Vec<TimedValue> {
+        let expiry =
+            |index: usize, value: &Value| value.data().and(self.expires.get(index).copied().flatten());
+        self.v.iter().enumerate().map(|(index, value)| (value.clone(), expiry(index, value))).collect()
+    }
+}
+
+/// A time of expiry in UTC, or in Unix seconds if it lies beyond the calendar.
+fn date(seconds: Seconds) -> String {
+    let time = seconds.time().and_then(|time| jiff::Timestamp::try_from(time).ok());
+    time.map_or_else(|| seconds.to_string(), |time| time.to_string())
+}
+
+impl Row for Line {
+    const COLUMNS: &'static [Column] =
+        &[Column::key("SORT KEY"), Column::number("SIZE"), Column::text("VALUE")];
+
+    fn cells(&self) -> Vec<Cell> {
+        let size = self.v.iter().filter_map(Value::data).map(|data| data.len() as u64).sum();
+        let mut value = match self.v.as_slice() {
+            [single @ Value::Tombstone] => Cell::styled(preview(single), text::FAINT),
+            [single] => Cell::plain(preview(single)),
+            several => Cell::styled(conflict_preview(several), text::ODD),
+        };
+        // It comes first, because the end of a long value is cut.
+        if let Some(seconds) = self.expires.iter().flatten().min() {
+            value.text = format!("(expires {}) {}", date(*seconds), value.text);
+        }
+        vec![Cell::styled(key(&self.sk), text::KEY), Cell::plain(bytes(size)), value]
+    }
+
+    fn raw(&self) -> String {
+        self.sk.clone()
+    }
+}
+
+pub(crate) fn conflict_preview(siblings: &[Value]) -> String {
+    let previews: Vec<_> = siblings.iter().map(preview).collect();
+    format!("{} siblings: {}", siblings.len(), previews.join(" | "))
+}
+
+/// Sorts siblings, so that `--keep 2` means the same whichever server responds.
+pub(crate) fn sorted(mut values: Vec<Value>) -> Vec<Value> {
+    values.sort();
+    values
+}
+
+/// Prints an item in human-readable form: the token and the ETag, then each value.
+pub(crate) fn describe(out: &mut Out, item: &Item) -> Result<(), Failure> {
+    let mut values = with_expiry(item.values.clone(), &item.expires);
+    values.sort();
+    let token = out.styled(text::FAINT, item.token.as_str());
+    out.line(&format!("causality: {token}"))?;
+    if let Some(etag) = &item.etag {
+        out.line(&format!("etag: {}", out.styled(text::FAINT, etag.as_str())))?;
+    }
+    let several = values.len() > 1;
+    for (index, (value, expiry)) in values.iter().enumerate() {
+        let number = if several { format!(" {}", index + 1) } else { String::new() };
+        // The text before the colon is always a label, never part of the value.
+        let line = match value.data().map(|data| (data, readable(data))) {
+            None => format!("value{number} is {}", out.styled(text::FAINT, "deleted")),
+            Some((_, Some(text))) => format!("value{number}: {text}"),
+            Some((data, None)) => {
+                let encoding = out.styled(text::FAINT, "(base64)");
+                format!("value{number} {encoding}: {}", STANDARD.encode(data))
+            }
+        };
+        out.line(&line)?;
+        if let Some(seconds) = expiry {
+            out.line(&format!("expires{number}: {}", date(*seconds)))?;
+        }
+    }
+    if several {
+        let warning = format!("{} concurrent values: `k2v-cli resolve` makes one of them", values.len());
+        out.line(&out.styled(text::ODD, &warning))?;
+    }
+    Ok(())
+}
+
+/// The text with all control characters escaped except line feeds and tabs; `None` if it is not UTF-8.
+pub(crate) fn readable(data: &[u8]) -> Option<String> {
+    let text = std::str::from_utf8(data).ok()?;
+    let line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    Some(text.split('\n').map(line).collect::<Vec<_>>().join("\n"))
+}
+
+/// A row of a listing. Its JSON form is its serialisation.
+pub(crate) trait Row: Serialize {
+    /// The columns of the table.
+    const COLUMNS: &'static [Column];
+    /// One cell per column.
+    fn cells(&self) -> Vec<Cell>;
+    /// The line in the raw format: usually the key.
+    fn raw(&self) -> String;
+}
+
+/// A list that is being printed, row by row.
+pub(crate) struct Listing {
+    format: Format,
+    table: Table,
+    is_empty: bool,
+}
+
+impl Listing {
+    pub(crate) fn new<R: Row>(format: Format) -> Self {
+        Self { format, table: Table::new(R::COLUMNS), is_empty: true }
+    }
+
+    pub(crate) fn push(&mut self, out: &mut Out, row: &impl Row) -> Result<(), Failure> {
+        let is_first = std::mem::replace(&mut self.is_empty, false);
+        match self.format {
+            Format::Table => self.table.push(out, row.cells()),
+            Format::Json => {
+                out.text(if is_first { "[\n" } else { ",\n" })?;
+                out.json(row)
+            }
+            Format::Jsonl => out.json_line(row),
+            Format::Raw => out.line(&row.raw()),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_empty
+    }
+
+    pub(crate) fn finish(self, out: &mut Out) -> Result<(), Failure> {
+        match self.format {
+            Format::Table => self.table.finish(out),
+            Format::Json => out.text(if self.is_empty { "[]\n" } else { "\n]\n" }),
+            Format::Jsonl | Format::Raw => Ok(()),
+        }
+    }
+}

@@ -1,13 +1,11 @@
 //! The standard output.
 
-use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-
-use serde::Serialize;
-use terminal_size::{Height, Width};
-
-use super::format::Format;
 use super::text::wrap;
 use crate::failure::Failure;
+use clap::ValueEnum;
+use serde::Serialize;
+use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use terminal_size::{Height, Width};
 
 /// The standard output, as a command sees it.
 ///
@@ -124,5 +122,49 @@ impl Out {
     /// Flushes the output.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(Failure::output)
+    }
+}
+
+/// How results are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// A human-readable table
+    Table,
+    /// One JSON document
+    Json,
+    /// One JSON object a line
+    Jsonl,
+    /// Nothing but the values, or the keys
+    Raw,
+}
+
+impl Format {
+    /// Whether results and errors are printed as JSON.
+    pub(crate) fn is_json(self) -> bool {
+        matches!(self, Self::Json | Self::Jsonl)
+    }
+}
+
+/// When colours are used.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ColorChoice {
+    /// At a terminal, unless NO_COLOR is set
+    #[default]
+    Auto,
+    /// Always
+    Always,
+    /// Never
+    Never,
+}
+
+impl ColorChoice {
+    /// Applies the choice to the libraries that print on their own.
+    pub(crate) fn apply(self) {
+        let choice = match self {
+            Self::Auto => anstream::ColorChoice::Auto,
+            Self::Always => anstream::ColorChoice::Always,
+            Self::Never => anstream::ColorChoice::Never,
+        };
+        choice.write_global();
     }
 }

@@ -1,11 +1,10 @@
 //! Tables. The first rows determine the column widths and later rows are streamed, so memory does not grow with a
 //! listing.
 
-use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
-
 use super::out::Out;
-use super::style;
+use super::text;
 use crate::failure::Failure;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// One column of a table.
 #[derive(Clone, Copy, Debug)]
@@ -120,7 +119,7 @@ impl Table {
             fit(self.columns, &mut widths, available);
         }
         let head: Vec<Cell> =
-            self.columns.iter().map(|column| Cell::styled(column.title, style::HEADING)).collect();
+            self.columns.iter().map(|column| Cell::styled(column.title, text::HEADING)).collect();
         print_row(out, self.columns, &widths, &head)?;
         for row in self.waiting.drain(..) {
             print_row(out, self.columns, &widths, &row)?;

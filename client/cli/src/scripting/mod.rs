@@ -1,19 +1,181 @@
 //! The commands for scripts. Their names, options and output must not change: `list` follows Garage's public guide, and
 //! the others match the older `k2v-cli`. `tests/rust_client/recorded` holds its output and replays it.
 
-pub(crate) mod delete;
-pub(crate) mod delete_range;
-pub(crate) mod insert;
-pub(crate) mod list;
-pub(crate) mod poll_item;
-pub(crate) mod poll_range;
-pub(crate) mod read;
-pub(crate) mod read_index;
-pub(crate) mod read_range;
+pub(crate) mod index;
+pub(crate) mod item;
+pub(crate) mod range;
 
-mod index_table;
-mod item_output;
-mod json_list;
-mod list_output;
-mod value_input;
-mod value_text;
+use crate::failure::Failure;
+use crate::output::{Format, Out, printable, readable, sorted};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+use k2v_client::{Entry, PartitionCounts, Value};
+use serde::Serialize;
+
+/// The two output forms of a list. The default is human-readable.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(multiple = false)]
+struct ListOutput {
+    /// Human-readable text
+    #[arg(short = 'H', long, conflicts_with = "output")]
+    human: bool,
+    /// JSON
+    #[arg(short, long, conflicts_with = "output")]
+    json: bool,
+}
+
+impl ListOutput {
+    /// The format that a flag selects, or else that of `--output`.
+    fn format(self, out: &Out) -> Format {
+        match (self.human, self.json) {
+            (true, _) => Format::Table,
+            (false, true) => Format::Json,
+            (false, false) => out.format_or(Format::Table),
+        }
+    }
+}
+
+/// Prints the result of a poll that timed out.
+fn print_unchanged(out: &mut Out, format: Format) -> Result<(), Failure> {
+    match format {
+        Format::Json | Format::Jsonl => out.line("null"),
+        Format::Table | Format::Raw => out.line("Delay expired and value didn't change."),
+    }
+}
+
+// JSON lists as the older `k2v-cli` prints them, streamed: a range may be larger than the memory.
+//
+// ```json
+// {
+//   "next_key": null,
+//   "values": [
+//     {
+//       "causality": "…",
+//       "sort_key": "…",
+//       "value": ["…", null]
+//     }
+//   ]
+// }
+// ```
+//
+// Fields are in alphabetical order, each nested value is indented by two spaces, and no line feed follows.
+
+/// The fields that precede the values of a list.
+#[derive(Clone, Debug)]
+enum Head {
+    NextKey(Option<String>),
+    SeenMarker(String),
+}
+
+/// An item within a list.
+#[derive(Debug, Serialize)]
+struct EntryJson {
+    causality: String,
+    sort_key: String,
+    value: Vec<Value>,
+}
+
+impl From<Entry> for EntryJson {
+    fn from(entry: Entry) -> Self {
+        let Entry { sort_key, item } = entry;
+        Self { causality: item.token.into(), sort_key, value: sorted(item.values) }
+    }
+}
+
+/// A partition within the index.
+#[derive(Debug, Serialize)]
+struct PartitionJson {
+    bytes: u64,
+    conflicts: u64,
+    entries: u64,
+    partition_key: String,
+    values: u64,
+}
+
+impl From<PartitionCounts> for PartitionJson {
+    fn from(partition: PartitionCounts) -> Self {
+        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
+        Self { bytes, conflicts, entries, partition_key, values }
+    }
+}
+
+/// A list that is being printed.
+struct JsonList {
+    is_empty: bool,
+}
+
+impl JsonList {
+    fn begin(out: &mut Out, head: &Head) -> Result<Self, Failure> {
+        match head {
+            Head::NextKey(key) => {
+                out.text("{\n  \"next_key\": ")?;
+                out.json(key)?;
+            }
+            Head::SeenMarker(marker) => {
+                out.text("{\n  \"seen_marker\": ")?;
+                out.json(marker)?;
+            }
+        }
+        out.text(",\n  \"values\": [")?;
+        Ok(Self { is_empty: true })
+    }
+
+    fn push(&mut self, out: &mut Out, value: &impl Serialize) -> Result<(), Failure> {
+        out.text(if self.is_empty { "\n    " } else { ",\n    " })?;
+        self.is_empty = false;
+        out.json_indented(value, 4)
+    }
+
+    fn finish(self, out: &mut Out) -> Result<(), Failure> {
+        out.text(if self.is_empty { "]\n}" } else { "\n  ]\n}" })
+    }
+}
+
+/// The label before a value. For an item that is printed alone, it names only the encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Heading {
+    Item,
+    List,
+}
+
+/// The line of a value, without its line end. Text is printed unchanged, line feeds included, but control characters
+/// are escaped at a terminal.
+fn value_line(value: &Value, heading: Heading, is_terminal: bool) -> String {
+    let Some(data) = value.data() else { return "  tombstone".to_owned() };
+    let (encoding, text) = match std::str::from_utf8(data) {
+        Ok(text) if is_terminal => ("utf-8", readable(data).unwrap_or_else(|| printable(text))),
+        Ok(text) => ("utf-8", text.to_owned()),
+        Err(_) => ("base64", STANDARD.encode(data)),
+    };
+    match heading {
+        Heading::Item => format!("  {encoding}: {text}"),
+        Heading::List => format!("  value({encoding}): {text}"),
+    }
+}
+
+/// A key, with control characters escaped at a terminal.
+fn key_text(out: &Out, key: &str) -> String {
+    if out.is_terminal() { printable(key) } else { key.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_text_base64_or_a_tombstone() {
+        let line = |value: Value| value_line(&value, Heading::List, false);
+        assert_eq!(line("one\ntwo".into()), "  value(utf-8): one\ntwo");
+        assert_eq!(line([0xff_u8, 0].into()), "  value(base64): /wA=");
+        assert_eq!(line(Value::Tombstone), "  tombstone");
+        assert_eq!(value_line(&"".into(), Heading::Item, false), "  utf-8: ");
+    }
+
+    #[test]
+    fn only_a_terminal_is_protected_from_control_characters() {
+        let line = |is_terminal| value_line(&"a\x1b[2J\nb".into(), Heading::Item, is_terminal);
+        assert_eq!(line(false), "  utf-8: a\x1b[2J\nb");
+        assert_eq!(line(true), "  utf-8: a\\u{1b}[2J\nb");
+    }
+}

@@ -2,12 +2,13 @@
 
 use crate::CallFailure;
 use crate::console::fields::url;
-use crate::console::format::{count, counted, latency, short_id, when};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::LIST_BYTES_MAX;
 use crate::console::stored_text::{cell, user_prefix};
 use crate::console::visit::{ALL_NODES, Visit};
-use crate::console::widgets::{Tone, badge, bounded_table, card, empty, field, filter, sentence};
+use crate::console::widgets::{
+    Tone, badge, bounded_table, card, count, counted, empty, field, filter, latency, sentence, short_id, when,
+};
 use crate::model::{MultiResponse, RecentRequest, RecentRequestsResp};
 use jiff::Timestamp;
 use maud::{Markup, html};

@@ -1,17 +1,17 @@
 //! The partitions of a bucket and the items of a partition. A page reads only its own rows, however many there are.
 
 use super::buckets::{self, address, conflicts};
-use super::snippets;
-use super::watch::read_when_changed;
+use super::snippets::{self, read_when_changed};
 use crate::CallFailure;
 use crate::console::fields::url;
-use crate::console::format::{count, date, size, when};
 use crate::console::frame::{Page, Updates};
 use crate::console::items::ListingPage;
 use crate::console::limits::{CELL_BYTES_MAX, LIST_BYTES_MAX, ROWS_MAX};
 use crate::console::stored_text::{cell, preview};
 use crate::console::visit::Visit;
-use crate::console::widgets::{Column, Tone, badge, checkbox, empty, field, filter, fit, pager, table};
+use crate::console::widgets::{
+    Column, Tone, badge, checkbox, count, date, empty, field, filter, fit, pager, size, table, when,
+};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use maud::{Markup, html};
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
@@ -73,7 +73,8 @@ async fn choose_bucket(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 
 fn listing(visit: &Visit<'_>) -> Listing {
     let text = |name| visit.query.get(name).map(str::to_owned);
-    let (limit, reverse) = (Some(ROWS_MAX as u64), visit.query.has("reverse"));
+    let limit = Some(ROWS_MAX as u64);
+    let reverse = visit.query.has("reverse");
     Listing {
         prefix: text("prefix"),
         start: text("resume").or_else(|| text("start")),
@@ -84,7 +85,8 @@ fn listing(visit: &Visit<'_>) -> Listing {
 }
 
 async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallFailure> {
-    let (name, listing) = (visit.query.text("bucket"), listing(visit));
+    let name = visit.query.text("bucket");
+    let listing = listing(visit);
     let page = visit.items(READ_ITEMS)?.partitions(bucket, &listing).await?;
     visit.api.require(READ_ITEMS)?;
     let columns = [("Partition key", ""), ("Items", "num"), ("Conflicts", "num wide"), ("Size", "num")];
@@ -103,8 +105,10 @@ async fn partitions(visit: &Visit<'_>, bucket: BucketId) -> Result<Markup, CallF
 
 async fn partition(visit: &Visit<'_>, bucket: BucketId, key: &str) -> Result<(Markup, Updates), CallFailure> {
     let partition = Partition::new(bucket, PartitionKey::new(key).map_err(ApiError::from)?);
-    let (listing, query) = (listing(visit), &visit.query);
-    let (conflicts_only, with_deleted) = (query.has("conflicts"), query.has("deleted"));
+    let listing = listing(visit);
+    let query = &visit.query;
+    let conflicts_only = query.has("conflicts");
+    let with_deleted = query.has("deleted");
     let summary = |item: &Item<'_>| Some(summarise(item)).filter(|item| item.siblings > 1 || !conflicts_only);
     let read =
         async || Ok(visit.items(READ_ITEMS)?.items(&partition, &listing, with_deleted, &summary).await?);

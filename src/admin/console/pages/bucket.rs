@@ -3,13 +3,13 @@
 use super::buckets::{address, display_name};
 use super::grants;
 use crate::console::fields::{Fields, url};
-use crate::console::format::{count, counted, size, when};
 use crate::console::frame::Page;
 use crate::console::limits::{PARTITIONS_SCANNED, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::{cell, user_prefix};
 use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
-    Tone, bar, bounded_table, card, confirmed, field, or_reason, popup, stat, usage_bar,
+    Tone, bar, bounded_table, card, confirmed, count, counted, field, or_reason, popup, size, stat,
+    usage_bar, when,
 };
 use crate::endpoint::READ_ITEMS;
 use crate::model::{
@@ -22,7 +22,7 @@ use serde::de::IgnoredAny;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use troupe_config::Bytes;
-use troupe_gateway::metrics::limits::TOP_SECONDS_DEFAULT;
+use troupe_gateway::metrics::TOP_SECONDS_DEFAULT;
 
 /// Rows of the tables of largest and busiest partitions.
 const PARTITION_ROWS: usize = 10;
@@ -68,7 +68,8 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
 }
 
 fn actions(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Markup {
-    let (id, ApiBucketQuotas { max_size, max_objects }) = ([("id", bucket.id.as_str())], bucket.quotas);
+    let id = [("id", bucket.id.as_str())];
+    let ApiBucketQuotas { max_size, max_objects } = bucket.quotas;
     html! {
         @if visit.may(&[READ_ITEMS]) {
             a.button.primary href=(url("/browse", &[("bucket", address(&bucket.global_aliases, &bucket.id))])) { "Browse" }
@@ -105,10 +106,8 @@ async fn largest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
     let Some(first) = found.partitions.first() else {
         return Ok(card("Largest partitions", &html! { p.hint { "The bucket is empty." } }));
     };
-    let (columns, rows) = (
-        [("Partition", ""), ("Items", "num"), ("Deleted", "num"), ("Stored", "num")],
-        found.partitions.iter().take(PARTITION_ROWS),
-    );
+    let columns = [("Partition", ""), ("Items", "num"), ("Deleted", "num"), ("Stored", "num")];
+    let rows = found.partitions.iter().take(PARTITION_ROWS);
     let content = html! {
         (bounded_table(&columns, rows, (SIDE_LIST_BYTES_MAX, "troupe bucket largest"), |row| html! {
             tr {
@@ -141,7 +140,8 @@ async fn busiest(visit: &Visit<'_>, bucket: &GetBucketInfoResponse) -> Result<Ma
         for row in samples.success.values().flat_map(|sample| &sample.partitions) {
             if let Some(key) = row.name.strip_prefix(&prefix) {
                 let (reads, writes) = sums.entry(key.to_owned()).or_default();
-                (*reads, *writes) = (reads.saturating_add(row.reads), writes.saturating_add(row.writes));
+                *reads = reads.saturating_add(row.reads);
+                *writes = writes.saturating_add(row.writes);
             }
         }
     }

@@ -2,12 +2,13 @@
 
 use crate::CallFailure;
 use crate::console::fields::{Fields, url};
-use crate::console::format::{count, short_id, size, when};
 use crate::console::frame::Page;
 use crate::console::limits::LIST_BYTES_MAX;
 use crate::console::stored_text::cell;
 use crate::console::visit::{Done, Visit};
-use crate::console::widgets::{Tone, badge, empty, field, filter, paged_table, popup};
+use crate::console::widgets::{
+    Tone, badge, count, empty, field, filter, paged_table, popup, short_id, size, when,
+};
 use crate::endpoint::READ_ITEMS;
 use crate::model::{CreateBucketRequest, GetBucketInfoResponse, ListBucketsResponseItem};
 use maud::{Markup, html};
@@ -48,7 +49,8 @@ pub(super) async fn list(
         let hint = "A bucket holds the items of one application. `troupe bucket create NAME` creates one.";
         return Ok(html! { section.card { (empty("No buckets yet", hint)) } });
     }
-    let (search, order) = (visit.query.text("q").trim().to_lowercase(), visit.query.text("order"));
+    let search = visit.query.text("q").trim().to_lowercase();
+    let order = visit.query.text("order");
     buckets.retain(|bucket| {
         bucket.id.starts_with(&search) || bucket.global_aliases.iter().any(|name| name.contains(&search))
     });

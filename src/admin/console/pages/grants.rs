@@ -3,8 +3,7 @@
 
 use super::buckets::{address, display_name};
 use crate::CallFailure;
-use crate::console::failure::invalid;
-use crate::console::fields::{Fields, url};
+use crate::console::fields::{Fields, invalid, url};
 use crate::console::limits::{LIST_BYTES_MAX, SUGGESTIONS_MAX};
 use crate::console::stored_text::{cell, plain};
 use crate::console::visit::{Done, Visit};
@@ -129,7 +128,8 @@ fn section<'n>(
 }
 
 pub(super) async fn allow(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallFailure> {
-    let (side, search) = (Side::of_form(visit), [("search", form.text("other").trim())]);
+    let side = Side::of_form(visit);
+    let search = [("search", form.text("other").trim())];
     let other = match side {
         Side::Bucket => visit.api.get::<GetKeyInfoResponse>("GetKeyInfo", &search).await?.access_key_id,
         Side::Key => visit.api.get::<GetBucketInfoResponse>("GetBucketInfo", &search).await?.id,
@@ -142,7 +142,8 @@ pub(super) async fn deny(visit: &Visit<'_>, form: &Fields) -> Result<Done, CallF
 }
 
 async fn change(visit: &Visit<'_>, form: &Fields, call: &str, other: String) -> Result<Done, CallFailure> {
-    let (side, own) = (Side::of_form(visit), visit.query.text("id"));
+    let side = Side::of_form(visit);
+    let own = visit.query.text("id");
     let permissions =
         ApiBucketKeyPerm { read: form.has("read"), write: form.has("write"), owner: form.has("owner") };
     if permissions == ApiBucketKeyPerm::default() {
@@ -150,7 +151,8 @@ async fn change(visit: &Visit<'_>, form: &Fields, call: &str, other: String) -> 
     }
     let (bucket_id, access_key_id) =
         if side == Side::Bucket { (own.to_owned(), other) } else { (other, own.to_owned()) };
-    let (prefix, whole_bucket) = (form.get("prefix").map(str::to_owned), form.has("whole_bucket"));
+    let prefix = form.get("prefix").map(str::to_owned);
+    let whole_bucket = form.has("whole_bucket");
     let request = BucketKeyPermChangeRequest { bucket_id, access_key_id, permissions, prefix, whole_bucket };
     visit.api.post::<IgnoredAny>(call, &[], &request).await?;
     Ok(Done::new(url(side.path(), &[("id", own)]), "The permissions are changed."))

@@ -4,12 +4,9 @@
 //! would break a lock or a counter that applications write with conditions.
 
 use super::browse::parents;
-use super::snippets;
-use super::watch::{fingerprint, read_when_changed};
+use super::snippets::{self, fingerprint, read_when_changed};
 use crate::CallFailure;
-use crate::console::failure::{failure, invalid};
-use crate::console::fields::{Fields, url};
-use crate::console::format::{count, date, size, when};
+use crate::console::fields::{Fields, failure, invalid, url};
 use crate::console::frame::{Page, Updates};
 use crate::console::items::{ItemView, ValueView};
 use crate::console::limits::{
@@ -17,7 +14,9 @@ use crate::console::limits::{
 };
 use crate::console::stored_text::{self, ValueFormat};
 use crate::console::visit::{Done, Visit};
-use crate::console::widgets::{Tone, badge, card, confirmed, empty, field, fit, pager, post_form};
+use crate::console::widgets::{
+    Tone, badge, card, confirmed, count, date, empty, field, fit, pager, post_form, size, when,
+};
 use crate::endpoint::{READ_ITEMS, WRITE_ITEMS};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
@@ -115,7 +114,8 @@ fn chosen<'i>(visit: &Visit<'_>, item: &'i ItemView, field: &str) -> Result<&'i 
 }
 
 fn values(visit: &Visit<'_>, item: &ItemView) -> Markup {
-    let (query, siblings) = (&visit.query, item.values.len());
+    let query = &visit.query;
+    let siblings = item.values.len();
     let is_live = item.values.iter().any(|value| value.bytes.is_some());
     let from = query.text("from").parse().ok().filter(|from| *from < siblings).unwrap_or(0usize);
     let bytes_each = (VALUES_BYTES_MAX / siblings.clamp(1, SIBLINGS_MAX)).max(CELL_BYTES_MAX);
@@ -172,8 +172,10 @@ fn value_card(visit: &Visit<'_>, title: &str, value: &ValueView, bytes_max: usiz
     let Some(bytes) = &value.bytes else {
         return html! { section.card.value { div.heading { h2 { (title) } } p { (badge(Tone::Bad, "deleted")) } } };
     };
-    let (id, format) = (value_id(value), ValueFormat::of(bytes, visit.query.text("as")));
-    let (query, is_whole) = (&visit.query, visit.query.has("whole"));
+    let id = value_id(value);
+    let format = ValueFormat::of(bytes, visit.query.text("as"));
+    let query = &visit.query;
+    let is_whole = visit.query.has("whole");
     let from = query.text("at").parse().ok().filter(|from| is_whole && *from < bytes.len()).unwrap_or(0);
     let (content, next) = stored_text::value(bytes, format, from, bytes_max);
     let link = |path, name| query.url(path, ITEM, &[(name, &id), ("as", query.text("as"))]);

@@ -2,16 +2,15 @@
 
 use super::grants;
 use crate::CallFailure;
-use crate::console::failure::invalid;
-use crate::console::fields::{Fields, url};
-use crate::console::format::{count, short_id, size, when};
+use crate::console::fields::{Fields, invalid, url};
 use crate::console::frame::Page;
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::session::Notice;
 use crate::console::stored_text::cell;
 use crate::console::visit::{Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, bounded_table, card, confirmed, empty, field, filter, paged_table, popup,
+    Tone, badge, bounded_table, card, confirmed, count, empty, field, filter, paged_table, popup, short_id,
+    size, when,
 };
 use crate::model::{
     ApiKeyLimitChanges, ApiKeyLimits, ApiRevocation, GetKeyInfoResponse, ListKeysResponseItem,
@@ -24,7 +23,8 @@ use troupe_config::Bytes;
 
 pub(super) async fn list_page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
     let mut keys: Vec<ListKeysResponseItem> = visit.api.get("ListKeys", &[]).await?;
-    let (has_keys, search) = (!keys.is_empty(), visit.query.text("q").trim().to_lowercase());
+    let has_keys = !keys.is_empty();
+    let search = visit.query.text("q").trim().to_lowercase();
     keys.retain(|key| {
         key.name.to_lowercase().contains(&search) || key.id.to_lowercase().starts_with(&search)
     });

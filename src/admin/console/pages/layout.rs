@@ -2,18 +2,15 @@
 
 use super::overview::{node_state, repairs};
 use crate::CallFailure;
-use crate::console::failure::{failure, invalid};
-use crate::console::fields::{Fields, url};
-use crate::console::format::{count, counted, short_id, size, with_short_ids};
+use crate::console::fields::{Fields, failure, invalid, url};
 use crate::console::frame::{Page, Updates};
 use crate::console::limits::{LIST_BYTES_MAX, SIDE_LIST_BYTES_MAX};
 use crate::console::stored_text::cell;
 use crate::console::visit::{ALL_NODES, Done, Visit};
 use crate::console::widgets::{
-    Tone, badge, bar, bounded_table, card, checkbox, confirmed, field, fit, or_reason, paged_table, popup,
-    post_form, sentence, stat,
+    Tone, badge, bar, bounded_table, card, checkbox, confirmed, count, counted, field, fit, or_reason,
+    paged_table, popup, post_form, sentence, short_id, size, stat, with_short_ids,
 };
-use crate::guarantees::{are_weaker, in_words};
 use crate::model::{
     ApplyClusterLayoutRequest, ApplyClusterLayoutResponse, ClusterLayoutVersionStatus,
     GetClusterLayoutHistoryResponse, GetClusterLayoutResponse, GetClusterStatusResponse, LayoutNodeRole,
@@ -21,6 +18,7 @@ use crate::model::{
     NodeRoleChange, PreviewClusterLayoutChangesResponse as Preview, UpdateClusterLayoutRequest,
     WithdrawClusterLayoutRequest,
 };
+use crate::model::{are_weaker, in_words};
 use actix_web::http::StatusCode;
 use maud::{Markup, html};
 use serde::de::IgnoredAny;
@@ -124,11 +122,13 @@ fn roles(
     let may_stage = visit.may(&["UpdateClusterLayout"]);
     let columns = [("Node", ""), ("Role", ""), ("Shards", "wide"), ("Change", "end")];
     let row = |id: &&String| {
-        let (role, node) = (role_of(layout, id), nodes.iter().find(|node| node.id == **id));
+        let role = role_of(layout, id);
+        let node = nodes.iter().find(|node| node.id == **id);
         let change =
             layout.staged_role_changes.iter().find(|change| change.id == **id).map(|change| &change.action);
         let shards = |layout| role_of(layout, id).and_then(|role| role.stored_partitions).unwrap_or(0);
-        let (now, then) = (shards(layout), shards(next.unwrap_or(layout)));
+        let now = shards(layout);
+        let then = shards(next.unwrap_or(layout));
         html! {
             tr {
                 td {

@@ -10,10 +10,8 @@ mod keys;
 mod layout;
 mod overview;
 mod snippets;
-mod watch;
 
-use super::failure::failure;
-use super::fields::Fields;
+use super::fields::{Fields, failure};
 use super::visit::{Done, Visit};
 use crate::CallFailure;
 use actix_web::HttpResponse;

@@ -27,7 +27,7 @@ fn too_large() -> ApiError {
     ApiError::BodyTooLarge { bytes_max: 4 }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_body_is_read_up_to_its_cap_however_it_is_cut() {
     let mut body = chunks(&["ab", "", "cd"], None);
     assert_eq!(body.read(4, PAYER, too_large()).await.unwrap().bytes, "abcd");
@@ -37,7 +37,7 @@ async fn a_body_is_read_up_to_its_cap_however_it_is_cut() {
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
     let never = stream::pending::<Result<Bytes, PayloadError>>();
     let mut body = UnreadBody {
@@ -49,7 +49,7 @@ async fn an_announced_length_over_the_cap_is_refused_before_a_byte_is_read() {
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTooLarge { .. })));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_body_that_stops_coming_is_given_up() {
     tokio::time::pause();
     let stalls = stream::iter([Ok::<_, PayloadError>(Bytes::from_static(b"a"))]).chain(stream::pending());
@@ -62,7 +62,7 @@ async fn a_body_that_stops_coming_is_given_up() {
     assert!(matches!(body.read(4, PAYER, too_large()).await, Err(ApiError::BodyTimeout)));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_body_that_breaks_off_is_no_body() {
     let broken = stream::iter([Ok(Bytes::from_static(b"ab")), Err(PayloadError::Incomplete(None))]);
     let mut body = UnreadBody {
@@ -85,7 +85,7 @@ fn large(budget: &Arc<Budget>) -> UnreadBody<'_> {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn large_bodies_share_one_budget_and_give_it_back() {
     let budget = Budget::new(7 << 20, 2 << 20);
     let held = large(&budget).read(4 << 20, PAYER, too_large()).await.unwrap();
@@ -95,7 +95,7 @@ async fn large_bodies_share_one_budget_and_give_it_back() {
     assert_eq!(budget.taken(), 0);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn bodies_that_prove_nothing_yet_fill_only_their_part_of_the_budget() {
     let budget = Budget::new(16 << 20, 3 << 20);
     let mut first = large(&budget).read(4 << 20, Payer::STRANGER, too_large()).await.unwrap();

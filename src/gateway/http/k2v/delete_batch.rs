@@ -20,7 +20,7 @@ use troupe_replication::Replicas;
 use troupe_replication::RunningBatch;
 use troupe_replication::range_read::core::{ItemsReader, ReadProgress};
 use troupe_replication::range_read::cursor::PageLimits;
-use troupe_replication::range_read::delete::{deletion, tombstone};
+use troupe_replication::range_read::{deletion, tombstone};
 use troupe_shard::{BatchPart, ItemWrite};
 use troupe_store::range::KeyRange;
 
@@ -32,7 +32,9 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     for query in &queries {
         request.count(Some(&query.partition));
     }
-    let (service, memory, grant) = (service.clone(), service.response_budget(request), request.grant.clone());
+    let memory = service.response_budget(request);
+    let service = service.clone();
+    let grant = request.grant.clone();
     Outcome::later(async move {
         let answer = delete_batch(&service, &grant, &memory, &queries).await?;
         Ok(HttpResponse::Ok().insert_header((CONTENT_TYPE, JSON)).body(answer))
@@ -91,7 +93,8 @@ async fn delete_batch(
         grant.require_read()?;
     }
     let mut out = vec![b'['];
-    let (mut deleted_so_far, mut running) = (0, None);
+    let mut deleted_so_far = 0;
+    let mut running = None;
     for (at, query) in queries.iter().enumerate() {
         if at > 0 {
             out.push(b',');

@@ -10,8 +10,8 @@
 //!
 //! A token of this cluster has a MAC in the place of the check. Damaged or not, it passes for Garage's once in 2^64 times.
 
-use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
+use crate::http::json::BASE64;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use troupe_base::ids::{PartitionHash, SortKey};

@@ -1,16 +1,14 @@
 //! InsertBatch: everything is validated before anything is written, and each shard's part is one transaction. A batch
 //! with a condition goes to its partition's leader, and happens as a whole or not at all.
 
-use super::expiry::requested_expiry;
+use super::expiry::{Seconds, requested_expiry};
 use super::garage_tokens::write_context;
 use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
-use super::request_id::idempotency;
 use super::rules::decoded_value;
-use super::seconds::Seconds;
 use super::service::{Admitted, JSON, Outcome, Service};
-use super::transactor::{set_if, transaction_of, with_failed_items};
+use super::transactor::{idempotency, set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::push_list;
@@ -32,7 +30,8 @@ use troupe_shard::{BatchPart, Condition, ItemWrite, Receipt, WriteError};
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let tokens = request.control.token_key.clone();
     let ttl_start = service.replicas.time().read().ttl_start;
-    let (key, bytes_max) = (tokens.clone(), service.value_bytes_max);
+    let key = tokens.clone();
+    let bytes_max = service.value_bytes_max;
     let id = request.query.id.as_deref().map(str::to_owned);
     let parse = move |body: &[u8], grant: &Grant| {
         parse_insert_batch(body, id.as_deref(), grant, &key, bytes_max, ttl_start)
@@ -49,9 +48,11 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         writes.iter().for_each(|write| request.count(Some(&write.partition)));
         parts.push(BatchPart { shard, writes: Arc::new(writes) });
     }
-    let (replicas, control, grant) =
-        (service.replicas.clone(), service.control.clone(), request.grant.clone());
-    let (layout, wants_tokens) = (request.control.layout.clone(), request.query.has_tokens);
+    let replicas = service.replicas.clone();
+    let control = service.control.clone();
+    let grant = request.grant.clone();
+    let layout = request.control.layout.clone();
+    let wants_tokens = request.query.has_tokens;
     Outcome::later(async move {
         let _turn = replicas.admit(&parts).await?;
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
@@ -99,7 +100,8 @@ fn serve_conditional(
         });
     }
     transaction.operations().iter().for_each(|_| request.count(Some(&transaction.partition)));
-    let (transactor, tokens) = (service.transactor(&request.grant), request.control.token_key.clone());
+    let transactor = service.transactor(&request.grant);
+    let tokens = request.control.token_key.clone();
     let wants_tokens = request.query.has_tokens;
     Outcome::later(async move {
         let outcome = transactor.run(&mut transaction).await;
@@ -179,7 +181,8 @@ pub fn parse_insert_batch(
     } else if id.is_some() {
         return Err(ApiError::IdWithoutCondition);
     }
-    let (mut batch, mut operations) = (PlainBatch::default(), Vec::new());
+    let mut batch = PlainBatch::default();
+    let mut operations = Vec::new();
     let mut last: Option<Partition> = None;
     for (at, item) in items.iter().enumerate() {
         let in_element = |cause: ApiError| ApiError::Element { at, cause: Box::new(cause) };
@@ -298,7 +301,8 @@ mod tests {
     use troupe_store::lane::PersistError;
 
     fn parse(body: &str) -> Result<PlainBatch, ApiError> {
-        let (grant, tokens) = (Grant::unrestricted(BucketId([0; 32])), TokenKey::new(&[1; 32]));
+        let grant = Grant::unrestricted(BucketId([0; 32]));
+        let tokens = TokenKey::new(&[1; 32]);
         match parse_insert_batch(body.as_bytes(), None, &grant, &tokens, 4, TtlStart::default())? {
             InsertBatch::Plain(batch) => Ok(batch),
             InsertBatch::Conditional(_) => panic!("{body} has no condition"),
@@ -311,15 +315,17 @@ mod tests {
         assert!(is_expected(cause), "{body}: {cause}");
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn sealing_many_tokens_lets_other_tasks_run() {
         let body = vec![r#"{"pk":"p","sk":"a"}"#; 2 * PAGE_ITEMS_MAX + 1].join(",");
         let PlainBatch { writes, order } = parse(&format!("[{body}]")).unwrap();
         let parts: Vec<_> =
             writes.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) }).collect();
         let receipt = |_| Receipt { context: Context::empty(), etag: Item::empty().etag() };
-        let (receipts, tokens) = ([order.iter().map(receipt).collect::<Vec<_>>()], TokenKey::new(&[1; 32]));
-        let (mut sealed, mut polls) = (std::pin::pin!(versions(&order, &parts, &receipts, &tokens)), 0);
+        let receipts = [order.iter().map(receipt).collect::<Vec<_>>()];
+        let tokens = TokenKey::new(&[1; 32]);
+        let mut sealed = std::pin::pin!(versions(&order, &parts, &receipts, &tokens));
+        let mut polls = 0;
         let counted = std::future::poll_fn(|cx| {
             polls += 1;
             sealed.as_mut().poll(cx)

@@ -76,7 +76,8 @@ impl Listing {
 
     /// The keys that the parameters select among those that begin with `prefix`.
     pub(crate) fn range_within(&self, prefix: &str) -> Result<KeyRange, ListingError> {
-        let (mut range, within) = (self.range()?, KeyRange::prefix(prefix));
+        let mut range = self.range()?;
+        let within = KeyRange::prefix(prefix);
         if let Bound::Excluded(end) = &within.high {
             range.high = match range.high {
                 Bound::Included(high) if high < *end => Bound::Included(high),

@@ -5,28 +5,22 @@
 
 pub(crate) mod accept;
 mod delete_batch;
-mod delete_item;
 pub(super) mod expiry;
 mod garage_tokens;
 mod insert_batch;
-mod insert_item;
 mod item_json;
 pub(super) mod item_version;
 pub(crate) mod listing;
-pub mod openapi;
 mod pages;
 mod poll;
-mod poll_item;
 mod poll_range;
 mod quotas;
 mod read_batch;
 mod read_index;
 mod read_item;
 mod request;
-mod request_id;
 mod revoke;
 pub mod rules;
-mod seconds;
 mod service;
 mod take;
 #[cfg(test)]
@@ -37,14 +31,13 @@ mod watch;
 
 pub use accept::Accept;
 pub use delete_batch::parse_delete_batch;
-pub use expiry::requested_expiry;
+pub use expiry::{Seconds, requested_expiry};
 pub use insert_batch::parse_insert_batch;
 pub use listing::Listing;
 pub use poll_range::parse_poll_range;
 pub use read_batch::parse_read_batch;
 pub use read_index::parse_read_index;
 pub use revoke::parse_revoke;
-pub use seconds::Seconds;
 pub(crate) use service::{Admitted, Outcome, Service};
 pub use take::parse_take;
 pub use transact::parse_transact;
@@ -52,16 +45,20 @@ pub use transactor::{set_if, transaction_of};
 pub use watch::{BucketEventIds, WatchQuery};
 
 use super::error::ApiError;
+use super::preconditions::Preconditions;
 use crate::call::Call;
+use expiry::expiry_of_query;
+use std::borrow::Cow;
+use troupe_causality::Value;
 
 /// Serves a request, or begins to. The futures of calls that parse a body are boxed, so that those of the others stay small.
 pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     rules::check_layout(request.control)?;
     match request.call {
         Call::ReadItem => read_item::serve(service, request),
-        Call::PollItem => poll_item::serve(service, request),
-        Call::InsertItem => insert_item::serve(service, request),
-        Call::DeleteItem => delete_item::serve(service, request),
+        Call::PollItem => read_item::poll_item(service, request),
+        Call::InsertItem => insert(service, request),
+        Call::DeleteItem => delete(service, request),
         Call::ReadIndex => read_index::serve(service, request),
         Call::InsertBatch => Box::pin(insert_batch::serve(service, request)).await,
         Call::ReadBatch => Box::pin(read_batch::serve(service, request)).await,
@@ -73,3 +70,31 @@ pub(crate) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         Call::PollRange => Box::pin(poll_range::serve(service, request)).await,
     }
 }
+
+// InsertItem: the body becomes a new value, which overwrites what the causality token covers, or all that a
+// condition was checked against.
+
+pub(super) fn insert(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let condition = Preconditions::of(request.head.headers())?.into_condition()?;
+    let expiry = expiry_of_query(&request.query, || service.replicas.time().read().ttl_start)?;
+    service.write_item(request, condition, Value::until(Cow::Owned(request.body.to_vec()), expiry))
+}
+
+// DeleteItem: a tombstone, which overwrites what the causality token covers, or all that a condition was checked against.
+
+pub(super) fn delete(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let condition = Preconditions::of(request.head.headers())?.into_condition()?;
+    if condition.is_none() && request.token()?.is_none() {
+        return Err(ApiError::Header {
+            name: "x-garage-causality-token",
+            rule: "is missing: read the item, and delete it with the causality token that comes with it",
+        });
+    }
+    service.write_item(request, condition, Value::Tombstone)
+}
+
+// The OpenAPI description of the K2V API. It is written by hand. The tests of this module compare it with the routes,
+// parsers, errors and limits, and `tests/openapi` compares it with a node's responses.
+
+/// The description as JSON. Nodes serve it on the admin port.
+pub const OPENAPI_DOCUMENT: &str = include_str!("../../../../docs/k2v-openapi.json");

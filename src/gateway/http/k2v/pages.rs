@@ -48,7 +48,8 @@ pub(crate) async fn next_page(
     out: &mut Vec<u8>,
     memory: &ResponseBudget,
 ) -> Result<(PageEnd, Share), ApiError> {
-    let (mut share, mut item_bytes_max) = (memory.estimate(PAGE_BYTES_ESTIMATE).await?, PAGE_BYTES_MAX);
+    let mut share = memory.estimate(PAGE_BYTES_ESTIMATE).await?;
+    let mut item_bytes_max = PAGE_BYTES_MAX;
     loop {
         let end = {
             let mut page = std::pin::pin!(pages.next_page(out, item_bytes_max));
@@ -68,7 +69,8 @@ pub(crate) async fn next_page(
             Err(ReadError::TooLarge(bytes)) => {
                 // No share is held while waiting for one.
                 drop(share);
-                (share, item_bytes_max) = (memory.item(bytes).await?, bytes);
+                share = memory.item(bytes).await?;
+                item_bytes_max = bytes;
             }
             end => return Ok((end?, share)),
         }

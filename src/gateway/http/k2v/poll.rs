@@ -11,8 +11,8 @@ use troupe_base::job::Stop;
 use troupe_causality::Expiry;
 use troupe_control::Control;
 use troupe_replication::Replicas;
+use troupe_replication::feed::ReadSetSubscription;
 use troupe_replication::poll::core::{Effect, Event, PollCore};
-use troupe_replication::poll::read_set::ReadSetSubscription;
 use troupe_shard::Watched;
 
 /// How long a poll waits.
@@ -38,7 +38,8 @@ impl PollTerms {
         watched: Watched,
         timeout: Duration,
     ) -> PollTerms {
-        let (stopping, control) = (service.stopping.clone(), service.control.clone());
+        let stopping = service.stopping.clone();
+        let control = service.control.clone();
         PollTerms {
             watched,
             timeout,
@@ -66,8 +67,10 @@ pub(super) async fn wait_for_changes(
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.grant.shorten(terms.timeout)));
     let (mut poll, mut effect) = PollCore::start();
-    let (mut subscribed, mut response) = (None::<ReadSetSubscription>, None);
-    let (mut readers, mut expiry) = (Vec::new(), None);
+    let mut subscribed = None::<ReadSetSubscription>;
+    let mut response = None;
+    let mut readers = Vec::new();
+    let mut expiry = None;
     loop {
         let event = match (effect, &mut subscribed) {
             (Effect::Subscribe, _) | (Effect::Wait, None) => {
@@ -83,7 +86,8 @@ pub(super) async fn wait_for_changes(
                 match read().await? {
                     PollRead::Changed(changes) => response = Some(changes),
                     PollRead::Unchanged { readers: read_at, expiry: next } => {
-                        (readers, expiry) = (read_at, next);
+                        readers = read_at;
+                        expiry = next;
                     }
                 }
                 Event::ReadDone { has_changes: response.is_some() }

@@ -23,18 +23,20 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash};
 use troupe_causality::{Expiry, SeenMarker, TokenKey};
 use troupe_replication::ReadError;
-use troupe_replication::range_poll::shell::{RangeChange, RangeChanges};
 use troupe_replication::range_poll::{PollVerdict, renewal_of};
+use troupe_replication::range_poll::{RangeChange, RangeChanges};
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
     let partition = request.partition()?;
     let tokens = request.control.token_key.clone();
-    let (polled, key) = (partition.clone(), tokens.clone());
+    let polled = partition.clone();
+    let key = tokens.clone();
     let PollRange { range, timeout, seen, with_etags } =
         request.parse(move |body, _| parse_poll_range(body, &polled, &key)).await?;
-    let (replicas, memory) = (service.replicas.clone(), service.response_budget(request));
+    let replicas = service.replicas.clone();
+    let memory = service.response_budget(request);
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
         let read = async || {

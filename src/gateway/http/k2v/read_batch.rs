@@ -193,7 +193,8 @@ impl ReadBatchPages {
     }
 
     async fn write_page(&mut self, out: &mut Vec<u8>, limits: PageLimits) -> Result<PageEnd, ReadError> {
-        let (mut budget, mut early) = (PageBudget::new(limits), BTreeMap::new());
+        let mut budget = PageBudget::new(limits);
+        let mut early = BTreeMap::new();
         while let Some(query) = self.queries.get(self.at) {
             let answer: Option<EarlyAnswer> = early.remove(&self.at);
             if answer.is_none() && budget.is_spent() {
@@ -216,7 +217,8 @@ impl ReadBatchPages {
                 ReadProgress::End => push_tail(out, None),
                 ReadProgress::Limit(next_start) => push_tail(out, Some(&next_start)),
             }
-            (self.at, self.reader) = (self.at + 1, None);
+            self.at = self.at + 1;
+            self.reader = None;
             budget.take(QUERY_WEIGHT);
         }
         out.extend_from_slice(if self.at == 0 { b"[]" } else { b"]" });

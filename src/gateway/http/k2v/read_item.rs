@@ -2,12 +2,14 @@
 
 use super::accept::Accept;
 use super::expiry::{EXPIRES_HEADER, expires_header};
+use super::garage_tokens::seen_item;
 use super::item_json::push_values;
 use super::item_version::ItemVersion;
-use super::poll::PollRead;
+use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
 use super::service::{Admitted, JSON, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::preconditions::{Preconditions, ReadVerdict};
+use crate::http::query::Query;
 use crate::http::response_budget::{ResponseBudget, settle_any};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -15,6 +17,7 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
 use troupe_replication::Replicas;
+use troupe_shard::Watched;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
@@ -31,8 +34,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
 }
 
 /// The item that a ReadItem or PollItem names, with everything needed to respond.
-pub(super) struct RequestedItem {
-    pub(super) key: ItemKey,
+struct RequestedItem {
+    key: ItemKey,
     partition: Partition,
     accept: Accept,
     replicas: Replicas,
@@ -41,7 +44,7 @@ pub(super) struct RequestedItem {
 }
 
 impl RequestedItem {
-    pub(super) fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
+    fn new(service: &Service, request: &Admitted<'_>) -> Result<RequestedItem, ApiError> {
         let accept = Accept::of(request.head)?;
         let (partition, sort_key) = request.item()?;
         Ok(RequestedItem {
@@ -55,7 +58,7 @@ impl RequestedItem {
     }
 
     /// Reads the item, and makes its response if it `is_wanted`.
-    pub(super) async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
+    async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
         let render = |item: &Item<'_>| {
             let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
             let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
@@ -133,6 +136,29 @@ fn answer(key: &ItemKey, item: &Item<'_>, accept: Accept, tokens: &TokenKey) -> 
     }
 }
 
+/// The item need not exist: the token may be newer than a restored backup.
+pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
+    let item = RequestedItem::new(service, request)?;
+    let token = request.query.causality_token.as_deref().unwrap_or_default();
+    let seen = seen_item(&request.control.token_key, item.key.partition, &item.key.sort_key, token)?;
+    let timeout = poll_timeout(timeout_s(&request.query)?);
+    let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
+    Outcome::later(async move {
+        let is_unseen = |item: &Item<'_>| seen.as_ref().is_none_or(|seen| seen.has_missed(item));
+        wait_for_changes(terms, async || item.read_if(is_unseen).await).await
+    })
+}
+
+/// Digits only. A number that overflows means the longest timeout.
+fn timeout_s(query: &Query<'_>) -> Result<Option<u64>, ApiError> {
+    let Some(text) = query.timeout.as_deref() else { return Ok(None) };
+    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        let rule = "must be a whole number of seconds that is not negative";
+        return Err(ApiError::Parameter { name: "timeout", rule });
+    }
+    Ok(Some(text.parse().unwrap_or(u64::MAX)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -164,7 +190,8 @@ mod tests {
         content_type: Option<&str>,
         body: &str,
     ) {
-        let (item, tokens) = (item(values), TokenKey::new(&[1; 32]));
+        let item = item(values);
+        let tokens = TokenKey::new(&[1; 32]);
         let response = answer(&key(), &item, accept, &tokens);
         let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap().to_owned());
         let token = tokens.seal_token(key().partition, key().sort_key.as_str(), &item.token_context());
@@ -175,7 +202,7 @@ mod tests {
         assert_eq!(bytes, body, "{values:?} {accept:?}");
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn the_accept_table_holds() {
         check(&[Some("a")], Accept::Json, 200, JSON, r#"["YQ=="]"#).await;
         check(&[None], Accept::Json, 200, JSON, "[null]").await;
@@ -191,7 +218,7 @@ mod tests {
         check(&[Some("a"), Some("b")], Accept::Either, 200, JSON, r#"["YQ==","Yg=="]"#).await;
     }
 
-    #[actix_web::test]
+    #[actix_rt::test]
     async fn equal_concurrent_values_are_one_value() {
         check(&[Some("a"), Some("a")], Accept::Octets, 200, OCTETS, "a").await;
         check(&[None, None], Accept::Either, 204, OCTETS, "").await;

@@ -58,7 +58,9 @@ macro_rules! range_query {
         impl $name {
             /// Takes the bounds out, as an ascending listing without a limit.
             fn take_bounds(&mut self) -> Listing {
-                let (prefix, start, end) = (self.prefix.take(), self.start.take(), self.end.take());
+                let prefix = self.prefix.take();
+                let start = self.start.take();
+                let end = self.end.take();
                 Listing { prefix, start, end, limit: None, reverse: false }
             }
         }

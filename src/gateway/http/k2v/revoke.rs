@@ -53,7 +53,8 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     }
     let (prefix, up_to_ms) = parse_revoke(request.body, wall_now())?;
     let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
-    let (key, control) = (request.grant.key(), service.control.clone());
+    let key = request.grant.key();
+    let control = service.control.clone();
     let revocation = bucket.revocation(key, prefix, up_to_ms);
     let initiator = Initiator { who: "key".to_owned(), via: "k2v", from: edge::client_address(request.head) };
     let line = initiator.begin("RevokeCredentials");

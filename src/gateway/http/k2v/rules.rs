@@ -1,7 +1,7 @@
 //! The rules of K2V that do not depend on a request or an access key. The calls and the console both apply them.
 
-use crate::http::base64::BASE64;
 use crate::http::error::ApiError;
+use crate::http::json::BASE64;
 use base64::Engine;
 use std::borrow::Cow;
 use troupe_base::ids::BucketId;

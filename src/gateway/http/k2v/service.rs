@@ -3,8 +3,7 @@
 use super::garage_tokens::write_context;
 use super::item_version::{ItemVersion, TOKEN_HEADER};
 use super::quotas::{self, LimitedCaller};
-use super::request_id::idempotency;
-use super::transactor::{Transactor, set_if, transaction_of};
+use super::transactor::{Transactor, idempotency, set_if, transaction_of};
 use crate::budget::Budget;
 use crate::call::{Access, Call};
 use crate::http::body::process;
@@ -199,7 +198,8 @@ impl Service {
             None => Context::empty(),
         };
         let shard = partition.shard();
-        let (replicas, layout) = (self.replicas.clone(), request.control.layout.clone());
+        let replicas = self.replicas.clone();
+        let layout = request.control.layout.clone();
         let writes = Arc::new(vec![ItemWrite { partition, sort_key, context, value }]);
         let caller = LimitedCaller::of(&request.grant, &self.control);
         Outcome::later(async move {
@@ -227,7 +227,8 @@ impl Service {
         if request.token()?.is_some() {
             return Err(ApiError::TokenAndCondition);
         }
-        let (query, hash) = (&request.query, partition.hash);
+        let query = &request.query;
+        let hash = partition.hash;
         let expected: &[u8] = match condition {
             Condition::Absent => b"absent",
             Condition::Exists => b"exists",
@@ -240,7 +241,8 @@ impl Service {
         let once = idempotency(query.id.as_deref(), request.grant.key(), hash, &content)?;
         let mut transaction =
             transaction_of(partition, once, vec![set_if(sort_key.clone(), condition, value)]);
-        let (transactor, tokens) = (self.transactor(&request.grant), request.control.token_key.clone());
+        let transactor = self.transactor(&request.grant);
+        let tokens = request.control.token_key.clone();
         Outcome::later(async move {
             let version =
                 |context: &Context, etag| ItemVersion::seal(hash, &sort_key, context, etag, &tokens);

@@ -1,13 +1,12 @@
 //! Take: returns the first items of a range and deletes them, or leases the jobs that are due, in one step. It can wait until
 //! there are any.
 
+use super::expiry::Seconds;
 use super::item_json::push_live_values;
 use super::listing::{Listing, single_item};
 use super::request::{null_is_false, parse};
-use super::request_id::{idempotency, wait_ms_max};
-use super::seconds::Seconds;
 use super::service::{Admitted, JSON, Outcome, Service};
-use super::transactor::Transactor;
+use super::transactor::{Transactor, idempotency, wait_ms_max};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_list, push_number, push_string};

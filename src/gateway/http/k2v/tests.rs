@@ -1,20 +1,30 @@
 //! Calls on a node in memory. A test can hold a call between two of its steps, and the clock is virtual.
 
-use super::{Admitted, Outcome, Service, serve};
+use super::request::parse;
+use super::{
+    Admitted, Outcome, Service, delete_batch, insert_batch, poll_range, read_batch, revoke, serve, take,
+    transact, watch,
+};
 use crate::budget::Budgets;
+use crate::call::Access;
 use crate::http::error::ApiError;
+use crate::http::gateway;
 use crate::http::grant::{Grant, Requester};
+use crate::http::limits::*;
 use crate::http::query::Query;
 use crate::http::route::{Target, route};
 use crate::http::sigv4::{Authenticated, PayloadCheck};
+use crate::http::words::is_word;
 use crate::metrics::Top;
 use actix::Arbiter;
 use actix_web::HttpResponse;
 use actix_web::body::{BoxBody, MessageBody, to_bytes};
 use actix_web::test::TestRequest;
 use futures_util::future::{LocalBoxFuture, poll_immediate};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +33,7 @@ use troupe_base::clock::wall_now;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_base::job::Stop;
-use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT};
+use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT, *};
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
@@ -53,9 +63,11 @@ struct Scene {
 
 impl Scene {
     async fn with_items(count: usize) -> Scene {
-        let (store, arbiter) = (Arc::new(memory_store(Epoch(1))), Arbiter::current());
+        let store = Arc::new(memory_store(Epoch(1)));
+        let arbiter = Arbiter::current();
         let lane = LaneActor::start_on(&arbiter, store.clone(), Box::new(|reason| panic!("{reason}")));
-        let (lane, peers) = (LaneHandle::new(lane.recipient()), NoPeers::peers());
+        let lane = LaneHandle::new(lane.recipient());
+        let peers = NoPeers::peers();
         let control = provisioned_control(lane.clone()).await;
         let parts = ShardParts {
             node: NODE,
@@ -73,7 +85,8 @@ impl Scene {
         let source = control.clone();
         let (replicas, _) =
             Replicas::new(NODE, shards, peers, Arc::new(move || source.snapshot().layout.clone()));
-        let (stopping, Budgets { requests, answers }) = (Stop::default(), Budgets::default());
+        let stopping = Stop::default();
+        let Budgets { requests, answers } = Budgets::default();
         let value_bytes_max = VALUE_BYTES_MAX_DEFAULT;
         let service = Service { replicas, value_bytes_max, control, stopping, answers, requests };
         let scene = Scene { service };
@@ -85,9 +98,10 @@ impl Scene {
     /// Admits a POST. The call goes on only while its answer is polled.
     async fn admit(&self, key: KeyId, uri: &str, body: &Value) -> Answer {
         let head = TestRequest::post().uri(uri).to_http_request();
-        let (target, query) =
-            (Target::parse(head.path()).unwrap(), Query::parse(head.query_string()).unwrap());
-        let (call, control) = (route("POST", &target, &query).unwrap(), self.service.control.snapshot());
+        let target = Target::parse(head.path()).unwrap();
+        let query = Query::parse(head.query_string()).unwrap();
+        let call = route("POST", &target, &query).unwrap();
+        let control = self.service.control.snapshot();
         let signed =
             Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
         let admitted = Admitted {
@@ -165,7 +179,7 @@ async fn next_chunk(stream: &mut BoxBody) -> (u64, String) {
     (asked.elapsed().as_secs(), String::from_utf8(chunk.unwrap().unwrap().to_vec()).unwrap())
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
@@ -178,11 +192,12 @@ async fn a_deletion_whose_key_is_revoked_after_its_admission_deletes_nothing() {
     assert_eq!(scene.items().await, 1);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other_users() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
-    let (control, now) = (&scene.service.control, wall_now().0);
+    let control = &scene.service.control;
+    let now = wall_now().0;
     let snapshot = control.snapshot();
     let bucket = snapshot.resolve_global("app").unwrap();
     let of_user = |user| bucket.revocation(CALLER, PartitionKey::new(&format!("u/{user}/")).ok(), now);
@@ -193,7 +208,8 @@ async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other
     let sign_out =
         async |key, prefix: &str| scene.admit(key, "/app?revoke", &json!({ "prefix": prefix })).await;
     // Both are admitted before either is decided.
-    let (last, refused) = (sign_out(CALLER, "u/eve/").await, sign_out(CALLER, "u/eve2/").await);
+    let last = sign_out(CALLER, "u/eve/").await;
+    let refused = sign_out(CALLER, "u/eve2/").await;
     last.await.unwrap();
     let response = refused.await.unwrap_err().response("garage", "/app");
     assert_eq!(response.status(), 429);
@@ -202,7 +218,7 @@ async fn a_flood_of_sign_outs_is_refused_before_it_ends_the_credentials_of_other
     sign_out(OWNER, "u/eve/").await.await.unwrap();
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_promises_nothing() {
     tokio::time::pause();
     const ITEMS: usize = 4 * PAGE_ITEMS_MAX;
@@ -224,7 +240,7 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
@@ -249,7 +265,7 @@ async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn the_watch_of_a_quiet_partition_gets_a_new_id_after_15_minutes() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
@@ -261,7 +277,7 @@ async fn the_watch_of_a_quiet_partition_gets_a_new_id_after_15_minutes() {
     assert!(opened.elapsed() >= 15 * MINUTE);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn the_id_of_a_buckets_watch_resumes_for_15_minutes_and_not_after_30() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
@@ -275,6 +291,152 @@ async fn the_id_of_a_buckets_watch_resumes_for_15_minutes_and_not_after_30() {
             sleep(away).await;
             (stream, events) = scene.watch(&json!({ "lastEventId": id })).await;
             assert_eq!(events.contains("event: reset"), starts_over, "{stay:?}, {away:?}: {events}");
+        }
+    }
+}
+
+fn document() -> Value {
+    serde_json::from_str(super::OPENAPI_DOCUMENT).unwrap()
+}
+
+/// An operation of the description.
+struct Operation {
+    method: String,
+    /// Without the keyword.
+    path: String,
+    /// The names in its query.
+    all: Vec<String>,
+    /// The names that its query must have.
+    required: Vec<String>,
+    described: Value,
+}
+
+fn operations() -> Vec<Operation> {
+    let document = document();
+    let mut operations = Vec::new();
+    for (path, methods) in
+        document["paths"].as_object().unwrap().iter().filter(|(path, _)| *path != gateway::PATH)
+    {
+        let (path, keyword) =
+            path.split_once('?').map_or((path.as_str(), None), |(path, word)| (path, Some(word)));
+        for (method, operation) in methods.as_object().unwrap() {
+            let names = |is_wanted: fn(&&Value) -> bool| -> Vec<String> {
+                let query =
+                    operation["parameters"].as_array().unwrap().iter().filter(|it| it["in"] == "query");
+                let names = query.filter(is_wanted).map(|parameter| parameter["name"].as_str().unwrap());
+                names.chain(keyword).map(str::to_owned).collect()
+            };
+            let all = names(|_| true);
+            let required = names(|parameter| parameter["required"] == true);
+            assert!(keyword.is_none() || all.len() == 1, "generators would add a second '?' to {path}");
+            let method = method.to_uppercase();
+            let path = path.to_owned();
+            let described = operation.clone();
+            operations.push(Operation { method, path, all, required, described });
+        }
+    }
+    operations
+}
+
+/// The fields that `T` is parsed from, as the refusal of another call's word lists them.
+fn fields_of<T: Deserialize<'static>>() -> BTreeSet<String> {
+    let refusal = parse::<T>(br#"{"watch":1}"#).err().unwrap().to_string();
+    refusal.split_once("only").unwrap().1.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_operations_are_routed_to_every_call_and_state_its_permission() {
+    let (_, variants) = include_str!("../../call.rs").split_once("enum Call {").unwrap();
+    let variants = variants.lines().take_while(|line| *line != "}").filter(|line| !line.contains("///"));
+    let calls: BTreeSet<String> =
+        variants.filter_map(|line| line.trim().strip_suffix(',')).map(Into::into).collect();
+    let mut reached = BTreeSet::new();
+    for Operation { method, path, all, required, described } in operations() {
+        for query in [all.join("&"), required.join("&")] {
+            let call = route(&method, &Target::parse(&path).unwrap(), &Query::parse(&query).unwrap());
+            let call = call.unwrap();
+            let permission = if matches!(call.access(), Access::Read) { "read" } else { "write" };
+            assert_eq!(described["x-permission"], permission, "{call:?}");
+            reached.insert(format!("{call:?}"));
+        }
+    }
+    assert_eq!(reached, calls);
+}
+
+#[test]
+fn every_query_parameter_is_described() {
+    let fields = format!("{:#?}", Query::default());
+    let fields =
+        fields.lines().filter_map(|line| Some(line.trim().split_once(':')?.0.trim_start_matches("has_")));
+    let fields = fields.filter(|field| *field != "others");
+    let described: BTreeSet<String> = operations().into_iter().flat_map(|operation| operation.all).collect();
+    assert_eq!(described, fields.map(str::to_owned).collect());
+}
+
+#[test]
+fn every_described_parameter_and_field_of_a_request_is_a_word() {
+    let document = document();
+    let schemas = document["components"]["schemas"].as_object().unwrap().iter();
+    let bodies = schemas.filter(|(name, _)| name.ends_with("Query") || name.ends_with("Write"));
+    let fields = bodies.flat_map(|(_, schema)| schema["properties"].as_object().unwrap().keys().cloned());
+    for name in operations().into_iter().flat_map(|operation| operation.all).chain(fields) {
+        assert!(is_word(&name), "the other calls would ignore {name}");
+    }
+}
+
+#[test]
+fn every_error_code_is_described() {
+    let pairs = include_str!("../error.rs").split("(StatusCode::").skip(1);
+    let codes: BTreeSet<&str> =
+        pairs.filter_map(|pair| pair.split_once(')')?.0.split_once(", \"")?.1.strip_suffix('"')).collect();
+    let document = document();
+    let responses = document["components"]["responses"].as_object().unwrap().values();
+    let described = responses.flat_map(|response| response["x-codes"].as_array().unwrap());
+    assert_eq!(described.map(|code| code.as_str().unwrap()).collect::<BTreeSet<_>>(), codes);
+}
+
+#[test]
+fn request_bodies_are_described_with_the_fields_that_are_parsed() {
+    let document = document();
+    for (name, parsed) in [
+        ("BatchWrite", fields_of::<insert_batch::InsertItem<'_>>()),
+        ("ReadQuery", fields_of::<read_batch::RawQuery>()),
+        ("DeleteQuery", fields_of::<delete_batch::RawQuery>()),
+        ("PollQuery", fields_of::<poll_range::RawPoll>()),
+        ("RevokeQuery", fields_of::<revoke::RawRevoke>()),
+        ("TakeQuery", fields_of::<take::RawTake>()),
+        ("TransactQuery", fields_of::<transact::RawTransaction<'_>>()),
+        ("OperationQuery", fields_of::<transact::RawOperation<'_>>()),
+        ("WatchQuery", fields_of::<watch::WatchQuery>()),
+    ] {
+        let described = document["components"]["schemas"][name]["properties"].as_object().unwrap();
+        assert_eq!(described.keys().cloned().collect::<BTreeSet<_>>(), parsed, "{name}");
+    }
+}
+
+#[test]
+fn the_described_version_and_limits_are_those_of_the_program() {
+    let document = document();
+    assert_eq!(document["info"]["version"], env!("CARGO_PKG_VERSION"));
+    let limits = json!({
+        "partitionKeyBytes": PARTITION_KEY_BYTES_MAX,
+        "sortKeyBytes": SORT_KEY_BYTES_MAX,
+        "valueBytes": VALUE_BYTES_MAX_DEFAULT,
+        "bodyBytes": BODY_BYTES_MAX_DEFAULT,
+        "concurrentValues": CONCURRENT_VALUES_MAX_DEFAULT,
+        "concurrentValuesBytes": ITEM_BYTES_MAX_DEFAULT,
+        "batchItems": BATCH_ITEMS_MAX,
+        "conditionalBatchItems": CONDITIONAL_ITEMS_MAX,
+        "batchQueries": BATCH_QUERIES_MAX,
+        "takeItems": TAKE_ITEMS_MAX,
+        "pollSeconds": POLL_TIMEOUT_S_MAX,
+        "watchedPartitions": WATCH_PARTITIONS_MAX,
+    });
+    assert_eq!(document["x-limits"], limits);
+    for line in super::OPENAPI_DOCUMENT.lines().map(str::trim) {
+        if let Some((r#""maxLength""# | r#""maxItems""# | r#""maximum""#, bound)) = line.split_once(": ") {
+            let bound: u64 = bound.trim_end_matches(',').parse().unwrap();
+            assert!(limits.as_object().unwrap().values().any(|limit| *limit == bound), "{line} is no limit");
         }
     }
 }

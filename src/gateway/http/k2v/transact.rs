@@ -1,15 +1,13 @@
 //! Transact: reads, checks and changes of items of one partition, as one step. Its operations decide which permissions it
 //! needs.
 
-use super::expiry::{push_expiry, requested_expiry};
+use super::expiry::{Seconds, SecondsOrNever, push_expiry, requested_expiry};
 use super::item_json::push_live_values;
 use super::item_version::ItemVersion;
 use super::request::{List, Nullable, Text, null_is_false, parse};
-use super::request_id::idempotency;
 use super::rules::decoded_value;
-use super::seconds::{Seconds, SecondsOrNever};
 use super::service::{Admitted, JSON, Outcome, Service};
-use super::transactor::{transaction_of, with_failed_items};
+use super::transactor::{idempotency, transaction_of, with_failed_items};
 use crate::call::Access;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -34,7 +32,8 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         return Err(ApiError::Transaction { rule: "be signed: presign the URL with the hash of its body" });
     }
     let partition = request.grant.partition(request.target.partition_key.as_deref().unwrap_or_default())?;
-    let (bytes_max, ttl_start) = (service.value_bytes_max, service.replicas.time().read().ttl_start);
+    let bytes_max = service.value_bytes_max;
+    let ttl_start = service.replicas.time().read().ttl_start;
     let mut transaction = request
         .parse(move |body, grant| parse_transact(body, grant, partition, bytes_max, ttl_start))
         .await?;
@@ -46,7 +45,8 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
         grant.require_read()?;
     }
     transaction.operations().iter().for_each(|_| request.count_as(Some(&transaction.partition), access));
-    let (transactor, tokens) = (service.transactor(&grant), request.control.token_key.clone());
+    let transactor = service.transactor(&grant);
+    let tokens = request.control.token_key.clone();
     let answer = async move {
         let outcome = transactor.run(&mut transaction).await;
         let (results, share) =
@@ -142,14 +142,15 @@ impl RawOperation<'_> {
 
     /// Why its fields do not go together. None of them is ever ignored.
     fn broken_rule(&self) -> Option<&'static str> {
-        let (sets, adds, enqueues) =
-            (self.set != Nullable::Absent, self.add.is_some(), self.enqueue.is_some());
+        let sets = self.set != Nullable::Absent;
+        let adds = self.add.is_some();
+        let enqueues = self.enqueue.is_some();
         let actions = [sets, self.delete, adds, self.touch, enqueues, self.requeue]
             .into_iter()
             .filter(|is| *is)
             .count();
-        let (reads, has_expiry) =
-            (self.get || self.condition.is_some(), self.ttl.is_some() || self.expires.is_some());
+        let reads = self.get || self.condition.is_some();
+        let has_expiry = self.ttl.is_some() || self.expires.is_some();
         let rules = [
             (self.set == Nullable::Null, "'set' needs a value: to delete, send 'delete'"),
             (actions > 1, "only one of 'set', 'delete', 'add', 'touch', 'enqueue' and 'requeue' is allowed"),

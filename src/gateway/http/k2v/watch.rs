@@ -3,28 +3,31 @@
 //! The engine's feed decides what to send. `partitions` or `bucket` renders it as `events`, and `stream` sends those at the
 //! client's pace.
 
-mod bucket;
-mod events;
-mod fan_out;
-mod partitions;
 mod stream;
-
-pub use bucket::BucketEventIds;
 
 use super::request::parse;
 use super::service::{Admitted, Outcome, Service};
 use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
-use crate::http::limits::{WATCH_PARTITIONS_MAX, WATCHED_PARTITION_BYTES};
+use crate::http::limits::{
+    WATCH_LOGS_MAX, WATCH_LOGS_PER_SEAL, WATCH_PARTITIONS_MAX, WATCH_SENT_ITEMS, WATCHED_PARTITION_BYTES,
+};
 use crate::http::query::Query;
 use crate::http::response_budget::hold;
 use crate::http::words::LAST_EVENT_ID;
 use actix_web::http::Method;
-use bucket::BucketEvents;
-use partitions::PartitionEvents;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
-use troupe_base::ids::{Partition, PartitionKey};
+use std::hash::{BuildHasher, RandomState};
+use stream::{NO_POSITION, Render, Rendered, push_id, push_item_event, push_ready, push_reset};
+use troupe_base::ids::{BucketId, Partition, PartitionHash, PartitionKey, WriterId};
+use troupe_base::limits::PARTITION_KEY_BYTES_MAX;
+use troupe_causality::{Item, SeenMarker, TokenKey};
+use troupe_replication::feed::{BucketFeed, BucketPosition, FeedEvent, PartitionMarkers, PartitionsFeed};
+use troupe_shard::{LogId, LogPosition};
 
 /// Only the request is checked here. Whatever fails later is an `error` event: an `EventSource` reconnects after a
 /// stream that ends, but gives up after any other status than 200.
@@ -93,5 +96,220 @@ impl WatchQuery {
             return Err(ApiError::TooManyElements { elements_max: WATCH_PARTITIONS_MAX });
         }
         Ok(Some(keys.iter().map(|key| PartitionKey::new(key)).collect::<Result<_, _>>()?))
+    }
+}
+
+// Renders the feed of a list of partitions.
+//
+// ```text
+// id = seen marker ("." seen marker)*      one for each partition of which the client has a whole copy
+// ```
+//
+// A marker is sealed for its partition, so the id needs no keys, and stays usable if the list changes.
+
+struct PartitionEvents {
+    tokens: TokenKey,
+}
+
+impl PartitionEvents {
+    fn resume(
+        service: &Service,
+        request: &Admitted<'_>,
+        partitions: Vec<Partition>,
+        last_id: &str,
+    ) -> Rendered<PartitionEvents> {
+        let tokens = request.control.token_key.clone();
+        let with_marker = |partition: Partition| {
+            let mut markers = last_id.split('.').take(WATCH_PARTITIONS_MAX);
+            let marker = markers.find_map(|marker| tokens.open_marker(partition.hash, marker).ok());
+            (partition, marker)
+        };
+        let partitions = partitions.into_iter().map(with_marker);
+        let feed =
+            PartitionsFeed::new(service.replicas.clone(), service.control.layout_changes(), partitions);
+        Rendered { feed, events: PartitionEvents { tokens } }
+    }
+
+    fn id(&self, markers: &PartitionMarkers) -> String {
+        if markers.is_empty() {
+            return NO_POSITION.to_owned();
+        }
+        let sealed = markers.iter().map(|(partition, marker)| self.tokens.seal_marker(*partition, marker));
+        sealed.collect::<Vec<_>>().join(".")
+    }
+}
+
+impl Render for PartitionEvents {
+    type Feed = PartitionsFeed;
+
+    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, PartitionMarkers>) {
+        match event {
+            FeedEvent::Reset(key, markers) => {
+                push_reset(out, key.map(PartitionKey::as_str), &self.id(markers));
+            }
+            FeedEvent::Item(partition, sort_key, item) => {
+                push_item_event(out, partition, sort_key, item, &self.tokens);
+            }
+            FeedEvent::Ready => push_ready(out),
+            FeedEvent::Position(markers) => push_id(out, &self.id(markers)),
+        }
+    }
+}
+
+// Renders the feed of a whole bucket.
+
+struct BucketEvents {
+    ids: BucketEventIds,
+    /// The feed's last position.
+    position: Option<BucketPosition>,
+    /// Whether the client has had an event since its last id. The writes of others move the position too, and an id for
+    /// each move would reveal them.
+    owes_id: bool,
+    hasher: RandomState,
+    /// Hashes of the latest events, each in the slot of its item's key.
+    sent: Vec<u64>,
+}
+
+impl BucketEvents {
+    /// `prefix` comes from the request's grant.
+    fn resume(
+        service: &Service,
+        request: &Admitted<'_>,
+        prefix: String,
+        last_id: &str,
+    ) -> Rendered<BucketEvents> {
+        let bucket = request.grant.bucket();
+        let ids = BucketEventIds::new(request.control.token_key.clone(), bucket, &prefix);
+        let position = ids.open(last_id).unwrap_or_default();
+        Rendered {
+            feed: BucketFeed::new(service.replicas.clone(), bucket, prefix, position),
+            events: BucketEvents {
+                ids,
+                position: None,
+                owes_id: false,
+                hasher: RandomState::new(),
+                sent: Vec::new(),
+            },
+        }
+    }
+
+    /// Writes an item, unless it was just sent in the same state: every replica logs a write, at its own time.
+    fn push_item(&mut self, out: &mut Vec<u8>, partition: &Partition, sort_key: &str, item: &Item<'_>) {
+        let start = out.len();
+        push_item_event(out, partition, sort_key, item, &self.ids.tokens);
+        self.sent.resize(WATCH_SENT_ITEMS, 0);
+        let slot = self.hasher.hash_one((partition.hash, sort_key)) as usize % WATCH_SENT_ITEMS;
+        let event = self.hasher.hash_one(&out[start..]);
+        if std::mem::replace(&mut self.sent[slot], event) == event {
+            out.truncate(start);
+        }
+    }
+}
+
+impl Render for BucketEvents {
+    type Feed = BucketFeed;
+
+    fn push(&mut self, out: &mut Vec<u8>, event: FeedEvent<'_, BucketPosition>) {
+        self.owes_id |= !matches!(event, FeedEvent::Position(_));
+        match event {
+            FeedEvent::Reset(..) => {
+                push_reset(out, None, NO_POSITION);
+                self.sent.clear();
+                self.position = None;
+            }
+            FeedEvent::Item(partition, sort_key, item) => self.push_item(out, partition, sort_key, item),
+            FeedEvent::Ready => push_ready(out),
+            FeedEvent::Position(position) => {
+                let logs =
+                    |position: &BucketPosition| position.logs.iter().map(|at| at.log).collect::<Vec<_>>();
+                let before = self.position.replace(position.clone());
+                if std::mem::take(&mut self.owes_id) || before.as_ref().map(logs) != Some(logs(position)) {
+                    self.renew_id(out);
+                }
+            }
+        }
+    }
+
+    fn renew_id(&self, out: &mut Vec<u8>) {
+        if let Some(position) = &self.position {
+            push_id(out, &self.ids.seal(position, rand::random()));
+        }
+    }
+}
+
+// The event ids of a bucket's stream.
+//
+// ```text
+// id   = part ("." part)* ["~" partition key]      the key in base64url without padding
+// part = (0, nonce) (log, offset)*                 sealed as a seen marker
+// ```
+//
+// An id has one log for each node, whatever the size of the bucket. Offsets count the writes of all users, so they are
+// encrypted, and the nonce hides whether they have changed.
+
+/// Writes and reads the ids for one prefix of one bucket.
+#[derive(Debug)]
+pub struct BucketEventIds {
+    /// What the parts are sealed for. It is the hash of no partition.
+    scope: PartitionHash,
+    pub(super) tokens: TokenKey,
+}
+
+impl BucketEventIds {
+    /// The ids are valid at every node that has `tokens`.
+    pub fn new(tokens: TokenKey, bucket: BucketId, prefix: &str) -> BucketEventIds {
+        let digest =
+            Sha256::new_with_prefix("event id").chain_update(bucket.0).chain_update(prefix).finalize();
+        BucketEventIds { scope: PartitionHash(std::array::from_fn(|at| digest[at])), tokens }
+    }
+
+    /// Reads the id that a client sends back; `None` unless it was issued for this prefix.
+    pub fn open(&self, id: &str) -> Option<BucketPosition> {
+        let (parts, listed_upto) = match id.split_once('~') {
+            Some((parts, key)) => {
+                let key =
+                    URL_SAFE_NO_PAD.decode(key).ok().filter(|key| key.len() <= PARTITION_KEY_BYTES_MAX)?;
+                (parts, Some(String::from_utf8(key).ok()?))
+            }
+            None => (id, None),
+        };
+        let mut logs = Vec::new();
+        for part in parts.split('.').take(WATCH_LOGS_MAX.div_ceil(WATCH_LOGS_PER_SEAL)) {
+            let pairs = self.tokens.open_marker(self.scope, part).ok()?.seen.into_iter().skip(1);
+            logs.extend(pairs.map(|(log, offset)| LogPosition { log: LogId(log.0), offset }));
+        }
+        Some(BucketPosition { logs, listed_upto })
+    }
+
+    pub(super) fn seal(&self, position: &BucketPosition, nonce: u64) -> String {
+        let part = |first| {
+            let logs = position.logs.iter().skip(first).take(WATCH_LOGS_PER_SEAL);
+            let pairs = logs.map(|at| (WriterId(at.log.0), at.offset));
+            let seen = std::iter::once((WriterId(0), nonce)).chain(pairs).collect();
+            self.tokens.seal_marker(self.scope, &SeenMarker { seen })
+        };
+        let firsts = (0..position.logs.len().clamp(1, WATCH_LOGS_MAX)).step_by(WATCH_LOGS_PER_SEAL);
+        let parts = firsts.map(part).collect::<Vec<_>>().join(".");
+        match &position.listed_upto {
+            Some(key) => format!("{parts}~{}", URL_SAFE_NO_PAD.encode(key)),
+            None => parts,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn an_id_is_read_as_it_was_written_and_only_for_its_prefix(logs: Vec<(u64, u64)>, listed_upto: Option<String>) {
+            let ids = |prefix| BucketEventIds::new(TokenKey::new(&[1; 32]), BucketId([2; 32]), prefix);
+            let logs = logs.into_iter().map(|(log, offset)| LogPosition { log: LogId(log), offset }).collect();
+            let position = BucketPosition { logs, listed_upto };
+            let id = ids("a").seal(&position, 7);
+            prop_assert_eq!((ids("a").open(&id), ids("b").open(&id)), (Some(position), None));
+        }
     }
 }

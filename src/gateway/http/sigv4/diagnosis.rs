@@ -6,13 +6,10 @@
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{HeaderSource, Headers, RequestHead};
-use super::payload::{BodyHash, UNSIGNED_PAYLOAD};
-use super::proof::Proof;
+use super::head::{BodyHash, HeaderSource, Headers, RequestHead, UNSIGNED_PAYLOAD};
 use super::query::CanonicalQuery;
-use super::session::session_token;
-use super::signing_key::{SigningKey, signing_key};
-use super::verifier::{SignerKey, VerifierConfig, signer};
+use super::signing_key::{Proof, SigningKey, signing_key};
+use super::verifier::{SignerKey, VerifierConfig, session_token, signer};
 use sha2::{Digest, Sha256};
 
 /// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.
@@ -70,22 +67,26 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     config: &VerifierConfig,
     lookup: impl FnOnce(&str) -> Option<K>,
 ) -> Result<Mismatch, SigV4Error> {
-    let (mut headers, mut query) = (Headers::collect(head.headers)?, CanonicalQuery::default());
+    let mut headers = Headers::collect(head.headers)?;
+    let mut query = CanonicalQuery::default();
     query.read(head.raw_query)?;
-    let (claim, region) = (Claim::read(&headers, &query)?, &config.region);
+    let claim = Claim::read(&headers, &query)?;
+    let region = &config.region;
     let key_id = claim.key_id_in_scope(region)?;
     let key = lookup(key_id);
     let session_token = session_token(&headers, &query)?;
     let key_for = |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
     let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
-        let (canonical, Claim { date, signature, .. }) = (Sha256::new_with_prefix(canonical), &claim);
+        let canonical = Sha256::new_with_prefix(canonical);
+        let Claim { date, signature, .. } = &claim;
         let proof = Proof { canonical, date: *date, region, key: signing_key.clone(), signature: *signature };
         payload_hashes.iter().any(|hash| proof.holds_for(hash, &mut Vec::new())) && key.is_some()
     };
     let signing_key = key_for(session_token.as_deref());
     let holds =
         |canonical: &[u8], payload_hashes: &[&[u8]]| holds_with(&signing_key, canonical, payload_hashes);
-    let (signed_headers, mut canonical) = (&claim.signed_headers, Vec::new());
+    let signed_headers = &claim.signed_headers;
+    let mut canonical = Vec::new();
     let parts =
         CanonicalParts { method: head.method, raw_path: head.raw_path, query: &query, signed_headers };
     parts.write(&mut headers, &mut canonical)?;

@@ -79,7 +79,7 @@ pub enum SigV4Error {
     InvalidDate,
 
     /// 400 `InvalidRequest`: `X-Amz-Expires` is not a number of seconds that is allowed.
-    #[error("X-Amz-Expires must be a whole number of seconds from 1 to {max}", max = super::limits::PRESIGNED_EXPIRES_S_MAX)]
+    #[error("X-Amz-Expires must be a whole number of seconds from 1 to {max}", max = super::PRESIGNED_EXPIRES_S_MAX)]
     InvalidExpires,
 
     /// 403 `RequestTimeTooSkewed`: signed too long ago, or too far in the future.
@@ -126,7 +126,7 @@ pub enum SigV4Error {
     InvalidPayloadHash,
 
     /// 400 `InvalidToken`: the session token is too long, or not text.
-    #[error("X-Amz-Security-Token must be a session token of at most {max} bytes", max = super::limits::SESSION_TOKEN_BYTES_MAX)]
+    #[error("X-Amz-Security-Token must be a session token of at most {max} bytes", max = super::SESSION_TOKEN_BYTES_MAX)]
     InvalidSessionToken,
 
     /// 400 `InvalidDigest`: the body is not the one that was signed.

@@ -3,13 +3,10 @@
 use super::canonical::{CanonicalParts, check_all_signed};
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{HeaderSource, Headers, RequestHead};
-use super::limits::SCRATCH_BYTES_KEPT_MAX;
-use super::payload::{PayloadCheck, UNSIGNED_PAYLOAD};
-use super::proof::{Authenticated, Proof, Unproven};
-use super::query::CanonicalQuery;
-use super::session::session_token;
-use super::signing_key::{Signer, signing_key};
+use super::head::{HeaderSource, Headers, PayloadCheck, RequestHead, UNSIGNED_PAYLOAD};
+use super::query::{CanonicalQuery, parameter};
+use super::signing_key::{Authenticated, Proof, Signer, Unproven, signing_key};
+use super::{SCRATCH_BYTES_KEPT_MAX, SESSION_TOKEN_BYTES_MAX};
 use sha2::{Digest, Sha256};
 use std::cell::Cell;
 use std::time::Duration;
@@ -154,4 +151,22 @@ impl Scratch {
             SCRATCH.set(self);
         }
     }
+}
+
+/// The unverified session token of a request, from its header or its query.
+pub(super) fn session_token(
+    headers: &Headers<'_>,
+    query: &CanonicalQuery,
+) -> Result<Option<String>, SigV4Error> {
+    let token = match (headers.session_token, query.has(parameter::SESSION_TOKEN)) {
+        (None, false) => return Ok(None),
+        (Some(_), true) => return Err(SigV4Error::CredentialsTwice),
+        (Some(header), false) => String::from_utf8(header.trim_ascii().to_vec()).ok(),
+        (None, true) => query.one(parameter::SESSION_TOKEN)?,
+    };
+    let token = token
+        .filter(|token| token.len() <= SESSION_TOKEN_BYTES_MAX)
+        .ok_or(SigV4Error::InvalidSessionToken)?;
+    // Some signers send an empty variable as an empty token. Such a request must be signed with the key's own secret.
+    Ok(Some(token).filter(|token| !token.is_empty()))
 }

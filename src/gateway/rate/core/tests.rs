@@ -33,8 +33,8 @@ fn a_caller_that_ignores_refusals_gets_one_burst_and_then_exactly_its_rate() {
 
 #[test]
 fn a_request_beyond_a_seconds_bytes_passes_and_only_its_sender_waits() {
-    let (core, [own, ann, bob]) =
-        (&mut RateCore::default(), [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0))));
+    let core = &mut RateCore::default();
+    let [own, ann, bob] = [0, 1, 2].map(|user| caller(user, (0, 1000), (0, 0)));
     assert_eq!(send(core, 0, &ann, 60_000), Ok(()));
     assert_eq!([ann, own, bob].map(|caller| send(core, 0, &caller, 300)), [Err(60), Ok(()), Ok(())]);
     assert_eq!([59_000, 60_000].map(|ms| send(core, ms, &ann, 300)), [Err(1), Ok(())]);
@@ -49,8 +49,8 @@ fn a_debt_outlasts_a_change_of_the_limit_and_is_paid_at_the_new_rate() {
 
 #[test]
 fn greedy_users_divide_what_the_key_and_a_modest_user_leave() {
-    let (core, [own, modest, greedy @ ..]) =
-        (&mut RateCore::default(), [0, 1, 2, 3].map(|user| caller(user, (100, 0), (0, 0))));
+    let core = &mut RateCore::default();
+    let [own, modest, greedy @ ..] = [0, 1, 2, 3].map(|user| caller(user, (100, 0), (0, 0)));
     let mut served = [0; 2];
     for ms in 0..20_000 {
         for (count, greedy) in served.iter_mut().zip(&greedy) {
@@ -64,7 +64,8 @@ fn greedy_users_divide_what_the_key_and_a_modest_user_leave() {
 
 #[test]
 fn ever_new_users_neither_exceed_the_keys_rate_nor_take_its_own_half() {
-    let (core, mut served) = (&mut RateCore::default(), 0);
+    let core = &mut RateCore::default();
+    let mut served = 0;
     for ms in 1..=10_000 {
         served += u32::from(send(core, ms, &caller(ms, (10, 0), (0, 0)), 0).is_ok());
         assert!(ms % 200 != 1 || send(core, ms, &caller(0, (10, 0), (0, 0)), 0).is_ok(), "{ms}");
@@ -91,7 +92,8 @@ fn a_flood_of_users_fills_no_memory_locks_nobody_out_and_erases_no_large_debt() 
 
 #[test]
 fn a_key_has_a_rate_of_revocations_without_any_setting() {
-    let (mut core, key) = (RateCore::default(), caller(0, (0, 0), (0, 0)));
+    let mut core = RateCore::default();
+    let key = caller(0, (0, 0), (0, 0));
     let revoked = (0..50).filter(|_| core.admit(Duration::ZERO, &key, Usage::Revocation).is_ok());
     assert_eq!(revoked.count(), 10);
 }
@@ -99,7 +101,8 @@ fn a_key_has_a_rate_of_revocations_without_any_setting() {
 #[test]
 fn fresh_users_with_large_bodies_neither_defeat_the_keys_rate_nor_stop_another_user() {
     for usage in [Usage::Request(Some(200_000)), Usage::Admitted(200_000), Usage::Response(200_000)] {
-        let (core, user) = (&mut RateCore::default(), |user| caller(user, (0, 10_000), (0, 0)));
+        let core = &mut RateCore::default();
+        let user = |user| caller(user, (0, 10_000), (0, 0));
         assert_eq!((2..42).filter(|n| core.admit(Duration::ZERO, &user(*n), usage).is_ok()).count(), 3);
         assert!((0..20).all(|n| send(core, n * 2000, &user(1), 5000).is_ok()));
         let later =
@@ -121,7 +124,9 @@ fn small_requests_pass_a_large_debt_at_a_quarter_of_the_rate_and_add_to_it() {
 
 #[test]
 fn a_stream_takes_the_rate_that_the_requests_of_its_account_leave() {
-    let (core, ann, mut slices) = (&mut RateCore::default(), caller(1, (0, 0), (0, 10_000)), 0);
+    let core = &mut RateCore::default();
+    let ann = caller(1, (0, 0), (0, 10_000));
+    let mut slices = 0;
     for ms in 1..=20_000 {
         let slice = Usage::Slice { bytes: 2500, headroom: 2500 };
         slices += u32::from(core.admit(Duration::from_millis(ms), &ann, slice).is_ok());
@@ -144,7 +149,8 @@ fn only_a_usage_that_some_rate_counts_is_restricted() {
 
 #[test]
 fn a_small_request_of_a_debtor_is_told_to_wait_only_for_the_reserve() {
-    let (core, debtor) = (&mut RateCore::default(), caller(0, (0, 1000), (0, 0)));
+    let core = &mut RateCore::default();
+    let debtor = caller(0, (0, 1000), (0, 0));
     assert_eq!(send(core, 0, &debtor, 60_000), Ok(()));
     assert_eq!(core.buckets.len(), 1, "the reserve has no bucket until it is used");
     assert_eq!(send(core, 0, &debtor, 250), Ok(()));
@@ -156,7 +162,8 @@ fn a_small_request_of_a_debtor_is_told_to_wait_only_for_the_reserve() {
 
 #[test]
 fn a_sweep_drops_paid_buckets_and_forgives_only_the_debts_of_users() {
-    let (core, user) = (&mut RateCore::default(), |user| caller(user, (0, 0), (0, 1000)));
+    let core = &mut RateCore::default();
+    let user = |user| caller(user, (0, 0), (0, 1000));
     send(core, 0, &caller(0, (0, 1000), (0, 0)), 1).unwrap();
     (1..=40).for_each(|number| send(core, 0, &user(number), 500).unwrap());
     core.sweep(Duration::ZERO);

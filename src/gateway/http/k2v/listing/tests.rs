@@ -92,7 +92,8 @@ proptest! {
         listing in listing(),
         prefix in key(),
     ) {
-        let (whole, within) = (listing.range().unwrap(), listing.range_within(&prefix).unwrap());
+        let whole = listing.range().unwrap();
+        let within = listing.range_within(&prefix).unwrap();
         prop_assert_eq!(within.descending, listing.reverse);
         for key in keys.iter().chain([&prefix]).chain(&listing.start).chain(&listing.end) {
             prop_assert_eq!(within.contains(key), whole.contains(key) && key.starts_with(&prefix), "{}", key);

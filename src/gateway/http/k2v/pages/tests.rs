@@ -47,7 +47,7 @@ async fn wire(script: &'static [Option<&'static str>]) -> String {
     answer
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn an_answer_of_one_page_has_a_length() {
     let answer = wire(&[Some("[1]")]).await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
@@ -55,21 +55,21 @@ async fn an_answer_of_one_page_has_a_length() {
     assert!(answer.ends_with("\r\n\r\n[1]"), "{answer}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn a_longer_answer_comes_in_chunks_and_empty_pages_are_skipped() {
     let answer = wire(&[Some("[1,"), Some(""), Some("2"), Some("]")]).await;
     assert!(answer.contains("transfer-encoding: chunked\r\n"), "{answer}");
     assert!(answer.ends_with("\r\n\r\n3\r\n[1,\r\n1\r\n2\r\n1\r\n]\r\n0\r\n\r\n"), "{answer}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn what_fails_at_once_is_an_error_like_any_other() {
     let answer = wire(&[None]).await;
     assert!(answer.starts_with("HTTP/1.1 500 "), "{answer}");
     assert!(!answer.contains("the disk is gone"), "the cause stays in the log: {answer}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn what_fails_later_breaks_the_connection_off_before_the_last_chunk() {
     let answer = wire(&[Some("[1,"), Some("2,"), None]).await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");

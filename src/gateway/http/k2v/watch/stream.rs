@@ -3,26 +3,35 @@
 //! Nothing is queued for a slow client. The next page is read only when the connection has taken the previous one, and
 //! then shows the items as they are by that time.
 
-use super::events::{push_comment, push_error};
-use super::fan_out;
 use crate::budget::Share;
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
+use crate::http::json::{push_optional, push_string};
+use crate::http::k2v::item_json::{ItemFields, push_item};
 use crate::http::k2v::pages::{PageEnd, Pages, next_page};
 use crate::http::k2v::rules::check_serving;
 use crate::http::k2v::service::{Admitted, Service};
-use crate::http::limits::{WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX, WATCH_RETRY_PAUSE};
+use crate::http::limits::{
+    FAN_OUT_BURST, FAN_OUT_PAGE_OVERHEAD, FAN_OUT_TIME_DIVISOR, WATCH_KEEP_ALIVE, WATCH_RETRIES_MAX,
+    WATCH_RETRY_PAUSE,
+};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::stream::unfold;
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use troupe_base::account::processor::in_turns;
+use troupe_base::account::{Account, FairSemaphore};
+use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
+use troupe_causality::{Item, TokenKey};
 use troupe_control::Control;
 use troupe_replication::ReadError;
 use troupe_replication::feed::{Feed, FeedEvent};
@@ -116,7 +125,8 @@ impl<R: Render> EventStream<R> {
         if self.state == State::Over {
             return None;
         }
-        let (mut out, stopping) = (Vec::new(), self.stopping.clone());
+        let mut out = Vec::new();
+        let stopping = self.stopping.clone();
         let filled = tokio::select! {
             biased;
             () = stopping.wait() => return None,
@@ -148,7 +158,7 @@ impl<R: Render> EventStream<R> {
                 tokio::task::yield_now().await;
             }
             self.state = State::Reading;
-            fan_out::pace(self.grant.requester().account(), self.last_page).await;
+            pace(self.grant.requester().account(), self.last_page).await;
             let page = {
                 // Boxed, so that an idle stream does not carry the memory for it.
                 let mut reading = in_turns(Box::pin(next_page(&mut self.source, out, &self.memory)));
@@ -159,7 +169,8 @@ impl<R: Render> EventStream<R> {
             match page {
                 Ok((end, mut share)) => {
                     if end == PageEnd::Last {
-                        (self.state, self.failures) = (State::CaughtUp, 0);
+                        self.state = State::CaughtUp;
+                        self.failures = 0;
                     }
                     if !out.is_empty() {
                         share.settle(out.len() + self.source.feed.pending_bytes());
@@ -185,5 +196,139 @@ impl<R: Render> EventStream<R> {
     fn check_grant(&self) -> Result<(), ApiError> {
         check_serving(&self.control)?;
         self.grant.check(&self.control)
+    }
+}
+
+// How events look on the wire (HTML Living Standard, "Server-sent events").
+//
+// ```text
+// event: reset         event: item                      event: ready      event: error
+// data: {"pk":null}    data: {"pk":…,"sk":…,"ct":…,…}   data: {}          data: {"code":…}
+// id: …                [id: …]                          id: …
+// ```
+//
+// The data is JSON, which has no line break. An empty line ends each event.
+
+/// An id that resumes nothing. It is not empty, because an empty id would fall back to `last_event_id` in the URL.
+pub(super) const NO_POSITION: &str = "0";
+
+const END: &[u8] = b"\n\n";
+
+/// Appends an `item`: what a listing shows of it, after its partition key.
+pub(super) fn push_item_event(
+    out: &mut Vec<u8>,
+    partition: &Partition,
+    sort_key: &str,
+    item: &Item<'_>,
+    tokens: &TokenKey,
+) {
+    out.extend_from_slice(b"event: item\ndata: {\"pk\":");
+    push_string(out, partition.key.as_str());
+    let brace = out.len();
+    push_item(out, partition.hash, sort_key, item, tokens, ItemFields { etag: true, values: true });
+    out[brace] = b',';
+    out.extend_from_slice(END);
+}
+
+/// Appends a `reset`. `id` must not cover what the client drops, in case it disconnects before the listing ends.
+pub(super) fn push_reset(out: &mut Vec<u8>, partition_key: Option<&str>, id: &str) {
+    out.extend_from_slice(b"event: reset\ndata: {\"pk\":");
+    push_optional(out, partition_key);
+    out.extend_from_slice(b"}\n\n");
+    push_id(out, id);
+}
+
+pub(super) fn push_ready(out: &mut Vec<u8>) {
+    out.extend_from_slice(b"event: ready\ndata: {}\n\n");
+}
+
+fn push_error(out: &mut Vec<u8>, body: &[u8]) {
+    out.extend_from_slice(b"event: error\ndata: ");
+    out.extend_from_slice(body);
+    out.extend_from_slice(END);
+}
+
+fn push_comment(out: &mut Vec<u8>) {
+    out.extend_from_slice(b": keep-alive\n\n");
+}
+
+/// Gives the last event of `out` an id. Without an event the id stands alone, which moves the client's position too.
+pub(super) fn push_id(out: &mut Vec<u8>, id: &str) {
+    if out.ends_with(END) {
+        out.pop();
+    }
+    out.extend_from_slice(b"id: ");
+    out.extend_from_slice(id.as_bytes());
+    out.extend_from_slice(END);
+}
+
+// Keeps the watches of all users together within a part of each worker's time.
+//
+// One write can wake thousands of watches, of one user or of many. Turns alone would let that keep every processor busy, and each
+// thread that serves another user would then wait for the operating system. A watch sends present states, so it loses nothing by waiting.
+
+thread_local! {
+    /// Held by the watch whose page is next.
+    static NEXT: FairSemaphore = FairSemaphore::new(1);
+    /// When the pages so far are paid off.
+    static PAID_AT: Cell<Instant> = Cell::new(Instant::now());
+}
+
+/// Waits until a watch of `account` may read a page. It pays for its previous one, which took `last_page` of this thread.
+pub(super) async fn pace(account: Account, last_page: Duration) {
+    if !account.is_user() {
+        return;
+    }
+    let next = NEXT.with(FairSemaphore::clone);
+    let cost = last_page + FAN_OUT_PAGE_OVERHEAD;
+    let mut turn = Box::pin(async move {
+        let _permit =
+            next.acquire(Some(account), 1, u64::try_from(cost.as_micros()).unwrap_or(u64::MAX)).await;
+        let now = Instant::now();
+        let paid_at = PAID_AT.get().max(now);
+        let wait = (paid_at - now).saturating_sub(FAN_OUT_BURST);
+        // The timer would round a wait of zero up to its next millisecond.
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+        PAID_AT.set(paid_at + cost * FAN_OUT_TIME_DIVISOR);
+    });
+    if turn.as_mut().now_or_never().is_none() {
+        // In a task, because a response whose client stalls is not polled, and would keep its permit.
+        JoinSet::from_iter([turn]).join_next().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    const KEY: Account = Account::of_key([1; 12]);
+
+    /// Wakes a watch of each user, and counts those that read at once.
+    fn unpaced(users: impl IntoIterator<Item = usize>, last_page: Duration) -> usize {
+        let pages = users.into_iter().map(|user| pace(KEY.user("app", &user.to_string()), last_page));
+        pages.filter_map(FutureExt::now_or_never).count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watches_wait_by_what_they_cost_together_however_many_users_have_them() {
+        let of_one_user = unpaced([0; 2000], Duration::ZERO);
+        assert!((100..2000).contains(&of_one_user), "{of_one_user}");
+        assert!(pace(KEY, FAN_OUT_BURST).now_or_never().is_some(), "a key's own watches never wait");
+        sleep(10 * FAN_OUT_BURST).await;
+        assert_eq!(unpaced(0..2000, Duration::ZERO), of_one_user);
+        sleep(10 * FAN_OUT_BURST).await;
+        assert_eq!(unpaced(0..2000, FAN_OUT_BURST), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_passes_the_stalled_watches_of_many_others() {
+        let page = |user: usize| Box::pin(pace(KEY.user("app", &user.to_string()), Duration::ZERO));
+        let mut stalled: Vec<_> = (0..64 * 100).map(|watch| page(watch % 64)).collect();
+        stalled.retain_mut(|page| page.now_or_never().is_none());
+        assert!(timeout(FAN_OUT_BURST, page(64)).await.is_ok());
+        assert!(timeout(FAN_OUT_BURST, page(0)).await.is_err());
     }
 }

@@ -337,8 +337,7 @@ fn a_large_head_does_not_hold_memory_after_its_request() {
     super::super::verifier::SCRATCH.with(|scratch| {
         let kept = scratch.take();
         assert!(
-            kept.canonical.capacity() + kept.query.bytes_kept()
-                <= super::super::limits::SCRATCH_BYTES_KEPT_MAX
+            kept.canonical.capacity() + kept.query.bytes_kept() <= crate::http::sigv4::SCRATCH_BYTES_KEPT_MAX
         );
     });
     assert!(Request::insert().signed(&RIGHT).verify().is_ok());

@@ -1,9 +1,9 @@
 //! The rules that only presigned requests have, broken once each.
 
-use super::super::limits::PRESIGNED_EXPIRES_S_MAX;
 use super::super::{MalformedPart, PayloadCheck, SigV4Error};
 use super::client::{NOW_S, Request, Signing, WINDOW_S};
 use super::{check, check_denied, check_malformed, check_refused};
+use crate::http::sigv4::PRESIGNED_EXPIRES_S_MAX;
 
 const RIGHT: Signing<'static> = Signing::RIGHT;
 

@@ -6,9 +6,9 @@
 use super::super::canonical::CanonicalParts;
 use super::super::credentials::Claim;
 use super::super::head::Headers;
-use super::super::proof::write_string_to_sign;
 use super::super::query::CanonicalQuery;
 use super::super::signing_key::SigningKey;
+use crate::http::sigv4::signing_key::write_string_to_sign;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,0 +1,701 @@
+//! The shell of [`AntiEntropyCore`]: requests over the bulk link, merges through the shards, and timers.
+
+use super::core::AntiEntropyCore;
+use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId};
+use super::limits::{AntiEntropyLimits, Rate};
+use super::message::{AntiEntropyRequest, AntiEntropyResponse};
+use super::notifier::{NotifierAction, PendingUpdates, ShardNotifier};
+use super::progress::AntiEntropyProgress;
+use crate::catch_up::ShardTask;
+use crate::round::{ResponseLimits, respond};
+use crate::stored::StoredReplica;
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, OptionFuture, join};
+use futures_util::stream::{poll_fn, unfold};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use troupe_base::clock::monotonic_now;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{
+    ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS, ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_KEYS_MAX,
+    ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_RESTS_MAX,
+    ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
+};
+use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
+use troupe_garbage_collection::removal::remove;
+use troupe_shard::{ItemState, Shards, States, WriteError};
+use troupe_store::{Snapshot, StoreError};
+use troupe_transport::{Link, PeerService, Peers, Refusal, Subsystem};
+
+/// What the anti-entropy actor depends on.
+pub struct AntiEntropyParts {
+    /// This node.
+    pub node: NodeId,
+    /// Distinguishes this run of the process from others.
+    pub boot: u64,
+    /// Its shards.
+    pub shards: Shards,
+    /// The transport to the other nodes.
+    pub peers: Peers,
+    /// The source of the current layout.
+    pub layout: CurrentLayout,
+    /// Returns the peers that have voided the acknowledgements of this node's earlier incarnations.
+    pub voided_by: Arc<dyn Fn() -> BTreeSet<NodeId> + Send + Sync>,
+    /// Called once a second with the layout version that replicas catch up to, and the local shards that have reached
+    /// it.
+    pub on_synced: Arc<dyn Fn(u64, ShardSet) + Send + Sync>,
+}
+
+impl AntiEntropy {
+    /// Starts the actor. It needs an arbiter of its own, because it blocks on store reads.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the rows of the shards cannot be read.
+    pub fn start(
+        parts: AntiEntropyParts,
+        arbiter: &ArbiterHandle,
+    ) -> Result<(AntiEntropy, AntiEntropyService), StoreError> {
+        let (sender, mut inputs) = mpsc::channel(ANTI_ENTROPY_INBOX_MAX);
+        // Subscribe first, so that no change after reading the statuses is missed.
+        let changes = status_changes(parts.shards.status_changes());
+        let mut stored = Vec::new();
+        for shard in ShardIndex::all() {
+            let has_row = match parts.shards.store().snapshot()?.shard_meta(shard) {
+                // The shard has logged the damage, and is recovering.
+                Err(StoreError::Corrupt { .. }) => true,
+                meta => meta?.is_some(),
+            };
+            stored.extend(has_row.then(|| (shard, parts.shards.status(shard))));
+        }
+        let core = AntiEntropyCore::new(parts.node, parts.boot, AntiEntropyLimits::default(), stored);
+        let progress = Arc::new(ArcSwap::from_pointee(AntiEntropyProgress::default()));
+        let published = Arc::clone(&progress);
+        let rate = Arc::new(ArcSwap::from_pointee(Rate::UNLIMITED));
+        let wanted = Arc::clone(&rate);
+        let manual_comparisons = Arc::new(Mutex::new(Vec::new()));
+        let requested = Arc::clone(&manual_comparisons);
+        let (results, mut finished_tasks) = mpsc::unbounded_channel();
+        drop(AntiEntropyActor::start_in_arbiter(arbiter, move |context| {
+            context.add_stream(poll_fn(move |waker| inputs.poll_recv(waker)));
+            context.add_stream(poll_fn(move |waker| finished_tasks.poll_recv(waker)));
+            context.add_stream(changes);
+            let shards = parts.shards.clone();
+            AntiEntropyActor {
+                pace: Rc::new(Pace::new(Box::new(move || shards.client_requests()))),
+                reads: Rc::new(Semaphore::new(ANTI_ENTROPY_READS_MAX)),
+                core,
+                replica: StoredReplica { shards: parts.shards.clone() },
+                parts,
+                started: monotonic_now(),
+                responders: BTreeMap::new(),
+                requests: IncomingIds::default(),
+                notifier: ShardNotifier::default(),
+                results,
+                links: BTreeSet::new(),
+                layout: None,
+                last_tick_ms: 0,
+                progress: published,
+                rate: Rate::UNLIMITED,
+                wanted,
+                manual_comparisons: requested,
+            }
+        }));
+        Ok((AntiEntropy { progress, rate, manual_comparisons }, AntiEntropyService { inputs: sender }))
+    }
+}
+
+/// The result of a background task.
+enum TaskResult {
+    /// A peer responded, a merge finished, or a shard was removed.
+    Event(Box<Event>),
+    /// A shard has received its updates.
+    Delivered(ShardIndex),
+}
+
+/// At least one shard has published a new status.
+struct StatusChanged;
+
+/// The shards' notifications. A short delay lets the thousand of one layout change arrive as a few.
+fn status_changes(changes: watch::Receiver<()>) -> impl Stream<Item = StatusChanged> {
+    unfold(changes, |mut changes| async move {
+        changes.changed().await.ok()?;
+        tokio::time::sleep(Duration::from_millis(ANTI_ENTROPY_BUSY_TICK_MS)).await;
+        changes.mark_unchanged();
+        Some((StatusChanged, changes))
+    })
+}
+
+/// Runs an [`AntiEntropyCore`].
+struct AntiEntropyActor {
+    core: AntiEntropyCore,
+    replica: StoredReplica<Shards>,
+    parts: AntiEntropyParts,
+    started: std::time::Instant,
+    pace: Rc<Pace>,
+    /// A permit for each read that may run.
+    reads: Rc<Semaphore>,
+    /// Peers' requests that wait for a response.
+    responders: BTreeMap<IncomingId, oneshot::Sender<AntiEntropyResponse>>,
+    requests: IncomingIds,
+    notifier: ShardNotifier,
+    /// Background tasks send their results here.
+    results: mpsc::UnboundedSender<TaskResult>,
+    /// The peers whose link is up.
+    links: BTreeSet<NodeId>,
+    /// The layout that the core received last. A weak reference, because a strong one would keep its version live.
+    layout: Option<LayoutUse>,
+    /// When the core received its last [`Event::Tick`].
+    last_tick_ms: u64,
+    progress: Arc<ArcSwap<AntiEntropyProgress>>,
+    /// The rate that the core received last.
+    rate: Rate,
+    /// The rate that an operator has set.
+    wanted: Arc<ArcSwap<Rate>>,
+    /// Comparisons that an operator has requested.
+    manual_comparisons: Arc<Mutex<Vec<CompareNow>>>,
+}
+
+impl Actor for AntiEntropyActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        context.run_later(Duration::from_millis(ANTI_ENTROPY_TICK_MS), AntiEntropyActor::tick);
+    }
+}
+
+impl StreamHandler<IncomingRequest> for AntiEntropyActor {
+    fn handle(&mut self, input: IncomingRequest, _: &mut Context<Self>) {
+        match input {
+            IncomingRequest::Asked { from, question, answer } => {
+                let request = self.requests.next();
+                self.responders.insert(request, answer);
+                self.step(Event::Asked { request, from, question: *question });
+            }
+            IncomingRequest::Linked(peer) => {
+                self.links.insert(peer);
+                self.step(Event::Link { peer, is_up: true });
+            }
+        }
+    }
+
+    fn finished(&mut self, _: &mut Context<Self>) {
+        // The handles keep the inbox open: it ends with the node.
+    }
+}
+
+impl StreamHandler<TaskResult> for AntiEntropyActor {
+    fn handle(&mut self, outcome: TaskResult, _: &mut Context<Self>) {
+        match outcome {
+            TaskResult::Event(event) => self.resume(*event),
+            TaskResult::Delivered(shard) => {
+                let next = self.notifier.delivered(shard);
+                self.notify(shard, next);
+            }
+        }
+    }
+
+    fn finished(&mut self, _: &mut Context<Self>) {
+        // The actor holds a sender, so the stream only ends with the actor.
+    }
+}
+
+impl StreamHandler<StatusChanged> for AntiEntropyActor {
+    fn handle(&mut self, _: StatusChanged, _: &mut Context<Self>) {
+        self.step(Event::StatusChanged);
+        self.check_voided();
+    }
+}
+
+impl AntiEntropyActor {
+    fn now_ms(&self) -> u64 {
+        u64::try_from(monotonic_now().saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn step(&mut self, event: Event) {
+        for effect in self.core.step(self.now_ms(), event, &self.replica) {
+            self.run(effect);
+        }
+    }
+
+    /// Handles a result, then ticks early so that a queued round can take a slot that became free.
+    fn resume(&mut self, event: Event) {
+        self.step(event);
+        if self.now_ms() >= self.last_tick_ms + ANTI_ENTROPY_BUSY_TICK_MS {
+            self.tick_core();
+        }
+    }
+
+    fn tick_core(&mut self) {
+        self.last_tick_ms = self.now_ms();
+        self.step(Event::Tick);
+    }
+
+    fn tick(&mut self, context: &mut Context<Self>) {
+        self.pace.has_clients();
+        self.check_layout();
+        self.check_links();
+        self.check_operator_requests();
+        self.tick_core();
+        if self.last_tick_ms >= self.progress.load().now_ms + ANTI_ENTROPY_PROGRESS_MS {
+            self.publish_progress();
+            self.check_voided();
+            self.report_synced();
+            // Drop the requests of peers that disconnected or timed out.
+            self.responders.retain(|_, answer| !answer.is_closed());
+        }
+        let layout = (self.parts.layout)();
+        let is_settled = layout.is_assigned() && layout.live_versions().count() == 1;
+        let is_idle = is_settled && self.core.is_idle_until(self.last_tick_ms + ANTI_ENTROPY_IDLE_TICK_MS);
+        let pause_ms = if is_idle { ANTI_ENTROPY_IDLE_TICK_MS } else { ANTI_ENTROPY_TICK_MS };
+        context.run_later(Duration::from_millis(pause_ms), AntiEntropyActor::tick);
+    }
+
+    fn publish_progress(&self) {
+        let before = self.progress.load();
+        let mut progress = self.core.progress(self.now_ms(), &self.replica);
+        progress.fill = progress.fill.with_rate(&before.fill, progress.now_ms.saturating_sub(before.now_ms));
+        progress.lines_since(&before).iter().for_each(|line| log::info!("{line}"));
+        self.progress.store(Arc::new(progress));
+    }
+
+    fn check_layout(&mut self) {
+        let layout = (self.parts.layout)();
+        if !self.layout.as_ref().is_some_and(|seen| seen.is_of(&layout)) {
+            self.layout = Some(layout.watch());
+            let view = AntiEntropyView::of(&layout, self.parts.node, ShardIndex::all());
+            self.step(Event::Layout(view));
+        }
+    }
+
+    fn check_links(&mut self) {
+        let links = self.parts.peers.links();
+        let up: BTreeSet<NodeId> =
+            links.iter().filter(|(_, link)| link.is_up).map(|(node, _)| *node).collect();
+        if up != self.links {
+            let before = std::mem::replace(&mut self.links, up.clone());
+            for peer in before.symmetric_difference(&up) {
+                self.step(Event::Link { peer: *peer, is_up: up.contains(peer) });
+            }
+        }
+    }
+
+    fn check_operator_requests(&mut self) {
+        let wanted = **self.wanted.load();
+        if wanted != self.rate {
+            self.rate = wanted;
+            self.step(Event::Rate(wanted));
+        }
+        let manual_comparisons =
+            std::mem::take(&mut *self.manual_comparisons.lock().unwrap_or_else(PoisonError::into_inner));
+        for what in manual_comparisons {
+            self.step(Event::CompareNow(what));
+        }
+    }
+
+    fn check_voided(&mut self) {
+        for peer in (self.parts.voided_by)() {
+            self.step(Event::Voided { peer });
+        }
+    }
+
+    /// Reports the shards that have caught up to the version that the layout waits for.
+    fn report_synced(&self) {
+        let layout = (self.parts.layout)();
+        let Some(version) = layout.sync_version() else { return };
+        let is_synced = |shard: &ShardIndex| matches!(self.core.task(*shard), ShardTask::Maintain(since) if since >= version);
+        let mut synced = layout.to_sync(self.parts.node).into_iter().filter(is_synced).peekable();
+        if synced.peek().is_some() {
+            (self.parts.on_synced)(version, synced.collect());
+        }
+    }
+
+    fn run(&mut self, effect: Effect) {
+        match effect {
+            Effect::Ask { ask, peer, question } => self.ask(ask, peer, question),
+            Effect::Reply { request, answer } => {
+                if let Some(responder) = self.responders.remove(&request) {
+                    // The requester may have disconnected.
+                    let _ = responder.send(answer);
+                }
+            }
+            Effect::Read { request, question } => self.answer(request, question),
+            Effect::Merge { merge, shard, states, .. } => self.merge(merge, shard, states),
+            Effect::RoundStored { shard, end } => {
+                let next = self.notifier.round_ended(shard, end);
+                self.notify(shard, next);
+            }
+            Effect::Transition { shard, transition } => {
+                log::debug!("shard {shard}: {transition:?}");
+                let next = self.notifier.transition(shard, transition);
+                self.notify(shard, next);
+            }
+            Effect::Remove { shard } => {
+                let next = self.notifier.removed(shard);
+                self.notify(shard, next);
+            }
+        }
+    }
+
+    /// Runs `work` as a task of its own. An actor polls all its futures whenever one is ready, so thousands of them
+    /// would take quadratic time.
+    fn spawn(&self, work: impl Future<Output = TaskResult> + 'static) {
+        let results = self.results.clone();
+        actix::spawn(async move { _ = results.send(work.await) }); // Unless the actor has ended.
+    }
+
+    fn notify(&self, shard: ShardIndex, next: Option<NotifierAction>) {
+        let shards = self.parts.shards.clone();
+        match next {
+            Some(NotifierAction::Deliver(updates)) => self.spawn(async move {
+                deliver(&shards, shard, updates).await;
+                TaskResult::Delivered(shard)
+            }),
+            Some(NotifierAction::Remove) => self.spawn(async move {
+                remove(shards, shard).await;
+                TaskResult::Event(Box::new(Event::Removed(shard)))
+            }),
+            None => {}
+        }
+    }
+
+    fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
+        let body = question.encode();
+        let sent = body.len() as u64;
+        let deadline = Duration::from_millis(AntiEntropyLimits::default().ask_ms);
+        let asked = self.parts.peers.request(peer, Link::Bulk, Subsystem::AntiEntropy, body.into(), deadline);
+        // The core compares a listing with the same spans here. Reading them meanwhile keeps it from waiting for the disk.
+        let own_rows = matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));
+        self.spawn(async move {
+            let (reply, _) = join(asked, OptionFuture::from(own_rows)).await;
+            let received = reply.as_ref().map_or(0, |body| body.len() as u64);
+            let answer = reply.ok().and_then(|body| AntiEntropyResponse::decode(&body).ok());
+            TaskResult::Event(Box::new(Event::Answered { ask, answer, bytes: sent + received }))
+        });
+    }
+
+    /// Answers a peer's request that only reads. Pages of states yield to clients.
+    fn answer(&mut self, request: IncomingId, question: AntiEntropyRequest) {
+        let Some(mut responder) = self.responders.remove(&request) else { return };
+        let states = match &question {
+            // The digests are in memory.
+            AntiEntropyRequest::Segments(_) => {
+                let _ = responder.send(respond(&self.replica, &question, ResponseLimits::default()));
+                return;
+            }
+            AntiEntropyRequest::Copy(..) => ANTI_ENTROPY_KEYS_MAX,
+            AntiEntropyRequest::Fetch(_, keys) => keys.len(),
+            AntiEntropyRequest::List(..)
+            | AntiEntropyRequest::Outcomes(..)
+            | AntiEntropyRequest::Digests(..)
+            | AntiEntropyRequest::Compare(_)
+            | AntiEntropyRequest::Push(..)
+            | AntiEntropyRequest::Finish { .. } => 0,
+        };
+        let pace = Rc::clone(&self.pace);
+        let read = self.read(question);
+        actix::spawn(async move {
+            tokio::select! {
+                biased;
+                // The peer has disconnected or timed out.
+                () = responder.closed() => {}
+                answer = pace.read(states, read) => drop(responder.send(answer)),
+            }
+        });
+    }
+
+    /// Reads the answer to `question`, on the pool of readers if it can wait for a disk.
+    fn read(&self, question: AntiEntropyRequest) -> impl Future<Output = AntiEntropyResponse> + use<> {
+        let reads = Rc::clone(&self.reads);
+        let shards = self.parts.shards.clone();
+        async move {
+            if question.shard().is_none() {
+                return AntiEntropyResponse::Declined;
+            }
+            let replica = StoredReplica { shards: shards.clone() };
+            let read = move || respond(&replica, &question, ResponseLimits::default());
+            if !shards.store().has_disk() {
+                return read();
+            }
+            // The semaphore is never closed.
+            let _permit = reads.acquire().await;
+            shards.readers().run(read).await.unwrap_or(AntiEntropyResponse::Declined)
+        }
+    }
+
+    fn merge(&self, merge: MergeId, shard: ShardIndex, states: States) {
+        let shards = self.parts.shards.clone();
+        let pace = Rc::clone(&self.pace);
+        self.spawn(async move {
+            let outcome = pace.merge(states, async |slice| shards.merge(shard, slice).await).await.into();
+            TaskResult::Event(Box::new(Event::Merged { merge, outcome }))
+        });
+    }
+}
+
+/// Delivers updates to a shard. Errors are ignored: they only mean that the shard has stopped.
+async fn deliver(shards: &Shards, shard: ShardIndex, updates: PendingUpdates) {
+    for end in updates.ends.into_values() {
+        let _ = shards.round_is_stored(shard, end).await;
+    }
+    for transition in updates.transitions {
+        let _ = shards.transition(shard, transition).await;
+    }
+}
+
+/// Messages from other threads.
+enum IncomingRequest {
+    /// A peer's request, with the channel for its response.
+    Asked { from: NodeId, question: Box<AntiEntropyRequest>, answer: oneshot::Sender<AntiEntropyResponse> },
+    /// A link has come up, perhaps so soon after a break that no tick has seen it down.
+    Linked(NodeId),
+}
+
+/// A handle to the anti-entropy actor. Cheap to clone.
+#[derive(Clone)]
+pub struct AntiEntropy {
+    pub(super) progress: Arc<ArcSwap<AntiEntropyProgress>>,
+    pub(super) rate: Arc<ArcSwap<Rate>>,
+    manual_comparisons: Arc<Mutex<Vec<CompareNow>>>,
+}
+
+impl AntiEntropy {
+    /// The counters, about a second old.
+    pub fn progress(&self) -> Arc<AntiEntropyProgress> {
+        self.progress.load_full()
+    }
+
+    /// Requests comparisons at the next tick.
+    pub fn compare_now(&self, what: CompareNow) {
+        let mut manual_comparisons = self.manual_comparisons.lock().unwrap_or_else(PoisonError::into_inner);
+        if !manual_comparisons.contains(&what) {
+            manual_comparisons.push(what);
+        }
+    }
+
+    /// The rate limit.
+    pub fn rate(&self) -> Rate {
+        **self.rate.load()
+    }
+
+    /// Changes the rate limit, from the next tick on.
+    pub fn set_rate(&self, rate: Rate) {
+        self.rate.store(Arc::new(rate));
+    }
+}
+
+/// The service that the transport delivers requests to.
+#[derive(Clone)]
+pub struct AntiEntropyService {
+    inputs: mpsc::Sender<IncomingRequest>,
+}
+
+impl PeerService for AntiEntropyService {
+    fn serve(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        let inputs = self.inputs.clone();
+        Box::pin(async move {
+            let question = Box::new(AntiEntropyRequest::decode(&body).map_err(|_| Refusal::Malformed)?);
+            let (answer, answered) = oneshot::channel();
+            inputs.try_send(IncomingRequest::Asked { from, question, answer }).map_err(|_| Refusal::Busy)?;
+            // The sender is dropped when the actor stops.
+            let answer = answered.await.map_err(|_| Refusal::Stopping)?;
+            Ok(answer.encode().into())
+        })
+    }
+
+    fn on_tell(&self, _: NodeId, _: Bytes) {
+        // The protocol has no one-way messages.
+    }
+
+    fn link(&self, peer: NodeId, is_up: bool) {
+        // The actor also reads the link table at each tick, so a full queue costs only time.
+        if is_up {
+            let _ = self.inputs.try_send(IncomingRequest::Linked(peer));
+        }
+    }
+}
+
+/// Allocates ids for incoming requests.
+#[derive(Debug, Default)]
+struct IncomingIds {
+    next: u64,
+}
+
+impl IncomingIds {
+    fn next(&mut self) -> IncomingId {
+        self.next += 1;
+        IncomingId(self.next)
+    }
+}
+
+// Gives anti-entropy the capacity that clients leave.
+//
+// On a node without clients, its reads and merges run at once. On a node with clients they take turns in small steps,
+// and rest after each step in proportion to the time that it took and to the requests that met it. So a node that is
+// busier or slower repairs more slowly, without a setting and without a baseline of latency. No page yields for longer
+// than [`ANTI_ENTROPY_PAGE_YIELD_MS_MAX`].
+
+/// Returns the number of clients' requests that this node's replicas have served.
+type ClientRequests = Box<dyn Fn() -> u64>;
+
+/// Paces the reads and merges of one node.
+struct Pace {
+    requests: ClientRequests,
+    /// The last count of requests, and until when it makes anti-entropy yield.
+    seen: Cell<(u64, Instant)>,
+    /// A permit for each item of a slice, so that small steps run side by side.
+    turns: Arc<Semaphore>,
+}
+
+impl Pace {
+    fn new(requests: ClientRequests) -> Pace {
+        let seen = Cell::new((requests(), Instant::now()));
+        Pace { requests, seen, turns: Arc::new(Semaphore::new(ANTI_ENTROPY_SLICE_ITEMS)) }
+    }
+
+    /// Whether clients were served recently. Call it at each tick too, so that old requests are not taken for recent ones.
+    fn has_clients(&self) -> bool {
+        let requests = (self.requests)();
+        let now = Instant::now();
+        if requests != self.seen.get().0 {
+            self.seen.set((requests, now + Duration::from_millis(ANTI_ENTROPY_YIELD_MS)));
+        }
+        now < self.seen.get().1
+    }
+
+    /// Reads a page of about `items` states. It takes at most half of the turns, because it may wait for the disk.
+    async fn read<T>(&self, items: usize, read: impl Future<Output = T>) -> T {
+        self.step(items.min(ANTI_ENTROPY_SLICE_ITEMS / 2), patience(), read).await
+    }
+
+    /// Merges a page: whole, or slice by slice while there are clients.
+    async fn merge(
+        &self,
+        states: States,
+        merge: impl AsyncFn(States) -> Result<(), WriteError>,
+    ) -> Result<(), WriteError> {
+        let until = patience();
+        let States { clock, mut items, outcomes } = states;
+        if !outcomes.is_empty() {
+            // They are appended, and read nothing.
+            merge(States { outcomes, ..States::default() }).await?;
+        }
+        while !items.is_empty() {
+            let yields = self.has_clients() && Instant::now() < until;
+            let (length, turns) = if yields { slice_of(&items) } else { (items.len(), 0) };
+            let slice = States::new(clock.clone(), items.drain(..length).collect());
+            self.step(turns, until, merge(slice)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs `work` in its turn, or at `until`. The rest delays the next step and not the result of this one.
+    async fn step<T>(&self, turns: usize, until: Instant, work: impl Future<Output = T>) -> T {
+        if !self.has_clients() {
+            return work.await;
+        }
+        let turns = u32::try_from(turns).unwrap_or(u32::MAX);
+        let turn = timeout_at(until, Arc::clone(&self.turns).acquire_many_owned(turns)).await;
+        let began = Instant::now();
+        let before = (self.requests)();
+        let result = work.await;
+        let met = u32::try_from((self.requests)().wrapping_sub(before)).unwrap_or(u32::MAX);
+        if met > 0 {
+            let rested = patience().min(Instant::now() + began.elapsed() * met.min(ANTI_ENTROPY_RESTS_MAX));
+            tokio::spawn(async move {
+                sleep_until(rested).await;
+                drop(turn);
+            });
+        }
+        result
+    }
+}
+
+/// Until when a page that arrives now yields.
+fn patience() -> Instant {
+    Instant::now() + Duration::from_millis(ANTI_ENTROPY_PAGE_YIELD_MS_MAX)
+}
+
+/// How many of the first states make a slice, and the turns that they take.
+fn slice_of(items: &[ItemState]) -> (usize, usize) {
+    let mut length = 0;
+    let mut turns = 0;
+    for state in items {
+        let own = (state.bytes() * ANTI_ENTROPY_SLICE_ITEMS / ANTI_ENTROPY_SLICE_BYTES)
+            .clamp(1, ANTI_ENTROPY_SLICE_ITEMS);
+        if turns + own > ANTI_ENTROPY_SLICE_ITEMS {
+            break;
+        }
+        length = length + 1;
+        turns = turns + own;
+    }
+    (length, turns)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+    use std::cell::RefCell;
+    use std::rc::Rc;
+    use tokio::time::sleep;
+    use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
+
+    fn page(items: usize, bytes: usize) -> States {
+        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new("p").unwrap());
+        let state = ItemState::own(partition, SortKey::new("s").unwrap(), vec![0; bytes].into());
+        States { items: vec![state; items], ..States::default() }
+    }
+
+    /// Merges pages side by side on a node where a merge takes `merge_ms` of the paused clock and meets `met` requests.
+    /// Returns when each merge began, and its items.
+    async fn merges(pages: Vec<States>, has_clients: bool, met: u64, merge_ms: u64) -> Vec<(u128, usize)> {
+        let requests = Rc::new(Cell::new(0));
+        let counted = Rc::clone(&requests);
+        let pace = Pace::new(Box::new(move || counted.get()));
+        requests.set(u64::from(has_clients));
+        let began = Instant::now();
+        let log = RefCell::new(Vec::new());
+        let merge = async |slice: States| {
+            log.borrow_mut().push((began.elapsed().as_millis(), slice.items.len()));
+            sleep(Duration::from_millis(merge_ms)).await;
+            requests.set(requests.get() + met);
+            Ok(())
+        };
+        join_all(pages.into_iter().map(|page| pace.merge(page, &merge))).await;
+        log.take()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_without_clients_merges_whole_pages_side_by_side() {
+        assert_eq!(merges(vec![page(2048, 10); 2], false, 0, 10).await, [(0, 2048), (0, 2048)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slices_rest_longer_the_more_requests_they_meet() {
+        let pages = || vec![page(512, 10), page(256, 10)];
+        assert_eq!(merges(pages(), true, 0, 10).await, [(0, 256), (10, 256), (20, 256)]);
+        assert_eq!(merges(pages(), true, 1, 10).await, [(0, 256), (20, 256), (40, 256)]);
+        assert_eq!(merges(pages(), true, 500, 10).await, [(0, 256), (40, 256), (80, 256)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_repairs_run_side_by_side_and_large_values_alone() {
+        assert_eq!(merges(vec![page(3, 10); 2], true, 1, 10).await, [(0, 3), (0, 3)]);
+        assert_eq!(merges(vec![page(2, 1 << 20)], true, 1, 10).await, [(0, 1), (20, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_page_goes_ahead_in_the_end_however_busy_the_node_is() {
+        let merged = merges(vec![page(2048, 10); 8], true, 500, 900).await;
+        assert_eq!(merged.iter().map(|(_, items)| items).sum::<usize>(), 8 * 2048);
+        let latest_ms = u128::from(ANTI_ENTROPY_PAGE_YIELD_MS_MAX) + 900;
+        assert!(merged.iter().all(|(began_ms, _)| *began_ms <= latest_ms), "{merged:?}");
+    }
+}

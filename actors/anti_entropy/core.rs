@@ -1,0 +1,954 @@
+//! The state machine of anti-entropy: which shard is compared with which peer, what follows, and what peers are answered.
+
+use super::event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
+use super::limits::{AntiEntropyLimits, Throttle};
+use super::progress::{AntiEntropyProgress, FillProgress, RoundFailure};
+use super::round_queue::{
+    ComparisonStart, FinishedComparison, RequestPurpose, RoundWait, Rounds, RunningRound, SentComparison,
+};
+use super::schedule::{ReplicaPair, Schedule, Urgency};
+use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
+use crate::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, RoundStart};
+use crate::replica::{LocalReplica, ShardSummary};
+use crate::round::{Round, RoundInput, RoundOutput};
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::limits::{ANTI_ENTROPY_COPY_PAGES, ANTI_ENTROPY_PUSHES_MAX};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_shard::{PeerSide, Register, ReplicaStatus, RoundEnd, States};
+use troupe_store::StoreError;
+
+/// The state machine of anti-entropy on one node.
+pub struct AntiEntropyCore {
+    me: NodeId,
+    boot: u64,
+    limits: AntiEntropyLimits,
+    /// A logical clock that counts events. A comparison proves nothing about events after its start.
+    moment: u64,
+    shards: BTreeMap<ShardIndex, TrackedShard>,
+    schedule: Schedule,
+    rounds: Rounds,
+    throttle: Throttle,
+    /// Peers' pushes that are being merged.
+    pushes: BTreeMap<MergeId, (IncomingId, ShardIndex)>,
+    next_id: u64,
+    progress: AntiEntropyProgress,
+    /// Nodes with a full disk (possibly this one), and when each is tried again.
+    full: BTreeMap<NodeId, u64>,
+    /// For each layout version, the moment since which all nodes write by it.
+    acked_at: BTreeMap<u64, u64>,
+    /// For each peer, the moment since which it has voided the acknowledgements from before this node's last data loss.
+    voided_at: BTreeMap<NodeId, u64>,
+    /// For each shard that was incomplete since the node last had none: the most items that a peer reported.
+    to_fill: BTreeMap<ShardIndex, u64>,
+}
+
+/// A shard that this node holds or has held.
+struct TrackedShard {
+    view: ShardView,
+    /// Its other replicas in all live versions.
+    peers: BTreeSet<NodeId>,
+    catch_up: CatchUp,
+    is_being_removed: bool,
+}
+
+impl TrackedShard {
+    fn new(status: Option<ReplicaStatus>) -> TrackedShard {
+        TrackedShard {
+            view: ShardView::default(),
+            peers: BTreeSet::new(),
+            catch_up: CatchUp::new(status),
+            is_being_removed: false,
+        }
+    }
+}
+
+impl AntiEntropyCore {
+    /// The core for node `me`. `boot` distinguishes this run of the process from others. `stored` are the shards that
+    /// have a row, with their status.
+    pub fn new(
+        me: NodeId,
+        boot: u64,
+        limits: AntiEntropyLimits,
+        stored: impl IntoIterator<Item = (ShardIndex, ReplicaStatus)>,
+    ) -> AntiEntropyCore {
+        let shards =
+            stored.into_iter().map(|(shard, status)| (shard, TrackedShard::new(Some(status)))).collect();
+        AntiEntropyCore {
+            me,
+            boot,
+            limits,
+            moment: 0,
+            shards,
+            schedule: Schedule::default(),
+            rounds: Rounds::default(),
+            throttle: Throttle::new(limits.rate),
+            pushes: BTreeMap::new(),
+            next_id: 0,
+            progress: AntiEntropyProgress::default(),
+            full: BTreeMap::new(),
+            acked_at: BTreeMap::new(),
+            voided_at: BTreeMap::new(),
+            to_fill: BTreeMap::new(),
+        }
+    }
+
+    /// Handles one event. `now_ms` is the caller's monotonic clock.
+    pub fn step(&mut self, now_ms: u64, event: Event, replica: &dyn LocalReplica) -> Vec<Effect> {
+        self.moment += 1;
+        let mut effects = Vec::new();
+        match event {
+            Event::Tick => self.tick(now_ms, replica, &mut effects),
+            Event::Layout(view) => {
+                self.layout_changed(view, &mut effects);
+                self.follow_shards(replica, &mut effects);
+                self.abort_stale_rounds(now_ms);
+            }
+            Event::Link { peer, is_up } => self.schedule.link(peer, is_up),
+            Event::Answered { ask, answer, bytes } => {
+                self.answered(now_ms, ask, answer, bytes, replica, &mut effects);
+                self.begin_rounds(now_ms, replica, &mut effects);
+            }
+            Event::Asked { request, from, question } => {
+                self.asked(now_ms, request, from, question, replica, &mut effects);
+            }
+            Event::Merged { merge, outcome } => {
+                self.merged(now_ms, merge, outcome, replica, &mut effects);
+                self.begin_rounds(now_ms, replica, &mut effects);
+            }
+            Event::Removed(shard) => self.removed(shard, replica, &mut effects),
+            Event::StatusChanged => self.follow_shards(replica, &mut effects),
+            Event::Voided { peer } => _ = self.voided_at.entry(peer).or_insert(self.moment),
+            Event::Rate(rate) => self.throttle.set_rate(rate),
+            Event::CompareNow(what) => self.compare_now(what),
+        }
+        effects
+    }
+
+    /// A snapshot of the counters and queues.
+    pub fn progress(&self, now_ms: u64, replica: &dyn LocalReplica) -> AntiEntropyProgress {
+        let count = |is: fn(&TrackedShard) -> bool| self.shards.values().filter(|shard| is(shard)).count();
+        let (never_compared, oldest) = self.schedule.ages();
+        AntiEntropyProgress {
+            now_ms,
+            waiting: self.rounds.waiting(),
+            running: self.rounds.running.len(),
+            throttled_ms: self.throttle.owed_ms(now_ms),
+            held: count(|shard| shard.catch_up.task() != ShardTask::NotHeld),
+            receiving: count(|shard| urgency(Some(shard)) == Urgency::Receiving),
+            recovering: count(|shard| urgency(Some(shard)) == Urgency::Recovering),
+            dropping: count(|shard| shard.catch_up.task() == ShardTask::Remove),
+            never_compared,
+            oldest_ms: oldest.map_or(0, |oldest| now_ms.saturating_sub(oldest)),
+            peers: self.schedule.by_peer(now_ms),
+            fill: self.fill(replica),
+            ..self.progress.clone()
+        }
+    }
+
+    fn fill(&self, replica: &dyn LocalReplica) -> FillProgress {
+        let stored = |(shard, items): (&ShardIndex, &u64)| match urgency(self.shards.get(shard)) {
+            Urgency::Routine => *items,
+            Urgency::Receiving | Urgency::Recovering => replica.items(*shard).min(*items),
+        };
+        FillProgress {
+            stored: self.to_fill.iter().map(stored).fold(0, u64::saturating_add),
+            items: self.to_fill.values().copied().fold(0, u64::saturating_add),
+            ..FillProgress::default()
+        }
+    }
+
+    /// Whether no [`Event::Tick`] up to `until_ms` would have an effect, unless another event comes first.
+    pub fn is_idle_until(&self, until_ms: u64) -> bool {
+        let Rounds { running, asks, .. } = &self.rounds;
+        running.is_empty()
+            && asks.is_empty()
+            && self.rounds.waiting() == 0
+            && until_ms < self.schedule.quiet_until_ms()
+    }
+
+    /// What anti-entropy is doing for the shard.
+    pub fn task(&self, shard: ShardIndex) -> ShardTask {
+        self.shards.get(&shard).map_or(ShardTask::NotHeld, |shard| shard.catch_up.task())
+    }
+
+    // The layout, data loss and operators.
+
+    fn layout_changed(&mut self, mut view: AntiEntropyView, effects: &mut Vec<Effect>) {
+        let is_acked_anew = !self.acked_at.contains_key(&view.acked);
+        self.acked_at.entry(view.acked).or_insert(self.moment);
+        let waits_for = self.shards.values().filter_map(|shard| shard.catch_up.target()).min();
+        self.acked_at.retain(|version, _| *version >= waits_for.unwrap_or(view.acked).min(view.acked));
+        for shard in view.shards.keys() {
+            self.shards.entry(*shard).or_insert_with(|| TrackedShard::new(None));
+        }
+        for (index, shard) in &mut self.shards {
+            shard.view = view.shards.remove(index).unwrap_or_default();
+            shard.peers = shard.view.peers(self.me);
+            if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
+                effects.push(Effect::Transition { shard: *index, transition });
+            }
+            // This also resumes a removal that a restart interrupted.
+            if shard.catch_up.task() == ShardTask::Remove && !shard.is_being_removed {
+                shard.is_being_removed = true;
+                effects.push(Effect::Remove { shard: *index });
+            }
+        }
+        self.schedule_served_shards();
+        if is_acked_anew {
+            // Comparisons now count for gained shards.
+            self.schedule.compare_now(|shard| {
+                self.shards.get(&shard).is_some_and(|held| held.catch_up.target().is_some())
+            });
+        }
+    }
+
+    fn schedule_served_shards(&mut self) {
+        let served = self.shards.iter().filter(|(_, held)| held.catch_up.is_served());
+        let pairs = served.flat_map(|(shard, held)| {
+            held.peers.iter().map(|peer| ReplicaPair { shard: *shard, peer: *peer })
+        });
+        self.schedule.set_pairs(pairs.collect());
+    }
+
+    fn compare_now(&mut self, what: CompareNow) {
+        if what == CompareNow::Restart {
+            // The next tick aborts them as timed out.
+            self.rounds.running.values_mut().for_each(|round| round.deadline_ms = 0);
+        }
+        let is_catching_up = |shard| {
+            self.shards.get(&shard).is_some_and(|held| {
+                matches!(held.catch_up.task(), ShardTask::Receive | ShardTask::Recover(_))
+            })
+        };
+        self.schedule.compare_now(|shard| what != CompareNow::Incomplete || is_catching_up(shard));
+    }
+
+    fn removed(&mut self, index: ShardIndex, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        let Some(shard) = self.shards.get_mut(&index) else { return };
+        shard.catch_up.removed(replica.status(index));
+        shard.is_being_removed = false;
+        // The layout may have assigned the shard to this node again.
+        if let Some(transition) = shard.catch_up.layout_changed(self.me, &shard.view) {
+            effects.push(Effect::Transition { shard: index, transition });
+        }
+        self.schedule_served_shards();
+    }
+
+    /// Adapts the progress of each shard to the status that the shard publishes.
+    fn follow_shards(&mut self, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        let mut has_new_loss = false;
+        // Before the first layout, a shard's replicas are unknown.
+        for (index, shard) in self.shards.iter_mut().filter(|(_, shard)| !shard.view.sets.is_empty()) {
+            let status = replica.status(*index);
+            has_new_loss |= shard.catch_up.restart_after_loss(status, self.moment);
+            if let Some(transition) = shard.catch_up.end_if_accepted(status, self.me, &shard.view) {
+                effects.push(Effect::Transition { shard: *index, transition });
+            }
+        }
+        if has_new_loss {
+            self.voided_at.clear();
+            self.schedule.compare_now(|_| true);
+        }
+    }
+
+    /// This replica's side at the start of a comparison; `None` if the shard is not served.
+    fn side(
+        &self,
+        shard: ShardIndex,
+        replica: &dyn LocalReplica,
+    ) -> Result<Option<ComparisonSide>, StoreError> {
+        let Some(held) = self.shards.get(&shard).filter(|shard| shard.catch_up.is_served()) else {
+            return Ok(None);
+        };
+        let summary = replica.summary(shard)?;
+        Ok(Some(ComparisonSide {
+            writer: summary.writer,
+            committed: summary.committed,
+            // The shard may not have received `Transition::Gained` yet.
+            is_complete: summary.may_vote && held.catch_up.task() != ShardTask::Receive,
+            digest: summary.digest,
+            learned: summary.learned,
+            under_way: summary.under_way,
+            wants_clock: false,
+            clock: None,
+            finished: summary.finished,
+            wants_register: false,
+            register: None,
+            items: replica.items(shard),
+            outcomes_upto_ms: None,
+        }))
+    }
+
+    /// Records a comparison whose differences are all merged and durable here. Returns whether this replica still needs
+    /// a comparison with the same peer, which may count soon.
+    fn compared(
+        &mut self,
+        outcome: &FinishedComparison,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) -> Result<bool, StoreError> {
+        let FinishedComparison { shard: index, peer, own, theirs, began, is_answer } = outcome;
+        let index = *index;
+        let peer = *peer;
+        let began = *began;
+        let Some(shard) = self.shards.get_mut(&index) else { return Ok(false) };
+        if replica.summary(index)?.writer != own.writer {
+            return Ok(shard.catch_up.waits_for(peer, self.me, &shard.view));
+        }
+        let acked_at = |version: u64| self.acked_at.range(version..).map(|(_, at)| *at).min();
+        let since = match shard.catch_up.task() {
+            ShardTask::Receive | ShardTask::Maintain(_) => shard.catch_up.target().and_then(acked_at),
+            ShardTask::Recover(_) => self.voided_at.get(&peer).copied(),
+            ShardTask::NotHeld | ShardTask::Remove => None,
+        };
+        let register = theirs.register.as_deref().filter(|register| register.is_of(index));
+        effects.push(Effect::RoundStored {
+            shard: index,
+            end: RoundEnd {
+                began: own.learned,
+                side: PeerSide {
+                    peer,
+                    writer: theirs.writer,
+                    committed: theirs.committed,
+                    is_complete: theirs.is_complete,
+                    finished: theirs.finished,
+                },
+                others: shard.peers.clone(),
+                under_way: own.under_way.union(&theirs.under_way).copied().collect(),
+                is_answer: *is_answer,
+                clock: theirs.clock.clone().unwrap_or_default(),
+                register: register.cloned().unwrap_or_default(),
+            },
+        });
+        // An incomplete replica also needs the peer's clock: only the clock covers collected tombstones. A replica that
+        // catches up needs the peer's register: a proposal may be chosen and not be in any row yet.
+        let has_all = (own.is_complete || theirs.clock.is_some()) && register.is_some();
+        let counts_since = since.filter(|_| *is_answer && has_all);
+        let with = Counterpart { peer, is_complete: theirs.is_complete, began };
+        if let Some(transition) = shard.catch_up.compared(with, self.me, &shard.view, counts_since) {
+            effects.push(Effect::Transition { shard: index, transition });
+        }
+        Ok(since.is_some() && shard.catch_up.waits_for(peer, self.me, &shard.view))
+    }
+
+    fn began(&self) -> RoundStart {
+        RoundStart { boot: self.boot, moment: self.moment }
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    // Comparisons of many shards at once.
+
+    /// Sends each available peer the digests of the shards that are due.
+    fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        let shards = &self.shards;
+        let due = self.schedule.due(now_ms, |shard| urgency(shards.get(&shard)));
+        for (peer, due) in due {
+            let mut sides = Vec::with_capacity(due.len());
+            for shard in due {
+                match self.asking_side(shard, replica) {
+                    Ok(Some(side)) => sides.push((shard, side)),
+                    // The shard may be readable at the next attempt.
+                    Ok(None) | Err(_) => {
+                        self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
+                    }
+                }
+            }
+            if sides.is_empty() {
+                continue;
+            }
+            let ask = AskId(self.next_id());
+            let sent = SentComparison { peer, sides: sides.clone(), moment: self.moment };
+            self.rounds.asks.insert(ask, RequestPurpose::Compare(sent));
+            self.schedule.asked(peer, true);
+            effects.push(Effect::Ask { ask, peer, question: AntiEntropyRequest::Compare(sides) });
+        }
+    }
+
+    /// This node's side of a comparison that it initiates.
+    fn asking_side(
+        &self,
+        shard: ShardIndex,
+        replica: &dyn LocalReplica,
+    ) -> Result<Option<ComparisonSide>, StoreError> {
+        let Some(side) = self.side(shard, replica)? else { return Ok(None) };
+        let is_any_unreachable =
+            self.shards.get(&shard).is_some_and(|held| self.schedule.is_any_unreachable(&held.peers));
+        let wants_clock = is_any_unreachable || !side.is_complete;
+        let wants_register = urgency(self.shards.get(&shard)) != Urgency::Routine;
+        Ok(Some(ComparisonSide { wants_clock, wants_register, ..side }))
+    }
+
+    /// Handles the response to a [`AntiEntropyRequest::Compare`], or its failure.
+    fn compared_with(
+        &mut self,
+        now_ms: u64,
+        sent: SentComparison,
+        answer: Option<AntiEntropyResponse>,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let SentComparison { peer, sides, moment } = sent;
+        self.schedule.asked(peer, false);
+        let (their_moment, theirs) = match answer {
+            Some(AntiEntropyResponse::Compared(their_moment, theirs)) if theirs.len() == sides.len() => {
+                (their_moment, theirs)
+            }
+            Some(_) | None => {
+                for (shard, _) in sides {
+                    self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
+                }
+                return;
+            }
+        };
+        for ((shard, own), theirs) in sides.into_iter().zip(theirs) {
+            let pair = ReplicaPair { shard, peer };
+            let Some(mut theirs) = theirs else {
+                self.schedule.failed(pair, now_ms, &self.limits);
+                continue;
+            };
+            if !own.is_complete {
+                let items = self.to_fill.entry(shard).or_default();
+                *items = theirs.items.max(*items);
+            }
+            // Outcomes are copied only from a peer that is awaited. Without the register, a comparison does not count.
+            if !self.awaits(pair) && theirs.outcomes_upto_ms.take().is_some() {
+                theirs.register = None;
+            }
+            let is_equal = own.digest == theirs.digest;
+            let start = ComparisonStart { pair, own, theirs, own_moment: moment, their_moment };
+            if start.theirs.outcomes_upto_ms.is_some() {
+                self.schedule.needs_round(pair);
+                self.rounds.wait(urgency(self.shards.get(&shard)), start);
+            } else if is_equal {
+                self.record_equal(now_ms, &start.outcome(), replica, effects);
+            } else {
+                self.differs(now_ms, start, replica, effects);
+            }
+        }
+    }
+
+    /// Whether this replica needs a comparison with the peer to catch up.
+    fn awaits(&self, pair: ReplicaPair) -> bool {
+        self.shards
+            .get(&pair.shard)
+            .is_some_and(|held| held.catch_up.waits_for(pair.peer, self.me, &held.view))
+    }
+
+    fn differs(
+        &mut self,
+        now_ms: u64,
+        start: ComparisonStart,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let held = self.shards.get(&start.pair.shard);
+        let peer = start.pair.peer;
+        let is_awaited = self.awaits(start.pair);
+        let urgency = urgency(held);
+        // An incomplete peer fetches from one replica. If all of them pushed, it would receive each item several times.
+        if start.own.is_complete && !start.theirs.is_complete && !is_awaited && !self.full.contains_key(&peer)
+        {
+            self.schedule.left_to_peer(start.pair, now_ms, &self.limits);
+        } else if self.schedule.found_different(start.pair, now_ms, &self.limits) {
+            if is_on(Mutation::ClockRaisedBeforeTheRound) {
+                // A read error is retried by the next comparison.
+                let _ = self.compared(&start.outcome(), replica, effects);
+            }
+            self.rounds.wait(urgency, start);
+        }
+    }
+
+    /// Records that both replicas hold the same durable data, and schedules their next comparison.
+    fn record_equal(
+        &mut self,
+        now_ms: u64,
+        outcome: &FinishedComparison,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let pair = ReplicaPair { shard: outcome.shard, peer: outcome.peer };
+        match self.compared(outcome, replica, effects) {
+            Ok(is_awaited) => {
+                self.progress.comparisons += 1;
+                self.schedule.found_equal(pair, now_ms, &self.limits);
+                if is_awaited {
+                    self.schedule.failed(pair, now_ms, &self.limits);
+                }
+            }
+            Err(_) => self.schedule.failed(pair, now_ms, &self.limits),
+        }
+    }
+
+    /// Responds to a peer's [`AntiEntropyRequest::Compare`], and records the shards that are equal.
+    fn respond_to_compare(
+        &mut self,
+        now_ms: u64,
+        from: NodeId,
+        theirs: Vec<(ShardIndex, ComparisonSide)>,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) -> AntiEntropyResponse {
+        let RoundStart { boot, moment } = self.began();
+        let mut sides = Vec::with_capacity(theirs.len());
+        let mut proposal_bytes = 0;
+        for (shard, theirs) in theirs {
+            let is_peer = self.shards.get(&shard).is_some_and(|held| held.peers.contains(&from));
+            let is_told = is_peer && theirs.wants_clock;
+            let clock =
+                is_told.then(|| replica.states(shard, &[], 0).ok()).flatten().map(|found| found.clock);
+            let own = self.side(shard, replica).ok().flatten().filter(|_| is_peer);
+            // The peer asks again for the registers whose proposals do not fit.
+            let fits = |register: &Register| {
+                register.open.is_none() || proposal_bytes < self.limits.answers.states_bytes
+            };
+            let register = (is_peer && theirs.wants_register).then(|| replica.register(shard)).filter(fits);
+            proposal_bytes += register.as_ref().map_or(0, Register::bytes);
+            let with_outcomes = |register| Some((Box::new(register), replica.newest_outcome_ms(shard).ok()?));
+            let (register, newest_ms) = register.and_then(with_outcomes).unzip();
+            let outcomes_upto_ms = newest_ms.flatten().filter(|_| !is_on(Mutation::OutcomesNotCopied));
+            sides.push(own.clone().map(|own| ComparisonSide { clock, register, outcomes_upto_ms, ..own }));
+            let Some(own) = own else { continue };
+            let pair = ReplicaPair { shard, peer: from };
+            if own.digest == theirs.digest {
+                // Both hold the same live dots, so each has every dot that the other has committed.
+                let outcome =
+                    FinishedComparison { shard, peer: from, own, theirs, began: moment, is_answer: false };
+                self.record_equal(now_ms, &outcome, replica, effects);
+            } else if own.is_complete && !self.full.contains_key(&from) {
+                self.schedule.left_to_peer(pair, now_ms, &self.limits);
+            }
+        }
+        AntiEntropyResponse::Compared(RoundStart { boot, moment }, sides)
+    }
+
+    // Rounds that this node initiates.
+
+    /// Starts the comparisons that are due and advances the rounds.
+    fn tick(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        self.abort_stale_rounds(now_ms);
+        let is_filled = |shard: &ShardIndex| urgency(self.shards.get(shard)) == Urgency::Routine;
+        if self.rounds.waiting() == 0 && self.to_fill.keys().all(is_filled) {
+            self.to_fill.clear();
+        }
+        // A replica with a full disk could not store what it fetches. Its peers still fetch from it.
+        if self.has_disk_space(now_ms, self.me) {
+            self.compare_due(now_ms, replica, effects);
+        }
+        self.resume(now_ms, replica, effects);
+        self.begin_rounds(now_ms, replica, effects);
+    }
+
+    /// Aborts rounds that timed out, and those of shards that this node or the peer no longer holds.
+    fn abort_stale_rounds(&mut self, now_ms: u64) {
+        let is_held = |pair: &ReplicaPair| {
+            let shard = self.shards.get(&pair.shard);
+            shard.is_some_and(|held| held.catch_up.is_served() && held.peers.contains(&pair.peer))
+        };
+        let is_stale =
+            |(pair, running): &(&ReplicaPair, &RunningRound)| running.deadline_ms <= now_ms || !is_held(pair);
+        let stale: Vec<ReplicaPair> =
+            self.rounds.running.iter().filter(is_stale).map(|(pair, _)| *pair).collect();
+        let unheld = self.rounds.drop_waiting(is_held);
+        for pair in stale.into_iter().chain(unheld) {
+            self.abort(now_ms, pair);
+        }
+    }
+
+    fn abort(&mut self, now_ms: u64, pair: ReplicaPair) {
+        if let Some(running) = self.rounds.running.remove(&pair) {
+            coverage::reach_if(Situation::CopyInterrupted, || !running.pages.is_empty());
+            self.progress.failures += 1;
+            self.progress.consecutive_failures += 1;
+            let ReplicaPair { shard, peer } = pair;
+            self.progress.last_failure = Some(RoundFailure { shard, peer, at_ms: now_ms });
+        }
+        self.schedule.failed(pair, now_ms, &self.limits);
+    }
+
+    /// False while `node` is backed off because its disk was full.
+    fn has_disk_space(&self, now_ms: u64, node: NodeId) -> bool {
+        self.full.get(&node).is_none_or(|retry_ms| *retry_ms <= now_ms)
+    }
+
+    /// `node` refused states because its disk is full: backs off from it.
+    fn disk_is_full(&mut self, now_ms: u64, node: NodeId) {
+        self.full.insert(node, now_ms.saturating_add(self.limits.full_pause_ms));
+    }
+
+    /// `node` stored states. If its disk was full before, the shards that it missed are compared now.
+    fn disk_has_space(&mut self, node: NodeId) {
+        if self.full.remove(&node).is_some() {
+            let me = self.me;
+            self.schedule.compare_now_with(|peer| node == me || peer == node);
+        }
+    }
+
+    fn begin_rounds(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        while self.has_free_slot()
+            && self.rounds.running.len() < self.limits.running_max
+            && self.throttle.is_free(now_ms)
+            && self.has_disk_space(now_ms, self.me)
+        {
+            let Some(start) = self.rounds.next() else { return };
+            let ComparisonStart { pair, own, theirs, .. } = &start;
+            let pair = *pair;
+            // A round with another peer may have filled the shard since the comparison.
+            let own = ComparisonSide { items: replica.items(pair.shard), ..own.clone() };
+            let mut round = Round::new(pair.shard, &own, theirs, self.limits.answers);
+            if !self.has_disk_space(now_ms, pair.peer) {
+                round.stop_pushing();
+            }
+            // A single round probes whether the disk has space again.
+            for node in [pair.peer, self.me] {
+                if self.full.contains_key(&node) && self.has_disk_space(now_ms, node) {
+                    self.disk_is_full(now_ms, node);
+                    round.begin_with_one();
+                }
+            }
+            let first = round.begin();
+            let waiting = RoundWait::Pause { until_ms: u64::MAX };
+            let deadline_ms = self.deadline_ms(now_ms);
+            let pages = BTreeSet::new();
+            self.rounds.running.insert(pair, RunningRound { start, round, waiting, pages, deadline_ms });
+            self.run_output(now_ms, pair, first, effects);
+        }
+    }
+
+    /// Whether another round may become active. Paused rounds do not count: a small shard's round is mostly its pause.
+    fn has_free_slot(&self) -> bool {
+        let is_active = |running: &&RunningRound| !matches!(running.waiting, RoundWait::Pause { .. });
+        self.rounds.running.values().filter(is_active).count() < self.limits.rounds_max
+    }
+
+    /// Resumes rounds whose pause is over or that are no longer throttled.
+    fn resume(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
+        let pairs: Vec<ReplicaPair> = self.rounds.running.keys().copied().collect();
+        for pair in pairs {
+            let is_free = self.throttle.is_free(now_ms);
+            let has_slot = self.has_free_slot();
+            let Some(running) = self.rounds.running.get_mut(&pair) else { continue };
+            match &running.waiting {
+                RoundWait::Pause { until_ms } if *until_ms <= now_ms && has_slot => {
+                    self.step_round(now_ms, pair, RoundInput::Paused, replica, effects);
+                }
+                RoundWait::Throttled(question) if is_free => {
+                    let question = (**question).clone();
+                    self.ask(now_ms, pair, question, effects);
+                }
+                RoundWait::Pause { .. }
+                | RoundWait::Throttled(_)
+                | RoundWait::Response(_)
+                | RoundWait::Merge(_)
+                | RoundWait::Pages(_) => {}
+            }
+        }
+    }
+
+    /// Handles a response, or the failure of a request.
+    fn answered(
+        &mut self,
+        now_ms: u64,
+        ask: AskId,
+        answer: Option<AntiEntropyResponse>,
+        bytes: u64,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.progress.bytes += bytes;
+        match self.rounds.asks.remove(&ask) {
+            Some(RequestPurpose::Compare(sent)) => self.compared_with(now_ms, sent, answer, replica, effects),
+            Some(RequestPurpose::Round(pair)) => {
+                self.throttle.spend(now_ms, bytes);
+                let is_awaited = self.rounds.running.get(&pair).is_some_and(
+                    |running| matches!(running.waiting, RoundWait::Response(awaited) if awaited == ask),
+                );
+                match &answer {
+                    Some(AntiEntropyResponse::DiskFull(_)) => self.disk_is_full(now_ms, pair.peer),
+                    Some(AntiEntropyResponse::Pushed(_)) => self.disk_has_space(pair.peer),
+                    Some(_) | None => {}
+                }
+                match answer {
+                    Some(answer) if is_awaited => {
+                        self.step_round(now_ms, pair, RoundInput::Answered(answer), replica, effects);
+                    }
+                    None if is_awaited => self.abort(now_ms, pair),
+                    // The round has ended, or a newer one has replaced it.
+                    Some(_) | None => {}
+                }
+            }
+            Some(RequestPurpose::Finish) | None => {}
+        }
+    }
+
+    /// Handles the outcome of a local round's merge.
+    fn round_merged(
+        &mut self,
+        now_ms: u64,
+        merge: MergeId,
+        outcome: MergeOutcome,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(pair) = self.rounds.merges.remove(&merge) else { return };
+        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        let is_page = running.pages.remove(&merge);
+        if !is_page && !matches!(running.waiting, RoundWait::Merge(awaited) if awaited == merge) {
+            return;
+        }
+        match outcome {
+            MergeOutcome::Stored if is_page => {
+                self.disk_has_space(self.me);
+                self.ask_after_pages(now_ms, pair, effects);
+            }
+            MergeOutcome::Stored => {
+                self.disk_has_space(self.me);
+                self.step_round(now_ms, pair, RoundInput::Merged, replica, effects);
+            }
+            MergeOutcome::DiskFull => {
+                self.disk_is_full(now_ms, self.me);
+                self.rounds.running.remove(&pair);
+                self.schedule.failed(pair, now_ms, &self.limits);
+            }
+            MergeOutcome::Failed => self.abort(now_ms, pair),
+        }
+    }
+
+    fn step_round(
+        &mut self,
+        now_ms: u64,
+        pair: ReplicaPair,
+        input: RoundInput,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let deadline_ms = self.deadline_ms(now_ms);
+        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        running.deadline_ms = deadline_ms;
+        match running.round.step(input, replica) {
+            Ok(RoundOutput::Equal) => self.finish(now_ms, pair, replica, effects),
+            Ok(output) => self.run_output(now_ms, pair, output, effects),
+            // The store may be readable at the next attempt.
+            Err(StoreError::Unreadable(_) | StoreError::Corrupt { .. }) => self.abort(now_ms, pair),
+        }
+    }
+
+    fn run_output(&mut self, now_ms: u64, pair: ReplicaPair, output: RoundOutput, effects: &mut Vec<Effect>) {
+        let merge_id = MergeId(self.next_id());
+        let Some(running) = self.rounds.running.get_mut(&pair) else { return };
+        match output {
+            RoundOutput::Ask(question) if self.throttle.is_free(now_ms) => {
+                self.ask(now_ms, pair, question, effects);
+            }
+            RoundOutput::Ask(question) => running.waiting = RoundWait::Throttled(Box::new(question)),
+            RoundOutput::Pause => {
+                let until_ms = now_ms.saturating_add(self.limits.recheck_ms);
+                running.waiting = RoundWait::Pause { until_ms };
+            }
+            RoundOutput::Merge(states) => {
+                running.waiting = RoundWait::Merge(merge_id);
+                self.merge(merge_id, pair, states, effects);
+            }
+            RoundOutput::Store { page, next } => {
+                running.waiting = RoundWait::Pages(Box::new(next));
+                if !page.items.is_empty() || !page.outcomes.is_empty() {
+                    running.pages.insert(merge_id);
+                    self.merge(merge_id, pair, page, effects);
+                }
+                self.ask_after_pages(now_ms, pair, effects);
+            }
+            RoundOutput::Equal | RoundOutput::Abort => self.abort(now_ms, pair),
+        }
+    }
+
+    fn merge(&mut self, merge: MergeId, pair: ReplicaPair, states: States, effects: &mut Vec<Effect>) {
+        self.rounds.merges.insert(merge, pair);
+        effects.push(Effect::Merge { merge, shard: pair.shard, from: pair.peer, states });
+    }
+
+    /// Sends the request that waits for copied pages, if few enough of them are still being merged.
+    fn ask_after_pages(&mut self, now_ms: u64, pair: ReplicaPair, effects: &mut Vec<Effect>) {
+        let Some(RunningRound { waiting: RoundWait::Pages(next), pages, .. }) =
+            self.rounds.running.get(&pair)
+        else {
+            return;
+        };
+        let is_copy = matches!(**next, AntiEntropyRequest::Copy(..) | AntiEntropyRequest::Outcomes(..));
+        if pages.is_empty() || (is_copy && pages.len() < ANTI_ENTROPY_COPY_PAGES) {
+            self.run_output(now_ms, pair, RoundOutput::Ask((**next).clone()), effects);
+        }
+    }
+
+    fn ask(
+        &mut self,
+        now_ms: u64,
+        pair: ReplicaPair,
+        question: AntiEntropyRequest,
+        effects: &mut Vec<Effect>,
+    ) {
+        let ask = AskId(self.next_id());
+        let deadline_ms = self.deadline_ms(now_ms);
+        if let Some(running) = self.rounds.running.get_mut(&pair) {
+            running.waiting = RoundWait::Response(ask);
+            running.deadline_ms = deadline_ms;
+            self.rounds.asks.insert(ask, RequestPurpose::Round(pair));
+            effects.push(Effect::Ask { ask, peer: pair.peer, question });
+        }
+    }
+
+    /// Ends a round whose differences are all merged and durable.
+    fn finish(
+        &mut self,
+        now_ms: u64,
+        pair: ReplicaPair,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(RunningRound { mut start, round, .. }) = self.rounds.running.remove(&pair) else { return };
+        if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
+            && let Ok(summary) = replica.summary(pair.shard)
+        {
+            start.own.committed = summary.committed;
+        }
+        self.progress.rounds += 1;
+        self.progress.consecutive_failures = 0;
+        self.progress.items += round.items();
+        if round.is_one_sided() && !is_on(Mutation::FullReplicaTakenForEqual) {
+            // This replica has everything that the peer has. The reverse is not true, so the peer gets no `Finish`.
+            return match self.compared(&start.outcome(), replica, effects) {
+                Ok(false) => self.schedule.peer_disk_is_full(pair, now_ms, &self.limits),
+                // Retry soon: this replica still needs a comparison that counts.
+                Ok(true) | Err(_) => self.schedule.failed(pair, now_ms, &self.limits),
+            };
+        }
+        self.record_equal(now_ms, &start.outcome(), replica, effects);
+        let ask = AskId(self.next_id());
+        self.rounds.asks.insert(ask, RequestPurpose::Finish);
+        effects.push(Effect::Ask { ask, peer: pair.peer, question: start.finish() });
+    }
+
+    fn deadline_ms(&self, now_ms: u64) -> u64 {
+        // Twice the request timeout, so that the request normally times out first.
+        now_ms.saturating_add(self.limits.ask_ms.saturating_mul(2))
+    }
+
+    // Requests from peers.
+
+    /// Handles a peer's request.
+    fn asked(
+        &mut self,
+        now_ms: u64,
+        request: IncomingId,
+        from: NodeId,
+        question: AntiEntropyRequest,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let answer = match question {
+            AntiEntropyRequest::Compare(sides) => {
+                self.respond_to_compare(now_ms, from, sides, replica, effects)
+            }
+            AntiEntropyRequest::Push(shard, states) => {
+                if !self.serves(shard, from) || self.pushes.len() >= ANTI_ENTROPY_PUSHES_MAX {
+                    AntiEntropyResponse::Declined
+                } else {
+                    let merge = MergeId(self.next_id());
+                    self.pushes.insert(merge, (request, shard));
+                    effects.push(Effect::Merge { merge, shard, from, states });
+                    return;
+                }
+            }
+            AntiEntropyRequest::Finish { shard, began, asker, asked } => {
+                let own = asked;
+                let theirs = asker;
+                let began_at = began.moment;
+                let outcome =
+                    FinishedComparison { shard, peer: from, own, theirs, began: began_at, is_answer: false };
+                self.finished(now_ms, began, &outcome, replica, effects)
+            }
+            AntiEntropyRequest::Segments(shard)
+            | AntiEntropyRequest::List(shard, _)
+            | AntiEntropyRequest::Digests(shard, _)
+            | AntiEntropyRequest::Fetch(shard, _)
+            | AntiEntropyRequest::Outcomes(shard, _)
+            | AntiEntropyRequest::Copy(shard, _) => {
+                if self.serves(shard, from) {
+                    return effects.push(Effect::Read { request, question });
+                }
+                AntiEntropyResponse::Declined
+            }
+        };
+        effects.push(Effect::Reply { request, answer });
+    }
+
+    /// Handles the outcome of a merge, either of a peer's push or of a local round.
+    fn merged(
+        &mut self,
+        now_ms: u64,
+        merge: MergeId,
+        outcome: MergeOutcome,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some((request, shard)) = self.pushes.remove(&merge) else {
+            return self.round_merged(now_ms, merge, outcome, replica, effects);
+        };
+        match outcome {
+            MergeOutcome::Stored => self.disk_has_space(self.me),
+            MergeOutcome::DiskFull => self.disk_is_full(now_ms, self.me),
+            MergeOutcome::Failed => {}
+        }
+        let answer = match (outcome, replica.summary(shard)) {
+            (MergeOutcome::Stored, Ok(summary)) => AntiEntropyResponse::Pushed(summary.writer),
+            (MergeOutcome::DiskFull, Ok(summary)) => AntiEntropyResponse::DiskFull(summary.writer),
+            (MergeOutcome::Failed, _) | (_, Err(_)) => AntiEntropyResponse::Declined,
+        };
+        effects.push(Effect::Reply { request, answer });
+    }
+
+    /// The initiator reports that its round has finished. The round counts only if this replica's boot and writer id are
+    /// unchanged.
+    fn finished(
+        &mut self,
+        now_ms: u64,
+        began: RoundStart,
+        outcome: &FinishedComparison,
+        replica: &dyn LocalReplica,
+        effects: &mut Vec<Effect>,
+    ) -> AntiEntropyResponse {
+        let FinishedComparison { shard, peer, own, .. } = outcome;
+        let shard = *shard;
+        let peer = *peer;
+        let is_mine = |summary: &ShardSummary| summary.writer == own.writer;
+        let is_same = began.boot == self.boot && replica.summary(shard).is_ok_and(|now| is_mine(&now));
+        if !is_same || !self.serves(shard, peer) {
+            return AntiEntropyResponse::Declined;
+        }
+        self.record_equal(now_ms, outcome, replica, effects);
+        AntiEntropyResponse::Finished
+    }
+
+    /// Whether this node serves `shard` and `from` is one of its replicas.
+    fn serves(&self, shard: ShardIndex, from: NodeId) -> bool {
+        let shard = self.shards.get(&shard);
+        shard.is_some_and(|held| held.catch_up.is_served() && held.peers.contains(&from))
+    }
+}
+
+/// The priority of a shard's comparisons.
+fn urgency(shard: Option<&TrackedShard>) -> Urgency {
+    let Some(catch_up) = shard.map(|shard| &shard.catch_up) else { return Urgency::Routine };
+    match catch_up.task() {
+        ShardTask::Receive | ShardTask::Maintain(_) if catch_up.target().is_some() => Urgency::Receiving,
+        ShardTask::Recover(_) => Urgency::Recovering,
+        ShardTask::NotHeld | ShardTask::Receive | ShardTask::Maintain(_) | ShardTask::Remove => {
+            Urgency::Routine
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The inputs and outputs of [`super::AntiEntropyCore`].
+
+use crate::catch_up::ShardView;
+use crate::limits::Rate;
+use crate::message::{AntiEntropyRequest, AntiEntropyResponse};
+use std::collections::BTreeMap;
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_control::layout::Layout;
+use troupe_shard::{RoundEnd, States, Transition, WriteError};
+
+/// Identifies an outgoing request within one run of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct AskId(pub u64);
+
+/// Identifies an incoming request. The shell chooses it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct IncomingId(pub u64);
+
+/// Identifies a merge within one run of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct MergeId(pub u64);
+
+/// The outcome of a local merge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MergeOutcome {
+    /// The states are durable.
+    Stored,
+    /// Nothing was merged, because the disk is full.
+    DiskFull,
+    /// Any other failure. The states may not be durable.
+    Failed,
+}
+
+impl From<Result<(), WriteError>> for MergeOutcome {
+    fn from(outcome: Result<(), WriteError>) -> MergeOutcome {
+        match outcome {
+            Ok(()) => MergeOutcome::Stored,
+            Err(WriteError::InsufficientStorage(_)) => MergeOutcome::DiskFull,
+            Err(_) => MergeOutcome::Failed,
+        }
+    }
+}
+
+/// The inputs of [`super::AntiEntropyCore`].
+#[derive(Debug)]
+pub enum Event {
+    /// Sent every [`troupe_base::limits::ANTI_ENTROPY_TICK_MS`], or more rarely while the core is idle.
+    Tick,
+    /// The live layout versions changed.
+    Layout(AntiEntropyView),
+    /// A link went up or down.
+    Link {
+        /// The peer.
+        peer: NodeId,
+        /// The link's new state.
+        is_up: bool,
+    },
+    /// The result of [`Effect::Ask`].
+    Answered {
+        /// The id of the request.
+        ask: AskId,
+        /// The response; `None` if the request failed.
+        answer: Option<AntiEntropyResponse>,
+        /// Bytes of request and response together.
+        bytes: u64,
+    },
+    /// A peer sent a request.
+    Asked {
+        /// Returned in [`Effect::Reply`].
+        request: IncomingId,
+        /// The sender.
+        from: NodeId,
+        /// The request.
+        question: AntiEntropyRequest,
+    },
+    /// The result of [`Effect::Merge`].
+    Merged {
+        /// The id of the merge.
+        merge: MergeId,
+        /// Its outcome.
+        outcome: MergeOutcome,
+    },
+    /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
+    Removed(ShardIndex),
+    /// At least one shard has published a new [`troupe_shard::ReplicaStatus`].
+    StatusChanged,
+    /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with it count from now on.
+    Voided {
+        /// The peer.
+        peer: NodeId,
+    },
+    /// An operator changed the rate limit.
+    Rate(Rate),
+    /// An operator requested comparisons ahead of schedule.
+    CompareNow(CompareNow),
+}
+
+/// What the shell must do, in this order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send a request to a peer over the bulk link.
+    Ask {
+        /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`], even on
+        /// failure.
+        ask: AskId,
+        /// The recipient.
+        peer: NodeId,
+        /// The request.
+        question: AntiEntropyRequest,
+    },
+    /// Respond to a peer.
+    Reply {
+        /// The id from [`Event::Asked`].
+        request: IncomingId,
+        /// The response.
+        answer: AntiEntropyResponse,
+    },
+    /// Respond to a peer with the result of [`crate::respond`], at any later time. It waits for the disk,
+    /// so it runs off the core's thread.
+    Read {
+        /// The id from [`Event::Asked`].
+        request: IncomingId,
+        /// The request.
+        question: AntiEntropyRequest,
+    },
+    /// Merge states through the shard, in one transaction or several, then report [`Event::Merged`].
+    Merge {
+        /// Returned in [`Event::Merged`].
+        merge: MergeId,
+        /// The shard.
+        shard: ShardIndex,
+        /// The peer that sent the states.
+        from: NodeId,
+        /// The states.
+        states: States,
+    },
+    /// Notify the shard that all differences from a peer are stored here. The shard raises its clock to what the peer
+    /// had committed when the comparison began, and may close writer ids that have ended.
+    RoundStored {
+        /// The shard.
+        shard: ShardIndex,
+        /// What the comparison proves.
+        end: RoundEnd,
+    },
+    /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and transitions for it.
+    Transition {
+        /// The shard.
+        shard: ShardIndex,
+        /// The request, which the shard may refuse.
+        transition: Transition,
+    },
+    /// Remove every row of the shard in bounded batches, its clock last, then report [`Event::Removed`]. Only emitted
+    /// once no live layout version assigns the shard to this node.
+    Remove {
+        /// The shard.
+        shard: ShardIndex,
+    },
+}
+
+/// Which shards to compare ahead of schedule.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CompareNow {
+    /// Every shard.
+    All,
+    /// Shards that are being received or are recovering.
+    Incomplete,
+    /// Every shard, after aborting the running rounds.
+    Restart,
+}
+
+/// The part of the layout that anti-entropy needs.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct AntiEntropyView {
+    /// The shards that any live version assigns to this node, with their replicas.
+    pub shards: BTreeMap<ShardIndex, ShardView>,
+    /// The newest version that all nodes acknowledged: none of their writes uses only older versions.
+    pub acked: u64,
+}
+
+impl AntiEntropyView {
+    /// The view of `layout` for those of `shards` that `node` holds.
+    pub fn of(
+        layout: &Layout,
+        node: NodeId,
+        shards: impl IntoIterator<Item = ShardIndex>,
+    ) -> AntiEntropyView {
+        let common = ShardView {
+            sets: Vec::new(),
+            comparing_all: layout.comparing_all(),
+            never_read: layout.never_read(),
+            skipped: layout.skipped(),
+        };
+        let view = |shard| {
+            let sets = layout.live_replicas(shard).into_iter();
+            let sets = sets.map(|(version, nodes)| (version, nodes.iter().copied().collect()));
+            (shard, ShardView { sets: sets.collect(), ..common.clone() })
+        };
+        let held = shards.into_iter().filter(|shard| layout.is_holder(node, *shard));
+        let acked = layout.sync_version().unwrap_or_else(|| layout.oldest_live());
+        AntiEntropyView { shards: held.map(view).collect(), acked }
+    }
+}

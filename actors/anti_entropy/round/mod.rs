@@ -1,0 +1,456 @@
+//! A round: finds the items in which two replicas of one shard differ, and merges them on both sides.
+//!
+//! `core` is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
+
+mod diff;
+mod responder;
+
+pub use responder::{ResponseLimits, respond};
+
+use super::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage};
+use super::replica::{FetchedStates, LocalReplica, Span};
+use diff::{Differences, MergePage, Suspect, differing, local_merge, next_push};
+use responder::states;
+use std::collections::VecDeque;
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
+use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
+use troupe_base::limits::{ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_SPANS_MAX, SHARD_SEGMENTS};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_shard::States;
+use troupe_store::StoreError;
+use troupe_store::outcomes::OutcomeSpan;
+use troupe_store::segments::Segment;
+
+// The state machine of a round, on the initiator's side.
+//
+// ```text
+// Segments ─▶ List (again into runs of items that differ) ─▶ a pause ─▶ Digests ─▶ Fetch ─▶ merge here
+//  ▲   │ once    ▲                                                                            │
+//  │   ▼         └──────────────── the next spans ◀─────────── Push ◀──────────────────────────┘
+//  Copy, page by page
+// ```
+//
+// A replica that is catching up first copies the peer's outcomes of requests, which no digest covers.
+//
+// The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
+// that it reported earlier, so the round is aborted.
+
+/// The inputs of a round.
+#[derive(Debug)]
+pub(crate) enum RoundInput {
+    /// The peer responded.
+    Answered(AntiEntropyResponse),
+    /// The pause is over.
+    Paused,
+    /// The states of [`RoundOutput::Merge`] are durable.
+    Merged,
+}
+
+/// The next step of a round. There is always exactly one.
+#[derive(Debug)]
+pub(crate) enum RoundOutput {
+    /// Send a request to the peer.
+    Ask(AntiEntropyRequest),
+    /// Pause, so that writes in flight can arrive.
+    Pause,
+    /// Merge into the local shard, then report [`RoundInput::Merged`].
+    Merge(States),
+    /// Merge a page of a copy into the local shard, and send `next`. A request for another page need not wait for this
+    /// merge. Any other request waits until all pages are durable.
+    Store { page: States, next: AntiEntropyRequest },
+    /// No differences are left.
+    Equal,
+    /// Abort: the peer's writer id changed, or it broke the protocol.
+    Abort,
+}
+
+enum RoundPhase {
+    Outcomes(OutcomeSpan),
+    Segments,
+    Copy(Vec<Span>),
+    List(Vec<Span>),
+    Pause,
+    Digests(Vec<Suspect>),
+    Fetch(Vec<Suspect>),
+    Merge(MergePage),
+    Push,
+}
+
+/// A running round.
+pub(crate) struct Round {
+    shard: ShardIndex,
+    /// The peer's writer id when the round began.
+    theirs: WriterId,
+    limits: ResponseLimits,
+    /// Whether differences are rechecked after a pause, to skip writes in flight.
+    rechecks: bool,
+    /// What the next comparison of segments copies.
+    copying: Copying,
+    /// The segments that were copied, ascending.
+    copied: Vec<u8>,
+    phase: RoundPhase,
+    spans: VecDeque<Span>,
+    /// Items that differed in a listing.
+    suspects: Vec<Suspect>,
+    /// Items that still differed at the recheck.
+    differing: VecDeque<Suspect>,
+    /// Items that were merged here and that the peer may lack.
+    to_push: VecDeque<Suspect>,
+    /// The peer's disk is full: the round fetches and does not push.
+    is_one_sided: bool,
+    /// The most items per fetch or push.
+    page: usize,
+    /// Items repaired so far.
+    items: u64,
+}
+
+impl Round {
+    /// A round for `shard` with a peer whose side was `theirs` when the comparison began.
+    pub(crate) fn new(
+        shard: ShardIndex,
+        own: &ComparisonSide,
+        theirs: &ComparisonSide,
+        limits: ResponseLimits,
+    ) -> Round {
+        Round {
+            shard,
+            theirs: theirs.writer,
+            limits,
+            // An incomplete replica lacks more than writes in flight, so a recheck would only waste time.
+            rechecks: own.is_complete && theirs.is_complete,
+            copying: Copying::between(own, theirs),
+            copied: Vec::new(),
+            phase: theirs.outcomes_upto_ms.map_or(RoundPhase::Segments, |upto_ms| {
+                RoundPhase::Outcomes(OutcomeSpan { after: None, upto_ms })
+            }),
+            spans: VecDeque::new(),
+            suspects: Vec::new(),
+            differing: VecDeque::new(),
+            to_push: VecDeque::new(),
+            is_one_sided: false,
+            page: ANTI_ENTROPY_KEYS_MAX,
+            items: 0,
+        }
+    }
+
+    /// Stops pushing for the rest of the round.
+    pub(crate) fn stop_pushing(&mut self) {
+        self.is_one_sided = true;
+    }
+
+    /// Starts with a single item, because one of the two disks was full recently.
+    pub(crate) fn begin_with_one(&mut self) {
+        self.page = 1;
+        self.copying = Copying::Nothing;
+    }
+
+    /// Whether the peer may still lack items when the round ends. This replica has all of the peer's.
+    pub(crate) fn is_one_sided(&self) -> bool {
+        self.is_one_sided
+    }
+
+    /// The number of items repaired so far.
+    pub(crate) fn items(&self) -> u64 {
+        self.items
+    }
+
+    /// The first step.
+    pub(crate) fn begin(&self) -> RoundOutput {
+        RoundOutput::Ask(self.opening_request())
+    }
+
+    fn opening_request(&self) -> AntiEntropyRequest {
+        if let RoundPhase::Outcomes(span) = self.phase {
+            AntiEntropyRequest::Outcomes(self.shard, span)
+        } else {
+            AntiEntropyRequest::Segments(self.shard)
+        }
+    }
+
+    /// Handles one input and returns the next step.
+    pub(crate) fn step(
+        &mut self,
+        input: RoundInput,
+        replica: &dyn LocalReplica,
+    ) -> Result<RoundOutput, StoreError> {
+        let phase = std::mem::replace(&mut self.phase, RoundPhase::Push);
+        match (input, phase) {
+            (RoundInput::Answered(answer), phase) => {
+                if answer.writer().is_none_or(|writer| writer != self.theirs) {
+                    coverage::reach(Situation::PeerChangesWriterDuringRound);
+                    return Ok(RoundOutput::Abort);
+                }
+                self.answered(answer, phase, replica)
+            }
+            (RoundInput::Paused, RoundPhase::Pause) => Ok(self.recheck()),
+            (RoundInput::Merged, RoundPhase::Merge(page)) => {
+                self.page = ANTI_ENTROPY_KEYS_MAX;
+                self.items += page.suspects.len() as u64;
+                self.to_push.extend(page.suspects);
+                self.next(replica)
+            }
+            (RoundInput::Paused | RoundInput::Merged, _) => Ok(RoundOutput::Abort),
+        }
+    }
+
+    fn answered(
+        &mut self,
+        answer: AntiEntropyResponse,
+        phase: RoundPhase,
+        replica: &dyn LocalReplica,
+    ) -> Result<RoundOutput, StoreError> {
+        match (answer, phase) {
+            (AntiEntropyResponse::Segments(_, digests), RoundPhase::Segments) => {
+                if let Some(copy) = self.compare_segments(&replica.segments(self.shard)?, &digests) {
+                    return Ok(RoundOutput::Ask(copy));
+                }
+            }
+            (AntiEntropyResponse::Copied(_, page), RoundPhase::Copy(asked)) => {
+                return Ok(self.copied(asked, page));
+            }
+            (AntiEntropyResponse::Copied(_, page), RoundPhase::Outcomes(asked)) => {
+                return Ok(self.outcomes_copied(asked, page));
+            }
+            (AntiEntropyResponse::Listed(_, parts), RoundPhase::List(asked)) => {
+                if parts.is_empty() || parts.len() > asked.len() {
+                    return Ok(RoundOutput::Abort);
+                }
+                let Some(found) = differing(replica, self.shard, asked, parts, self.limits)? else {
+                    return Ok(RoundOutput::Abort);
+                };
+                self.found(found);
+            }
+            (AntiEntropyResponse::Digests(_, theirs), RoundPhase::Digests(suspects)) => {
+                if theirs.len() != suspects.len() {
+                    return Ok(RoundOutput::Abort);
+                }
+                self.rechecked(suspects, theirs, replica)?;
+            }
+            (AntiEntropyResponse::Fetched { clock, states, .. }, RoundPhase::Fetch(suspects)) => {
+                if states.is_empty() || states.len() > suspects.len() {
+                    return Ok(RoundOutput::Abort);
+                }
+                return self.fetched(FetchedStates { clock, states }, suspects, replica);
+            }
+            (AntiEntropyResponse::Pushed(_), RoundPhase::Push) => self.page = ANTI_ENTROPY_KEYS_MAX,
+            (AntiEntropyResponse::DiskFull(_), RoundPhase::Push) => {
+                coverage::reach(Situation::PushRefusedByFullReplica);
+                self.stop_pushing();
+            }
+            (
+                AntiEntropyResponse::Compared(..)
+                | AntiEntropyResponse::Segments(..)
+                | AntiEntropyResponse::Listed(..)
+                | AntiEntropyResponse::Digests(..)
+                | AntiEntropyResponse::Fetched { .. }
+                | AntiEntropyResponse::Copied(..)
+                | AntiEntropyResponse::Pushed(_)
+                | AntiEntropyResponse::DiskFull(_)
+                | AntiEntropyResponse::Finished
+                | AntiEntropyResponse::Declined,
+                _,
+            ) => return Ok(RoundOutput::Abort),
+        }
+        self.next(replica)
+    }
+
+    /// Returns the first request of a copy, if there is anything to copy. Otherwise queues the segments that differ.
+    fn compare_segments(&mut self, own: &[u64], theirs: &[u64]) -> Option<AntiEntropyRequest> {
+        let pairs = own.iter().zip(theirs).take(SHARD_SEGMENTS);
+        let differing = (0..=u8::MAX).zip(pairs).filter(|(_, (own, theirs))| own != theirs);
+        let copying = std::mem::replace(&mut self.copying, Copying::Nothing);
+        let to_copy = differing.clone().filter(|(_, (own, theirs))| copying.includes(**own, **theirs));
+        let to_copy: Vec<u8> = to_copy.map(|(segment, _)| segment).collect();
+        if !to_copy.is_empty() {
+            let spans = to_copy.iter().copied().map(Span::segment).collect();
+            self.copied = to_copy;
+            return Some(self.copy(spans));
+        }
+        for (segment, _) in differing {
+            let is_copied = self.copied.binary_search(&segment).is_ok();
+            coverage::reach_if(Situation::CopiedSegmentDiffers, || is_copied);
+            if !(is_copied && is_on(Mutation::CopyTakenForEqual)) {
+                self.spans.push_back(Span::segment(segment));
+            }
+        }
+        None
+    }
+
+    fn copy(&mut self, spans: Vec<Span>) -> AntiEntropyRequest {
+        self.phase = RoundPhase::Copy(spans.clone());
+        AntiEntropyRequest::Copy(self.shard, spans)
+    }
+
+    fn copied(&mut self, asked: Vec<Span>, page: CopiedPage) -> RoundOutput {
+        let Some(rest) = rest(self.shard, asked, &page) else { return RoundOutput::Abort };
+        self.items += page.states.items.len() as u64;
+        let next = if rest.is_empty() {
+            self.phase = RoundPhase::Segments;
+            AntiEntropyRequest::Segments(self.shard)
+        } else {
+            coverage::reach(Situation::CopyContinues);
+            self.copy(rest)
+        };
+        RoundOutput::Store { page: page.states, next }
+    }
+
+    fn outcomes_copied(&mut self, asked: OutcomeSpan, page: CopiedPage) -> RoundOutput {
+        let after = page.states.outcomes.recorded.last().map(|(id, _)| *id);
+        if !page.states.items.is_empty() || (page.is_cut && after <= asked.after) {
+            return RoundOutput::Abort;
+        }
+        self.phase = if page.is_cut {
+            RoundPhase::Outcomes(OutcomeSpan { after, ..asked })
+        } else {
+            RoundPhase::Segments
+        };
+        RoundOutput::Store { page: page.states, next: self.opening_request() }
+    }
+
+    fn found(&mut self, found: Differences) {
+        self.suspects.extend(found.suspects);
+        for span in found.spans.into_iter().rev() {
+            self.spans.push_front(span);
+        }
+    }
+
+    /// Keeps the items that still differ.
+    fn rechecked(
+        &mut self,
+        suspects: Vec<Suspect>,
+        theirs: Vec<Option<u64>>,
+        replica: &dyn LocalReplica,
+    ) -> Result<(), StoreError> {
+        let keys: Vec<ItemKey> = suspects.iter().map(|suspect| suspect.key.clone()).collect();
+        let own = replica.digests(self.shard, &keys)?;
+        for ((suspect, theirs), own) in suspects.into_iter().zip(theirs).zip(own) {
+            coverage::reach_if(Situation::DifferenceGoneAtRecheck, || own == theirs);
+            if own != theirs {
+                self.differing.push_back(Suspect { theirs, ..suspect });
+            }
+        }
+        Ok(())
+    }
+
+    fn fetched(
+        &mut self,
+        theirs: FetchedStates,
+        mut suspects: Vec<Suspect>,
+        replica: &dyn LocalReplica,
+    ) -> Result<RoundOutput, StoreError> {
+        for suspect in suspects.split_off(theirs.states.len()).into_iter().rev() {
+            self.differing.push_front(suspect);
+        }
+        let bytes_max = self.limits.states_bytes;
+        let Some(page) = local_merge(replica, self.shard, theirs, suspects, bytes_max)? else {
+            return Ok(RoundOutput::Abort);
+        };
+        let MergePage { merge, suspects } = page;
+        self.phase = RoundPhase::Merge(MergePage { merge: None, suspects });
+        match merge {
+            Some(merge) => Ok(RoundOutput::Merge(merge)),
+            None => self.step(RoundInput::Merged, replica),
+        }
+    }
+
+    fn recheck(&mut self) -> RoundOutput {
+        let suspects = self.suspects.split_off(self.suspects.len().saturating_sub(ANTI_ENTROPY_KEYS_MAX));
+        let keys = suspects.iter().map(|suspect| suspect.key.clone()).collect();
+        self.phase = RoundPhase::Digests(suspects);
+        RoundOutput::Ask(AntiEntropyRequest::Digests(self.shard, keys))
+    }
+
+    /// Chooses the next step. Later stages come first, so that little is held in memory.
+    fn next(&mut self, replica: &dyn LocalReplica) -> Result<RoundOutput, StoreError> {
+        if self.is_one_sided {
+            self.to_push.clear();
+        }
+        while !self.to_push.is_empty() {
+            let push = next_push(replica, self.shard, &mut self.to_push, self.page, |keys| {
+                states(replica, self.shard, keys, self.limits)
+            })?;
+            if let Some(states) = push {
+                self.phase = RoundPhase::Push;
+                return Ok(RoundOutput::Ask(AntiEntropyRequest::Push(self.shard, states)));
+            }
+        }
+        if !self.differing.is_empty() {
+            let page = self.differing.len().min(self.page);
+            let suspects: Vec<Suspect> = self.differing.drain(..page).collect();
+            let keys = suspects.iter().map(|suspect| suspect.key.clone()).collect();
+            self.phase = RoundPhase::Fetch(suspects);
+            return Ok(RoundOutput::Ask(AntiEntropyRequest::Fetch(self.shard, keys)));
+        }
+        let is_full = self.suspects.len() >= self.limits.response_rows;
+        if !self.suspects.is_empty() && (is_full || self.spans.is_empty()) {
+            if !self.rechecks {
+                self.differing.extend(self.suspects.drain(..));
+                return self.next(replica);
+            }
+            self.phase = RoundPhase::Pause;
+            return Ok(RoundOutput::Pause);
+        }
+        if self.spans.is_empty() {
+            return Ok(RoundOutput::Equal);
+        }
+        let asked: Vec<Span> = self.spans.drain(..self.spans.len().min(ANTI_ENTROPY_SPANS_MAX)).collect();
+        self.phase = RoundPhase::List(asked.clone());
+        Ok(RoundOutput::Ask(AntiEntropyRequest::List(self.shard, asked)))
+    }
+}
+
+// The shortcut at the start of a round: segments that are (almost) empty here are copied instead of narrowed down.
+//
+// A copy only merges states, which is safe at any time, and proves nothing. The round compares the segments again
+// afterwards, and repairs what still differs: writes that arrived meanwhile, and items that this replica knows to be
+// dead.
+
+/// Which of the differing segments a round copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Copying {
+    /// None.
+    Nothing,
+    /// Those that are empty here.
+    Empty,
+    /// All of them.
+    All,
+}
+
+impl Copying {
+    /// A replica that is being filled receives clients' writes too, so few of its segments stay empty until their turn.
+    /// While it lacks most of the shard's items, a copy sends fewer that it has than that it lacks.
+    fn between(own: &ComparisonSide, theirs: &ComparisonSide) -> Copying {
+        if !own.is_complete && own.items.saturating_mul(2) < theirs.items {
+            Copying::All
+        } else {
+            Copying::Empty
+        }
+    }
+
+    /// Whether a segment with these two different digests is copied. An empty segment has the digest zero.
+    fn includes(self, own: u64, theirs: u64) -> bool {
+        match self {
+            Copying::Nothing => false,
+            Copying::Empty => own == 0,
+            Copying::All => theirs != 0,
+        }
+    }
+}
+
+/// What is left of `asked` after `page`. Returns `None` if the page is not an ascending part of these spans, or does not
+/// advance.
+pub(super) fn rest(shard: ShardIndex, mut asked: Vec<Span>, page: &CopiedPage) -> Option<Vec<Span>> {
+    let mut at = 0;
+    for state in &page.states.items {
+        let key = state.key();
+        let segment = Segment::of(key.partition).index;
+        at += asked.iter().skip(at).position(|span| span.segment == segment)?;
+        let span = asked.get_mut(at).filter(|span| span.contains(shard, &key))?;
+        span.after = Some(key);
+    }
+    match page.is_cut {
+        true => (!page.states.items.is_empty()).then(|| asked.split_off(at)),
+        false => Some(Vec::new()),
+    }
+}

@@ -1,0 +1,209 @@
+//! Schedules the comparisons of each shard with each of its other replicas.
+
+use super::limits::AntiEntropyLimits;
+use super::progress::PeerProgress;
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::ids::{NodeId, ShardIndex};
+
+/// How urgent a comparison is, the most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Urgency {
+    /// This node gained the shard.
+    Receiving,
+    /// The shard is recovering from data loss.
+    Recovering,
+    /// A periodic comparison. The shard that was compared longest ago comes first.
+    Routine,
+}
+
+/// A shard and another replica of it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct ReplicaPair {
+    pub(super) shard: ShardIndex,
+    pub(super) peer: NodeId,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PairState {
+    /// When the next comparison is due.
+    due_ms: u64,
+    /// When the two were found equal or made equal.
+    compared_ms: Option<u64>,
+    /// Whether they differed at the last comparison.
+    is_suspect: bool,
+    /// Whether a round is queued or running.
+    is_in_round: bool,
+}
+
+#[derive(Debug, Default)]
+struct PeerAvailability {
+    is_up: bool,
+    /// Whether a digest request is outstanding.
+    is_asked: bool,
+}
+
+/// When each pair is due, and which peers are available.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    peers: BTreeMap<NodeId, PeerAvailability>,
+    comparisons: BTreeMap<ReplicaPair, PairState>,
+    /// No comparison is due before this time, so that an idle node does not search them at every tick.
+    quiet_until_ms: u64,
+}
+
+impl Schedule {
+    /// Records a link change. When a link comes up, all comparisons with the peer become due.
+    pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
+        self.peers.entry(peer).or_default().is_up = is_up;
+        if is_up {
+            let of_peer = self.changing().iter_mut().filter(|(pair, _)| pair.peer == peer);
+            of_peer.for_each(|(_, comparison)| comparison.due_ms = 0);
+        }
+    }
+
+    /// Whether any of these peers is unreachable.
+    pub(super) fn is_any_unreachable(&self, peers: &BTreeSet<NodeId>) -> bool {
+        !peers.iter().all(|peer| self.peers.get(peer).is_some_and(|peer| peer.is_up))
+    }
+
+    /// Makes all comparisons of the selected shards due.
+    pub(super) fn compare_now(&mut self, of: impl Fn(ShardIndex) -> bool) {
+        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.shard));
+        due.for_each(|(_, comparison)| comparison.due_ms = 0);
+    }
+
+    /// Makes all comparisons with the selected peers due.
+    pub(super) fn compare_now_with(&mut self, of: impl Fn(NodeId) -> bool) {
+        let due = self.changing().iter_mut().filter(|(pair, _)| of(pair.peer));
+        due.for_each(|(_, comparison)| comparison.due_ms = 0);
+    }
+
+    /// Adds and removes pairs to match the layout.
+    pub(super) fn set_pairs(&mut self, pairs: BTreeSet<ReplicaPair>) {
+        self.changing().retain(|pair, _| pairs.contains(pair));
+        for pair in pairs {
+            self.comparisons.entry(pair).or_default();
+        }
+    }
+
+    /// The available peers, each with its due shards, the most urgent first.
+    pub(super) fn due(
+        &mut self,
+        now_ms: u64,
+        urgency: impl Fn(ShardIndex) -> Urgency,
+    ) -> Vec<(NodeId, Vec<ShardIndex>)> {
+        let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
+        if now_ms < self.quiet_until_ms {
+            return Vec::new();
+        }
+        self.quiet_until_ms = u64::MAX;
+        for (pair, comparison) in self.comparisons.iter().filter(|(_, comparison)| !comparison.is_in_round) {
+            self.quiet_until_ms = self.quiet_until_ms.min(comparison.due_ms);
+            let is_free = |peer: &PeerAvailability| peer.is_up && !peer.is_asked;
+            if comparison.due_ms <= now_ms && self.peers.get(&pair.peer).is_some_and(is_free) {
+                let entry = (urgency(pair.shard), comparison.compared_ms, pair.shard);
+                due.entry(pair.peer).or_default().push(entry);
+            }
+        }
+        let ordered = |(peer, mut shards): (NodeId, Vec<_>)| {
+            shards.sort_unstable();
+            (peer, shards.into_iter().map(|(_, _, shard)| shard).collect())
+        };
+        due.into_iter().map(ordered).collect()
+    }
+
+    /// No comparison is due before this time.
+    pub(super) fn quiet_until_ms(&self) -> u64 {
+        self.quiet_until_ms
+    }
+
+    /// Records whether a digest request to `peer` is outstanding.
+    pub(super) fn asked(&mut self, peer: NodeId, is_asked: bool) {
+        self.peers.entry(peer).or_default().is_asked = is_asked;
+    }
+
+    /// Records that the pair is equal.
+    pub(super) fn found_equal(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
+            *comparison = PairState {
+                due_ms: now_ms.saturating_add(limits.interval_ms),
+                compared_ms: Some(now_ms),
+                ..PairState::default()
+            };
+        }
+    }
+
+    /// Records that the pair differs. Returns `true` if it also differed last time, so that a round must begin.
+    pub(super) fn found_different(
+        &mut self,
+        pair: ReplicaPair,
+        now_ms: u64,
+        limits: &AntiEntropyLimits,
+    ) -> bool {
+        let Some(comparison) = self.changing().get_mut(&pair) else { return false };
+        let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
+        comparison.due_ms = now_ms.saturating_add(limits.recheck_ms);
+        comparison.is_in_round |= differed_before;
+        differed_before
+    }
+
+    /// Records that a round is queued for the pair, whatever its digests are.
+    pub(super) fn needs_round(&mut self, pair: ReplicaPair) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
+            comparison.is_in_round = true;
+        }
+    }
+
+    /// Schedules a retry.
+    pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+        self.postpone(pair, now_ms.saturating_add(limits.retry_ms));
+    }
+
+    /// Postpones a pair whose peer has a full disk.
+    pub(super) fn peer_disk_is_full(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+        self.postpone(pair, now_ms.saturating_add(limits.full_pause_ms));
+    }
+
+    /// Postpones a pair that the peer is going to repair.
+    pub(super) fn left_to_peer(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+        if self.comparisons.get(&pair).is_some_and(|comparison| !comparison.is_in_round) {
+            self.postpone(pair, now_ms.saturating_add(limits.interval_ms));
+        }
+    }
+
+    /// The comparisons, for a change that may make one due earlier.
+    fn changing(&mut self) -> &mut BTreeMap<ReplicaPair, PairState> {
+        self.quiet_until_ms = 0;
+        &mut self.comparisons
+    }
+
+    fn postpone(&mut self, pair: ReplicaPair, due_ms: u64) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
+            comparison.is_in_round = false;
+            comparison.due_ms = due_ms;
+        }
+    }
+
+    /// The progress with each peer.
+    pub(super) fn by_peer(&self, now_ms: u64) -> BTreeMap<NodeId, PeerProgress> {
+        let mut peers: BTreeMap<NodeId, PeerProgress> = BTreeMap::new();
+        for (pair, comparison) in &self.comparisons {
+            let peer = peers.entry(pair.peer).or_default();
+            let is_differing = comparison.is_suspect || comparison.is_in_round;
+            peer.shards += 1;
+            peer.differing += usize::from(is_differing);
+            let is_fresh = comparison.compared_ms.is_some() && comparison.due_ms > now_ms;
+            peer.equal += usize::from(is_fresh && !is_differing);
+        }
+        for (node, peer) in &mut peers {
+            peer.is_up = self.peers.get(node).is_some_and(|peer| peer.is_up);
+        }
+        peers
+    }
+
+    /// The number of pairs that were never compared, and the time of the oldest comparison among the others.
+    pub(super) fn ages(&self) -> (usize, Option<u64>) {
+        let never = self.comparisons.values().filter(|comparison| comparison.compared_ms.is_none()).count();
+        (never, self.comparisons.values().filter_map(|comparison| comparison.compared_ms).min())
+    }
+}

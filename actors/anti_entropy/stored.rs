@@ -1,0 +1,210 @@
+//! The shards of a running node, as anti-entropy reads them.
+
+use super::replica::{FetchedStates, LocalReplica, ShardSummary, Span};
+use std::ops::ControlFlow;
+use troupe_base::ids::{ItemKey, Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::SHARD_SEGMENTS;
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_causality::Context;
+use troupe_shard::{ItemState, Register, ReplicaStatus, StoredShards, View};
+use troupe_store::outcomes::{OutcomeSpan, Outcomes};
+use troupe_store::partition::item_digest;
+use troupe_store::segments::{Segment, SegmentSet};
+use troupe_store::{ScannedItem, Snapshot, StoreError, outcomes};
+
+/// The [`LocalReplica`] of a node with real stores.
+pub struct StoredReplica<S> {
+    /// Its shards.
+    pub shards: S,
+}
+
+/// The digest of an unreadable row. It differs from other replicas' digests, so that the damage is noticed.
+const DAMAGED: u64 = 1;
+
+/// The digest of a scanned item.
+fn digest_of(partition: PartitionHash, sort_key: &str, scanned: &ScannedItem<'_>) -> u64 {
+    scanned.as_ref().map_or(DAMAGED, |stored| item_digest(partition, sort_key, &stored.item))
+}
+
+fn segments_of(keys: &[ItemKey]) -> SegmentSet {
+    SegmentSet::of(keys.iter().map(|key| key.partition))
+}
+
+impl<S: StoredShards> StoredReplica<S> {
+    /// A digest (of one item, or the XOR of many) as it is reported to peers. A shard that lost its clock reports
+    /// different digests for equal rows. That forces a merge: a peer may know that the rows overwrote an older value,
+    /// which a third replica still holds.
+    fn reported_digest(&self, shard: ShardIndex, digest: u64) -> u64 {
+        let differs =
+            self.shards.status(shard).is_clockless() && !is_on(Mutation::ClocklessRowsTakenForEqual);
+        digest.rotate_left(u32::from(differs))
+    }
+}
+
+impl<S: StoredShards> LocalReplica for StoredReplica<S> {
+    fn status(&self, shard: ShardIndex) -> ReplicaStatus {
+        self.shards.status(shard)
+    }
+
+    fn register(&self, shard: ShardIndex) -> Register {
+        self.shards.register(shard)
+    }
+
+    fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError> {
+        outcomes::newest_ms(&self.shards.store().snapshot()?, shard)
+    }
+
+    fn outcomes(
+        &self,
+        shard: ShardIndex,
+        span: OutcomeSpan,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<(Outcomes, bool), StoreError> {
+        outcomes::page(&self.shards.store().snapshot()?, shard, span, rows_max, bytes_max)
+    }
+
+    fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError> {
+        let learned = self.shards.moment(shard);
+        let finished = self.shards.finished(shard);
+        // Read before and after the view. A value that is no longer in flight is in the view, and the second read finds
+        // the values of a writer id that ended meanwhile.
+        let mut under_way = self.shards.under_way(shard);
+        // The digest is that of the rows which were written, whether or not the disk still has them.
+        let view = self.shards.view_of(shard, SegmentSet::NONE)?;
+        let writer = view.writer;
+        let committed = view.committed;
+        // Read last: a commit updates the digests before the shard learns of it.
+        let digest = self.reported_digest(shard, self.shards.store().digests().shard(shard));
+        let may_vote = self.shards.may_vote(shard);
+        under_way.append(&mut self.shards.under_way(shard));
+        Ok(ShardSummary { writer, committed, learned, may_vote, digest, under_way, finished })
+    }
+
+    fn items(&self, shard: ShardIndex) -> u64 {
+        self.shards.store().digests().buckets().items_of(shard)
+    }
+
+    fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError> {
+        let digests: [u64; SHARD_SEGMENTS] = self.shards.store().digests().segments(shard);
+        Ok(digests.map(|digest| self.reported_digest(shard, digest)).to_vec())
+    }
+
+    fn scan(
+        &self,
+        shard: ShardIndex,
+        span: &Span,
+        visit: &mut dyn FnMut(ItemKey, u64) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let snapshot = self.shards.view_of(shard, SegmentSet::from_iter([span.segment]))?.snapshot;
+        let segment = Segment { shard, index: span.segment };
+        snapshot.scan_segment(segment, span.after.as_ref(), &mut |partition, name, scanned| {
+            // Stored keys were validated when they were written.
+            let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
+            let key = ItemKey { partition, sort_key };
+            if span.last.as_ref().is_some_and(|last| key > *last) {
+                return ControlFlow::Break(());
+            }
+            // A damaged key moves a row into a partition that never existed. No other replica will ever hold it.
+            let is_stray =
+                scanned.is_err() && snapshot.partition(partition).is_ok_and(|found| found.is_none());
+            if is_stray {
+                return ControlFlow::Continue(());
+            }
+            match digest_of(partition, name, &scanned) {
+                0 => ControlFlow::Continue(()),
+                digest => visit(key, self.reported_digest(shard, digest)),
+            }
+        })
+    }
+
+    fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError> {
+        let snapshot = self.shards.view_of(shard, segments_of(keys))?.snapshot;
+        let digest = |key: &ItemKey| {
+            let item = snapshot.item(key)?;
+            let digest = item.map_or(0, |item| item_digest(key.partition, key.sort_key.as_str(), &item));
+            Ok((digest != 0).then_some(self.reported_digest(shard, digest)))
+        };
+        keys.iter().map(digest).collect()
+    }
+
+    fn states(
+        &self,
+        shard: ShardIndex,
+        keys: &[ItemKey],
+        bytes_max: usize,
+    ) -> Result<FetchedStates, StoreError> {
+        let view = self.shards.view_of(shard, segments_of(keys))?;
+        let mut partition: Option<Partition> = None;
+        let mut states = Vec::new();
+        let mut bytes = 0;
+        for key in keys {
+            let Some(item) = view.snapshot.item(key)? else {
+                states.push(None);
+                continue;
+            };
+            if partition.as_ref().is_none_or(|partition| partition.hash != key.partition) {
+                partition = view.snapshot.partition(key.partition)?.map(|stored| stored.partition);
+            }
+            let of = |partition: &Partition| {
+                ItemState::own(partition.clone(), key.sort_key.clone(), item.encode().into())
+            };
+            let state = partition.as_ref().map(of);
+            bytes += state.as_ref().map_or(0, ItemState::bytes);
+            if bytes > bytes_max && !states.is_empty() {
+                break;
+            }
+            states.push(state);
+        }
+        Ok(FetchedStates { clock: view.clock, states })
+    }
+
+    fn scan_states(
+        &self,
+        shard: ShardIndex,
+        spans: &[Span],
+        visit: &mut dyn FnMut(ItemState) -> ControlFlow<()>,
+    ) -> Result<Context, StoreError> {
+        let View { snapshot, clock, .. } = self.shards.view(shard)?;
+        let mut named = None;
+        let adjoin = |a: &Span, b: &Span| {
+            a.segment.checked_add(1) == Some(b.segment) && a.last.is_none() && b.after.is_none()
+        };
+        for spans in spans.chunk_by(adjoin) {
+            let (Some(first), Some(last)) = (spans.first(), spans.last()) else { continue };
+            let mut flow = Ok(ControlFlow::Continue(()));
+            let segments = Segment { shard, index: first.segment }..=Segment { shard, index: last.segment };
+            snapshot.scan_segments(segments, first.after.as_ref(), &mut |partition, name, scanned| {
+                let Ok(sort_key) = SortKey::new(name) else { return ControlFlow::Continue(()) };
+                let key = ItemKey { partition, sort_key };
+                if last.last.as_ref().is_some_and(|last| key > *last) {
+                    return ControlFlow::Break(());
+                }
+                let state = state_of(&snapshot, &mut named, key, scanned);
+                flow = state.map(|state| state.map_or(ControlFlow::Continue(()), &mut *visit));
+                *flow.as_ref().unwrap_or(&ControlFlow::Break(()))
+            })?;
+            if flow?.is_break() {
+                break;
+            }
+        }
+        Ok(clock)
+    }
+}
+
+/// The state of a scanned row; `None` if it holds neither a value nor a tombstone, or its partition does not exist.
+/// `named` keeps the partition from one row to the next.
+fn state_of(
+    snapshot: &impl Snapshot,
+    named: &mut Option<Partition>,
+    key: ItemKey,
+    scanned: ScannedItem<'_>,
+) -> Result<Option<ItemState>, StoreError> {
+    if named.as_ref().is_none_or(|partition| partition.hash != key.partition) {
+        *named = snapshot.partition(key.partition)?.map(|stored| stored.partition);
+    }
+    let Some(partition) = named else { return Ok(None) };
+    let item = scanned?.item;
+    Ok((item.sibling_count() > 0)
+        .then(|| ItemState::own(partition.clone(), key.sort_key, item.encode().into())))
+}

@@ -1,0 +1,11 @@
+mod clients;
+mod clockless;
+mod copies;
+mod faults;
+mod messages;
+mod replica;
+mod rounds;
+mod running;
+mod scripted;
+mod seeds;
+mod world;

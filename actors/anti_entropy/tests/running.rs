@@ -1,0 +1,251 @@
+//! Anti-entropy as running actors: real shards, lanes and stores, and links in memory.
+
+use super::world::id;
+use crate::AntiEntropyParts;
+use crate::{AntiEntropy, CompareNow, PeerProgress, Rate};
+use actix::prelude::{Arbiter, ArbiterHandle, System};
+use rand::SeedableRng;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, RwLock};
+use std::time::Duration;
+use troupe_base::clock::{simulate_clocks, wall_now};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
+use troupe_base::limits::SHARD_COUNT;
+use troupe_causality::{Context, Value};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy};
+use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::segments::SegmentSet;
+use troupe_store::{Epoch, ShardState, Snapshot, Store};
+use troupe_test_kit::layouts::held_by;
+use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_transport::{Peers, Services, Subsystem};
+
+const NODES: usize = 3;
+
+const ITEMS: usize = 300;
+
+/// A timeout that is long enough for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct RunningNode {
+    shards: Shards,
+    store: Arc<MemoryStore>,
+    entropy: AntiEntropy,
+}
+
+/// The layout that all nodes share.
+type Shared = Arc<RwLock<Layout>>;
+
+/// `nodes` hold every shard.
+fn version(nodes: &[usize], before: &LayoutVersion) -> LayoutVersion {
+    let role = || {
+        StagedRole::Assign(NodeRole { zone: "a".to_owned(), capacity_bytes: Some(1 << 40), tags: Vec::new() })
+    };
+    let mut roles: BTreeMap<NodeId, StagedRole> =
+        before.roles.keys().map(|node| (*node, StagedRole::Remove)).collect();
+    roles.extend(nodes.iter().map(|node| (id(*node), role())));
+    let copies = u8::try_from(nodes.len()).unwrap();
+    let parameters = LayoutParameters {
+        zone_redundancy: ZoneRedundancy::AtLeast(1),
+        ..LayoutParameters::replicated(copies)
+    };
+    before.next(&roles, parameters).unwrap()
+}
+
+fn start(network: &MemoryNetwork, node: usize, layout: &Shared) -> RunningNode {
+    start_with_shards_on(&Arbiter::current(), network, node, layout)
+}
+
+fn start_with_shards_on(
+    arbiter: &ArbiterHandle,
+    network: &MemoryNetwork,
+    node: usize,
+    layout: &Shared,
+) -> RunningNode {
+    let peers: Peers = network.node(id(node));
+    let here = Arbiter::current();
+    let store = Arc::new(memory_store(Epoch(node as u64 + 1)));
+    let lane = LaneActor::start_on(&here, Arc::clone(&store) as _, Box::new(|_| ()));
+    let lane = LaneHandle::new(lane.recipient());
+    let mut rng = rand::rngs::StdRng::seed_from_u64(node as u64);
+    let parts = ShardParts {
+        node: id(node),
+        peers: Arc::clone(&peers),
+        clock: ClusterClock::start(),
+        limits: ShardLimits::default(),
+        store: Arc::clone(&store) as _,
+        lane,
+        threads: vec![arbiter.clone()],
+        may_vote: Arc::new(|_| true),
+        has_peers: Arc::new(|_| true),
+        quotas: Arc::new(|_| None),
+    };
+    let shards = Shards::start(parts, &mut rng).unwrap();
+    let holders = Arc::clone(layout);
+    let holds = Arc::new(move |shard| holders.read().unwrap().is_holder(id(node), shard));
+    let layout = Arc::clone(layout);
+    let layout = Arc::new(move || layout.read().unwrap().clone());
+    let parts = AntiEntropyParts {
+        node: id(node),
+        boot: node as u64,
+        shards: shards.clone(),
+        peers,
+        layout,
+        voided_by: Arc::new(BTreeSet::new),
+        on_synced: Arc::new(|_, _| ()),
+    };
+    let (entropy, service) = AntiEntropy::start(parts, &here).unwrap();
+    let services = Services::default()
+        .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
+        .with(Subsystem::AntiEntropy, Arc::new(service));
+    network.start(id(node), 1, services);
+    RunningNode { shards, store, entropy }
+}
+
+fn write(number: usize) -> ItemWrite {
+    let key = PartitionKey::new(&format!("partition {}", number / 4)).unwrap();
+    ItemWrite {
+        partition: Partition::new(BucketId([1; 32]), key),
+        sort_key: SortKey::new(&format!("item {number}")).unwrap(),
+        context: Context::empty(),
+        value: Value::Bytes(b"value".to_vec().into()),
+    }
+}
+
+async fn write_all(node: &RunningNode, plan: &WritePlan) {
+    for number in 0..ITEMS {
+        let write = write(number);
+        let shard = write.partition.shard();
+        node.shards.write(shard, Arc::new(vec![write]), plan.clone()).await.unwrap();
+    }
+}
+
+/// Polls a condition, because it depends on several nodes.
+async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let looking = async {
+        while !is_so() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    assert!(tokio::time::timeout(TIMEOUT, looking).await.is_ok(), "{what}");
+}
+
+/// Anti-entropy reads the layout on a timer. It never learns of a version that is replaced before its first tick.
+async fn until_layout_is_seen(nodes: &[RunningNode]) {
+    until("the layout is not seen", || nodes.iter().all(|node| node.entropy.progress().held > 0)).await;
+}
+
+/// Runs a test whose actors share one thread. Time jumps ahead when all of them wait, as for a request that was lost.
+fn with_paused_time(test: impl Future<Output = ()>) {
+    System::new().block_on(async {
+        tokio::time::pause();
+        simulate_clocks(wall_now());
+        test.await;
+    });
+}
+
+fn are_equal(a: &RunningNode, b: &RunningNode) -> bool {
+    ShardIndex::all().all(|shard| a.store.digests().shard(shard) == b.store.digests().shard(shard))
+}
+
+fn holds(node: &RunningNode, write: &ItemWrite) -> bool {
+    let key: ItemKey = write.key();
+    node.store.snapshot().unwrap().item(&key).unwrap().is_some()
+}
+
+#[test]
+fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
+    with_paused_time(async {
+        let network = MemoryNetwork::new();
+        let version = Arc::new(version(&[0, 1, 2], &LayoutVersion::empty()));
+        let layout: Shared = Arc::new(RwLock::new(Layout::new(version)));
+        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        network.cut(id(0), id(2));
+        network.cut(id(1), id(2));
+        until_layout_is_seen(&nodes).await;
+        let plan = WritePlan::new(held_by(&[id(0), id(1), id(2)]));
+        write_all(&nodes[0], &plan).await;
+        assert!(!holds(&nodes[2], &write(0)));
+        let served = || nodes.iter().map(|node| node.shards.client_requests() > 0).collect::<Vec<_>>();
+        assert_eq!(served(), [true, true, false]);
+        let slow = Rate { bytes_per_s: 1 };
+        nodes.iter().for_each(|node| node.entropy.set_rate(slow));
+        network.reconnect(id(0), id(2));
+        network.reconnect(id(1), id(2));
+        until("the rate is not kept", || {
+            nodes.iter().any(|node| node.entropy.progress().throttled_ms > 1000)
+        })
+        .await;
+        assert!(!are_equal(&nodes[0], &nodes[2]));
+        nodes.iter().for_each(|node| node.entropy.set_rate(Rate::UNLIMITED));
+        until("the node does not catch up", || are_equal(&nodes[0], &nodes[2])).await;
+        until("the progress does not show that everything is compared", || {
+            let progress = nodes[2].entropy.progress();
+            let is_done =
+                |peer: &PeerProgress| peer.is_up && peer.equal == SHARD_COUNT && peer.differing == 0;
+            progress.peers.len() == 2 && progress.peers.values().all(is_done)
+        })
+        .await;
+        assert!((0..ITEMS).all(|number| holds(&nodes[2], &write(number))));
+        assert_eq!(served(), [true, true, false], "anti-entropy would yield to itself");
+        until("nobody repaired anything", || {
+            nodes.iter().map(|node| node.entropy.progress().items).sum::<u64>() >= ITEMS as u64
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_shard_that_the_layout_takes_away_is_removed_whole_and_begins_anew() {
+    with_paused_time(async {
+        let network = MemoryNetwork::new();
+        let first = version(&[0, 1], &LayoutVersion::empty());
+        let second = Arc::new(version(&[1, 2], &first));
+        let layout: Shared = Arc::new(RwLock::new(Layout::new(Arc::new(first))));
+        let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &layout)).collect();
+        until_layout_is_seen(&nodes[..2]).await;
+        write_all(&nodes[0], &WritePlan::new(held_by(&[id(0), id(1)]))).await;
+        let shard = write(0).partition.shard();
+        let minting = nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer;
+        *layout.write().unwrap() = Layout::new(second);
+        until("the shard's row is left", || !holds(&nodes[0], &write(0))).await;
+        until("the shard does not begin anew", || {
+            let meta = nodes[0].store.snapshot().unwrap().shard_meta(shard).unwrap();
+            meta.is_some_and(|meta| meta.clock == Context::empty() && meta.state == ShardState::Receiving)
+        })
+        .await;
+        assert_ne!(nodes[0].shards.view(shard, SegmentSet::NONE).unwrap().writer, minting);
+        assert!((0..ITEMS).all(|number| holds(&nodes[1], &write(number))), "the other replica keeps it");
+    });
+}
+
+/// Regression: every comparison queued a message for the shard. On a busy node they arrived faster than it handled
+/// them.
+#[test]
+fn a_busy_shard_receives_only_the_last_comparison() {
+    System::new().block_on(async {
+        let network = MemoryNetwork::new();
+        let version = Arc::new(version(&[0, 1], &LayoutVersion::empty()));
+        let layout: Shared = Arc::new(RwLock::new(Layout::new(version)));
+        let arbiter = Arbiter::new();
+        let busy = start_with_shards_on(&arbiter.handle(), &network, 0, &layout);
+        let _other = start(&network, 1, &layout);
+        let (go_on, is_over) = std::sync::mpsc::channel::<()>();
+        arbiter.spawn_fn(move || _ = is_over.recv());
+        for round in 1..=4 {
+            busy.entropy.compare_now(CompareNow::All);
+            until("nothing is compared", || {
+                busy.entropy.progress().comparisons >= round * SHARD_COUNT as u64
+            })
+            .await;
+        }
+        let (waiting, _) = busy.shards.waiting();
+        assert!((1..=SHARD_COUNT).contains(&waiting), "{waiting} messages wait for {SHARD_COUNT} shards");
+        drop(go_on);
+        until("the shards do not receive their updates", || busy.shards.waiting().0 == 0).await;
+    });
+}

@@ -1,0 +1,255 @@
+//! The engine of one node: all actors, started in order and connected to each other.
+//!
+//! ```text
+//! start:  control ─▶ shards ─▶ membership ─▶ data loss detection ─▶ replication ─▶ anti-entropy, expiry ─▶ row checks, quotas
+//! leave:  replication (drained) ─▶ membership ─▶ data loss detection
+//! ```
+//!
+//! The caller provides what lies underneath: stores, a transport, a clock and threads. The server passes files and
+//! sockets, and tests pass memory. No safety rule can be switched off, and all of them hold before a peer is served.
+
+mod quotas;
+
+use actix::ArbiterHandle;
+use quotas::QuotaTracker;
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt, SeedableRng};
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::AbortHandle;
+use troupe_anti_entropy::{AntiEntropy, AntiEntropyParts, AntiEntropyService};
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::NodeId;
+use troupe_base::job::Progress;
+use troupe_control::layout::{CurrentLayout, Incarnation, LayoutParameters};
+use troupe_control::{Control, ControlOptions, OnCluster, StartError};
+use troupe_garbage_collection::expiries::{self, ExpiryProgress};
+use troupe_garbage_collection::tombstones::{self, CollectionProgress, CollectorParts};
+use troupe_integrity::data_loss::{self, DataLossStatus};
+use troupe_integrity::row_check;
+use troupe_membership::incarnation::IncarnationHandle;
+use troupe_membership::incarnation::actor::{CommitPositions, OpenedIncarnation};
+use troupe_membership::{About, MemberId, Membership};
+use troupe_replication::Replicas;
+use troupe_replication::transact::outcomes::keep_purging;
+use troupe_shard::{MergeServer, ShardLimits, ShardParts, Shards};
+use troupe_store::lane::LaneHandle;
+use troupe_store::{Snapshot, Store, StoreError};
+use troupe_transport::{Environment, Peers, Services, Subsystem};
+
+/// A node's running actors. Cheap to clone.
+#[derive(Clone)]
+pub struct Engine {
+    /// Buckets, keys, permissions and the layout.
+    pub control: Control,
+    /// This node's replicas.
+    pub shards: Shards,
+    /// Reads and writes at a quorum.
+    pub replicas: Replicas,
+    /// Which nodes are up.
+    pub membership: Membership,
+    /// Whether this node has lost data.
+    pub data_loss: DataLossStatus,
+    /// Anti-entropy.
+    pub entropy: AntiEntropy,
+    /// The collection of tombstones.
+    pub tombstone_collector: Progress<CollectionProgress>,
+    /// The deletion of expired values.
+    pub expirer: Progress<ExpiryProgress>,
+    /// The task that keeps data loss detection up to date.
+    data_loss_task: AbortHandle,
+}
+
+/// What a node has on its disk.
+pub struct EngineStores {
+    /// The store of the node.
+    pub store: Arc<dyn Store>,
+    /// The lane that commits to it.
+    pub lane: LaneHandle,
+    /// The recent commits of the store, as the transport reports them to peers.
+    pub positions: CommitPositions,
+    /// The record of the node's earlier runs.
+    pub incarnation: OpenedIncarnation,
+}
+
+/// A transport that has no link yet.
+pub struct EngineTransport {
+    /// Sends to other nodes.
+    pub peers: Peers,
+    /// This node, the number of this run, and the address at which peers reach it.
+    pub own: MemberId,
+    /// Makes the transport refuse nodes of other clusters.
+    pub on_cluster: OnCluster,
+}
+
+/// What a node is configured with.
+pub struct EngineSettings {
+    /// The secret key to the node's id.
+    pub node_key: [u8; 32],
+    /// The source of all random numbers, including a new cluster's token key. It must be secret, and new at each start.
+    pub seed: [u8; 32],
+    /// What the node tells its peers about itself.
+    pub about: About,
+    /// Whether a new node must ask peers before it may assume that there is no cluster yet.
+    pub has_peers: bool,
+    /// The parameters of a first layout version that this node creates.
+    pub first_parameters: LayoutParameters,
+    /// The limits of items, and the delay of tombstone collection.
+    pub limits: ShardLimits,
+    /// The threads of the shards; at least one.
+    pub shard_threads: Vec<ArbiterHandle>,
+    /// The thread of anti-entropy, tombstone collection, expiry and purges, which block it with store reads.
+    pub background_thread: ArbiterHandle,
+}
+
+/// The engine cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// The store cannot be read.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The control plane does not start.
+    #[error(transparent)]
+    Control(#[from] StartError),
+}
+
+impl Engine {
+    /// Starts the actors, on the current arbiter unless `settings` names a thread for them. Start the transport
+    /// afterwards, with the services that this returns.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn start(
+        stores: EngineStores,
+        transport: EngineTransport,
+        clock: ClusterClock,
+        settings: EngineSettings,
+    ) -> Result<(Engine, Services), EngineError> {
+        let EngineTransport { peers, own, on_cluster } = transport;
+        let node = own.node;
+        let mut rng = StdRng::from_seed(settings.seed);
+        let control = start_control(node, &stores, &peers, on_cluster, &settings, &mut rng).await?;
+        let EngineStores { store, lane, positions, incarnation } = stores;
+        let quotas = QuotaTracker::new(node, control.clone(), Arc::clone(&store));
+        let parts = ShardParts {
+            node,
+            peers: Arc::clone(&peers),
+            clock: clock.clone(),
+            limits: settings.limits,
+            store,
+            lane,
+            threads: settings.shard_threads.clone(),
+            may_vote: data_loss::may_vote(node, control.clone(), incarnation.handle()),
+            has_peers: row_check::has_peers(node, control.clone()),
+            quotas: quotas.lookup(),
+        };
+        let shards = Shards::start(parts, &mut rng)?;
+        let about = settings.about.clone();
+        let seed = rng.next_u64();
+        let (membership, membership_service) =
+            Membership::start(Arc::clone(&peers), own, about, seed, clock, incarnation.handle());
+        let verdict = incarnation.handle();
+        let data_loss = DataLossStatus::new(node, control.clone(), shards.clone(), verdict.clone());
+        let forwarding = data_loss.start(incarnation, Arc::clone(&peers), positions).await;
+        let data_loss_task = actix_rt::spawn(forwarding).abort_handle();
+        let (replicas, replica_service) =
+            Replicas::new(node, shards.clone(), Arc::clone(&peers), current_layout(&control));
+
+        let layout = current_layout(&control);
+        let thread = &settings.background_thread;
+        let expirer = expiries::start(node, shards.clone(), Arc::clone(&layout), thread);
+        let (entropy, entropy_service) =
+            start_entropy(node, control.clone(), shards.clone(), verdict, peers, rng.next_u64(), thread)?;
+        let delay = Duration::from_millis(settings.limits.tombstone_delay_ms);
+        let tombstone_collector =
+            tombstones::start(CollectorParts { node, shards: shards.clone(), layout, delay }, thread);
+        thread.spawn(keep_purging(shards.clone()));
+        actix_rt::spawn(row_check::verify_all_shards(shards.clone()));
+        actix_rt::spawn(quotas.keep_refreshing(replicas.clone()));
+
+        let roles = control.clone();
+        let holders = control.clone();
+        let holds = Arc::new(move |shard| holders.snapshot().layout.is_holder(node, shard));
+        let services = Services::default()
+            .trusting(move |peer| roles.trusts(peer))
+            .with(Subsystem::Control, control.service())
+            .with(Subsystem::Replication, Arc::new(replica_service))
+            .with(Subsystem::Membership, Arc::new(membership_service))
+            .with(Subsystem::Merge, Arc::new(MergeServer::new(shards.clone(), holds)))
+            .with(Subsystem::AntiEntropy, Arc::new(entropy_service));
+        let engine = Engine {
+            control,
+            shards,
+            replicas,
+            membership,
+            data_loss,
+            entropy,
+            tombstone_collector,
+            expirer,
+            data_loss_task,
+        };
+        Ok((engine, services))
+    }
+
+    /// Finishes the writes that this node serves for others, and tells the peers that it stops. Close the transport
+    /// afterwards. The actors end with their threads.
+    pub async fn leave(&self) {
+        self.replicas.drain().await;
+        self.membership.leave().await;
+        self.data_loss_task.abort();
+    }
+}
+
+async fn start_control(
+    node: NodeId,
+    stores: &EngineStores,
+    peers: &Peers,
+    on_cluster: OnCluster,
+    settings: &EngineSettings,
+    rng: &mut StdRng,
+) -> Result<Control, EngineError> {
+    let EngineStores { store, lane, .. } = stores;
+    let rows = store.snapshot()?.control()?;
+    let options = ControlOptions {
+        node,
+        node_key: settings.node_key,
+        first_parameters: settings.first_parameters,
+        token_key: rng.random(),
+        incarnation: incarnation_of(&(stores.positions)()),
+        has_peers: settings.has_peers,
+    };
+    Ok(Control::start(&rows, lane.clone(), Arc::clone(peers), on_cluster, options).await?)
+}
+
+/// Identifies the node's store. A recreated store gives the node a new incarnation.
+fn incarnation_of(stores: &[Environment]) -> Incarnation {
+    let mut hasher = Sha256::new();
+    stores.iter().for_each(|store| hasher.update(store.id.to_be_bytes()));
+    let mut number = [0; 8];
+    number.copy_from_slice(&hasher.finalize()[..8]);
+    Incarnation(u64::from_be_bytes(number))
+}
+
+fn start_entropy(
+    node: NodeId,
+    control: Control,
+    shards: Shards,
+    incarnation: IncarnationHandle,
+    peers: Peers,
+    boot: u64,
+    thread: &ArbiterHandle,
+) -> Result<(AntiEntropy, AntiEntropyService), StoreError> {
+    let layout = current_layout(&control);
+    let voided_by = Arc::new(move || incarnation.status().answered.clone());
+    let on_synced = Arc::new(move |version, synced| {
+        let control = control.clone();
+        actix_rt::spawn(async move { control.synced(version, synced).await });
+    });
+    AntiEntropy::start(AntiEntropyParts { node, boot, shards, peers, layout, voided_by, on_synced }, thread)
+}
+
+fn current_layout(control: &Control) -> CurrentLayout {
+    let control = control.clone();
+    Arc::new(move || control.snapshot().layout.clone())
+}

@@ -1,0 +1,191 @@
+//! Estimates the cluster-wide usage of buckets that have a quota.
+//!
+//! Every second, one replica of each shard is asked for its totals. In between, a bucket is assumed to grow as this
+//! node's replicas of it do. If no replica of a shard responds, its usage is extrapolated from the other shards.
+
+use arc_swap::ArcSwap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::ids::{BucketId, NodeId, ShardIndex};
+use troupe_base::job;
+use troupe_base::limits::{OUTCOME_QUOTA_BYTES_MIN, SHARD_COUNT};
+use troupe_control::{self as control, Control, ControlSnapshot};
+use troupe_replication::{CollectedTotals, Replicas};
+use troupe_shard::{Quota, QuotaLimit, QuotaLookup, QuotaOwner};
+use troupe_store::Store;
+use troupe_store::totals::BucketTotal;
+
+/// The interval between refreshes. For this long, a node may not know of writes that other nodes accepted.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval per node, which applies in a large cluster.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
+
+/// The totals of this node and of the others.
+#[derive(Clone)]
+pub(super) struct QuotaTracker {
+    node: NodeId,
+    control: Control,
+    store: Arc<dyn Store>,
+    last_refresh: Arc<ArcSwap<LastRefresh>>,
+}
+
+/// The quantities that quotas limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct QuotaUsage {
+    items: u64,
+    bytes: u64,
+}
+
+/// The result of the last refresh.
+#[derive(Debug, Default)]
+struct LastRefresh {
+    /// The cluster-wide usage of each bucket.
+    held: BTreeMap<BucketId, QuotaUsage>,
+    /// This node's part of that usage at the time.
+    own: BTreeMap<BucketId, QuotaUsage>,
+    /// The number of shards that this node holds.
+    own_copies: usize,
+}
+
+impl QuotaTracker {
+    pub(super) fn new(node: NodeId, control: Control, store: Arc<dyn Store>) -> QuotaTracker {
+        let last_refresh = LastRefresh { own_copies: copies(node, &control), ..LastRefresh::default() };
+        QuotaTracker { node, control, store, last_refresh: Arc::new(ArcSwap::from_pointee(last_refresh)) }
+    }
+
+    /// What the shards consult before a write.
+    pub(super) fn lookup(&self) -> QuotaLookup {
+        let tracker = self.clone();
+        Arc::new(move |bucket| tracker.room(bucket))
+    }
+
+    fn own(&self, bucket: BucketId) -> QuotaUsage {
+        self.store.digests().buckets().of(bucket).into()
+    }
+
+    fn room(&self, bucket: BucketId) -> Option<Quota> {
+        let control::Quotas { bytes_max, items_max } = self.control.snapshot().bucket(bucket)?.quotas;
+        if bytes_max.is_none() && items_max.is_none() {
+            return None;
+        }
+        let QuotaUsage { items, bytes } = self.last_refresh.load().estimate(bucket, self.own(bucket));
+        let limit = |max: Option<u64>, used| Some(QuotaLimit { max: max?, used, owner: QuotaOwner::Bucket });
+        let outcome_bytes_max = bytes_max.map(|max| max.max(OUTCOME_QUOTA_BYTES_MIN));
+        Some(Quota { items: limit(items_max, items), bytes: limit(bytes_max, bytes), outcome_bytes_max })
+    }
+
+    /// Runs forever.
+    pub(super) async fn keep_refreshing(self, replicas: Replicas) {
+        job::repeat(async move || {
+            let snapshot = self.control.snapshot();
+            let nodes = snapshot.layout.nodes().len();
+            let buckets: Vec<BucketId> = with_quota(&snapshot).collect();
+            drop(snapshot);
+            if !buckets.is_empty() {
+                let own = buckets.iter().map(|bucket| (*bucket, self.own(*bucket))).collect();
+                let CollectedTotals { held, shards } = replicas.bucket_totals(&buckets).await;
+                let whole = |total: BucketTotal| QuotaUsage::from(total).extrapolate(shards.len());
+                let held = held.into_iter().map(|(bucket, total)| (bucket, whole(total))).collect();
+                self.last_refresh.store(Arc::new(LastRefresh {
+                    held,
+                    own,
+                    own_copies: copies(self.node, &self.control),
+                }));
+            }
+            Some(INTERVAL.max(INTERVAL_PER_NODE * u32::try_from(nodes).unwrap_or(u32::MAX)))
+        })
+        .await;
+    }
+}
+
+impl LastRefresh {
+    /// Estimates a bucket's usage, given that this node now stores `own` of it.
+    fn estimate(&self, bucket: BucketId, own: QuotaUsage) -> QuotaUsage {
+        let held = self.held.get(&bucket).copied().unwrap_or_default();
+        let before = self.own.get(&bucket).copied().unwrap_or_default();
+        let less = before.minus(own).extrapolate(self.own_copies);
+        held.and(own.minus(before).extrapolate(self.own_copies)).minus(less)
+    }
+}
+
+impl From<BucketTotal> for QuotaUsage {
+    fn from(total: BucketTotal) -> QuotaUsage {
+        QuotaUsage { items: total.stored_items, bytes: total.stored_bytes }
+    }
+}
+
+impl QuotaUsage {
+    fn and(self, other: QuotaUsage) -> QuotaUsage {
+        QuotaUsage {
+            items: self.items.saturating_add(other.items),
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
+    }
+
+    fn minus(self, other: QuotaUsage) -> QuotaUsage {
+        QuotaUsage {
+            items: self.items.saturating_sub(other.items),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+
+    /// Extrapolates a bucket's usage from its usage in `copies` shards. With no shards, the value is taken as the
+    /// total.
+    fn extrapolate(self, copies: usize) -> QuotaUsage {
+        if copies == 0 {
+            return self;
+        }
+        let one = |sum: u64| {
+            let sum = u128::from(sum) * SHARD_COUNT as u128 / copies as u128;
+            u64::try_from(sum).unwrap_or(u64::MAX)
+        };
+        QuotaUsage { items: one(self.items), bytes: one(self.bytes) }
+    }
+}
+
+fn with_quota(snapshot: &ControlSnapshot) -> impl Iterator<Item = BucketId> {
+    let buckets = snapshot.buckets().into_iter();
+    buckets.filter(|bucket| bucket.quotas != control::Quotas::default()).map(|bucket| bucket.id)
+}
+
+/// How many shards this node holds.
+fn copies(node: NodeId, control: &Control) -> usize {
+    let layout = &control.snapshot().layout;
+    ShardIndex::all().filter(|shard| layout.is_holder(node, *shard)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_shards_are_extrapolated_from_those_that_respond() {
+        let held = QuotaUsage { items: 7, bytes: 1000 };
+        assert_eq!(held.extrapolate(SHARD_COUNT), held);
+        // No replica responds for half of the shards.
+        let twice = held.and(held);
+        assert_eq!(held.extrapolate(SHARD_COUNT / 2), twice);
+        assert_eq!(QuotaUsage { items: u64::MAX, bytes: 0 }.extrapolate(1).items, u64::MAX);
+        assert_eq!(held.extrapolate(0), held);
+    }
+
+    #[test]
+    fn between_refreshes_the_estimate_follows_the_local_replicas() {
+        let bucket = BucketId([1; 32]);
+        let total = |items, bytes| QuotaUsage { items, bytes };
+        let last_refresh = LastRefresh {
+            held: BTreeMap::from([(bucket, total(100, 1000))]),
+            own: BTreeMap::from([(bucket, total(50, 500))]),
+            own_copies: SHARD_COUNT / 2,
+        };
+        assert_eq!(last_refresh.estimate(bucket, total(50, 500)), total(100, 1000));
+        assert_eq!(last_refresh.estimate(bucket, total(51, 400)), total(102, 800));
+        assert_eq!(
+            last_refresh.estimate(BucketId([2; 32]), total(3, 4)),
+            total(6, 8),
+            "nobody was asked about it yet"
+        );
+    }
+}

@@ -1,0 +1,46 @@
+//! Handles a shard's answer once it has stored a request.
+
+use super::*;
+
+impl Cluster {
+    pub(super) fn answered(&mut self, at: usize, asked: Requester) {
+        match asked {
+            Requester::Client { write } => self.writes[write].is_acknowledged = true,
+            Requester::Coordinator { at: coordinator, incarnation, batch } => {
+                if self.replicas[coordinator].incarnation == incarnation {
+                    self.received.insert(Received::Stored(incarnation, batch, at));
+                    let batch = BatchId(batch);
+                    let peer = node(at);
+                    self.feed(coordinator, Event::PeerAnswered { batch, peer, durable: true });
+                }
+            }
+            Requester::Round { other, began, writer, committed, is_complete, under_way } => {
+                let side = PeerSide { peer: node(other), writer, committed, is_complete, finished: 0 };
+                let others = (0..self.copies()).filter(|peer| *peer != at).map(node).collect();
+                self.learns(
+                    at,
+                    Event::RoundStored(RoundEnd {
+                        register: Default::default(),
+                        began: Moment(began),
+                        side,
+                        others,
+                        under_way,
+                        // Both sides were read at the same moment.
+                        is_answer: true,
+                        clock: Context::empty(),
+                    }),
+                );
+                // Anti-entropy decides the same way while the layout does not change.
+                let others = self.copies() - 1;
+                let replica = &mut self.replicas[at];
+                if replica.core.status().is_recovering() && is_complete {
+                    replica.compared.insert(other);
+                    if replica.compared.len() == others {
+                        let caught_up = Transition::CaughtUp(replica.core.status().losses);
+                        self.learns(at, Event::Transition(caught_up));
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Every interleaving of a few clients that race to create one item, or repeat one request, through leaders that compete.
+//!
+//! The leaders and the shards are the production cores. A request may arrive at any time after it was sent, also after its
+//! leader has given up on it or has crashed. Committing and answering are one step, because no other node can observe the
+//! state in between.
+
+mod cluster;
+
+use crate::effort::tried;
+use cluster::{Bounds, Cluster, Racer, Step, Wish};
+use std::collections::HashSet;
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_shard::Condition;
+
+/// The start and bounds of a search, and the mutations that it must catch.
+struct Scenario {
+    name: &'static str,
+    /// The replicas in each live layout version. The first one is read.
+    versions: &'static [&'static [usize]],
+    /// The requests, which begin in this order.
+    racers: &'static [Racer],
+    bounds: Bounds,
+    mutations: &'static [Mutation],
+    /// Whether a short test run leaves it out.
+    is_long: bool,
+}
+
+/// A racer whose leader knows every version, and asks these peers first.
+const fn at(node: usize, peers: &'static [usize]) -> Racer {
+    Racer { node, versions: usize::MAX, peers, wish: Wish::Create, waits: false }
+}
+
+/// A copy of the one request that has an id.
+const fn copy_at(node: usize, peers: &'static [usize]) -> Racer {
+    Racer { wish: Wish::Count { condition: None, copies: 1 }, ..at(node, peers) }
+}
+
+/// The same request, if it is refused until the item exists.
+const COUNT_IF_CREATED: Wish = Wish::Count { condition: Some(Condition::Exists), copies: 1 };
+
+const THREE: &[&[usize]] = &[&[0, 1, 2]];
+const NONE: Bounds =
+    Bounds { timeouts: 0, crashes: 0, wipes: 0, stalls: 0, purges: 0, repairs: 0, steps: 40 };
+
+const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "two leaders",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[
+            Mutation::AcceptedBelowThePromise,
+            Mutation::OpenProposalIgnored,
+            Mutation::AnsweredBeforeTheStore,
+        ],
+        is_long: false,
+    },
+    Scenario {
+        name: "two leaders, and a group without writes that finishes an idle proposal",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(2, &[1, 0]), Racer { wish: Wish::Nothing, ..at(0, &[2, 1]) }],
+        bounds: Bounds { steps: 17, ..NONE },
+        mutations: &[Mutation::EvaluatedOnRowsBeforeTheFinish],
+        is_long: true,
+    },
+    Scenario {
+        name: "another replica finishes the proposal of a leader that is still at work",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), Racer { wish: Wish::Nothing, ..at(2, &[0]) }],
+        bounds: Bounds { steps: 26, ..NONE },
+        mutations: &[Mutation::LineageIgnored],
+        is_long: true,
+    },
+    Scenario {
+        name: "a leader whose disk stalls hands its proposal over, beside another leader",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { stalls: 1, steps: 16, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a leader whose disk stalls, and a request after that",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(0, &[2, 1])],
+        bounds: Bounds { stalls: 1, steps: 18, ..NONE },
+        mutations: &[Mutation::UnseenProposalTakenForVoid],
+        is_long: false,
+    },
+    Scenario {
+        name: "a leader that is outbid at its own replica",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[0, 2])],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[Mutation::SentProposalWithdrawn],
+        is_long: false,
+    },
+    Scenario {
+        name: "two leaders, a lost reply and a crash",
+        versions: THREE,
+        racers: &[at(0, &[2, 1]), at(1, &[2, 0])],
+        bounds: Bounds { timeouts: 1, crashes: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a plain write beside a conditional one",
+        versions: THREE,
+        racers: &[Racer { wish: Wish::Plain, ..at(1, &[]) }, at(0, &[1, 2])],
+        bounds: Bounds { timeouts: 1, ..NONE },
+        mutations: &[Mutation::ConditionCheckedAtTheLeaderOnly, Mutation::RefusedWithoutTheRepair],
+        is_long: false,
+    },
+    Scenario {
+        name: "a leader whose own replica is late, and its successor",
+        versions: THREE,
+        racers: &[at(0, &[1]), at(0, &[1]), at(2, &[0])],
+        bounds: Bounds { timeouts: 1, steps: 22, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "two leaders, and the replica between them loses its disk",
+        versions: THREE,
+        racers: &[at(0, &[2]), at(1, &[2])],
+        bounds: Bounds { wipes: 1, steps: 16, ..NONE },
+        mutations: &[Mutation::RecoveringReplicaAccepts, Mutation::RegisterNotCopied],
+        is_long: true,
+    },
+    Scenario {
+        name: "a replica without the rows learns of the finish, and another one loses its disk",
+        versions: THREE,
+        racers: &[at(0, &[2]), Racer { wish: Wish::Nothing, waits: true, ..at(0, &[1]) }],
+        bounds: Bounds { wipes: 1, steps: 15, ..NONE },
+        mutations: &[Mutation::RegisterCoveredByOneRound],
+        is_long: false,
+    },
+    Scenario {
+        name: "one leader knows a newer layout version than the other",
+        versions: &[&[0, 1, 2], &[0, 3, 4]],
+        racers: &[at(0, &[3, 2]), Racer { versions: 1, ..at(1, &[2]) }],
+        bounds: Bounds { steps: 20, ..NONE },
+        mutations: &[Mutation::MajorityOfTheNewestVersionOnly],
+        is_long: false,
+    },
+    Scenario {
+        name: "a sole replica gains a second one",
+        versions: &[&[0], &[0, 1]],
+        racers: &[at(0, &[1]), Racer { versions: 1, ..at(0, &[]) }],
+        bounds: Bounds { timeouts: 1, ..NONE },
+        mutations: &[],
+        is_long: false,
+    },
+    Scenario {
+        name: "copies of a request at two leaders",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[0, 2])],
+        bounds: Bounds { steps: 20, ..NONE },
+        mutations: &[Mutation::OutcomeAnsweredWhileOpen],
+        is_long: false,
+    },
+    Scenario {
+        name: "two copies in one group",
+        versions: THREE,
+        racers: &[Racer { wish: Wish::Count { condition: None, copies: 2 }, ..at(0, &[2, 1]) }],
+        bounds: Bounds { timeouts: 1, steps: 14, ..NONE },
+        mutations: &[Mutation::IdEvaluatedTwiceInAGroup],
+        is_long: false,
+    },
+    Scenario {
+        name: "copies at two leaders, a lost reply and a crash",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
+        bounds: Bounds { timeouts: 1, crashes: 1, steps: 16, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "copies at two leaders, and purges",
+        versions: THREE,
+        racers: &[copy_at(0, &[2, 1]), copy_at(1, &[2, 0])],
+        bounds: Bounds { purges: 2, steps: 20, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a late copy at the replica that lacks the outcome, and purges",
+        versions: THREE,
+        racers: &[
+            copy_at(0, &[2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer { waits: true, ..copy_at(1, &[2]) },
+        ],
+        bounds: Bounds { purges: 2, ..NONE },
+        mutations: &[
+            Mutation::OutcomeReadAtTheLeaderOnly,
+            Mutation::PurgedIdEvaluatedAnew,
+            Mutation::OnlyTheLeadersPurgeCounts,
+        ],
+        is_long: false,
+    },
+    Scenario {
+        name: "a plain write fulfils the condition between two copies",
+        versions: THREE,
+        racers: &[
+            Racer { wish: COUNT_IF_CREATED, ..at(0, &[2]) },
+            Racer { wish: Wish::Plain, ..at(2, &[]) },
+            Racer { wish: COUNT_IF_CREATED, waits: true, ..at(1, &[2]) },
+        ],
+        bounds: Bounds { steps: 24, ..NONE },
+        mutations: &[Mutation::RefusalNotRecorded],
+        is_long: false,
+    },
+    Scenario {
+        name: "two copies, and the replica between their leaders loses its disk",
+        versions: THREE,
+        racers: &[
+            copy_at(0, &[2]),
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+            Racer { waits: true, ..copy_at(1, &[2]) },
+        ],
+        bounds: Bounds { wipes: 1, purges: 1, steps: 22, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+    Scenario {
+        name: "a sole replica gains a second one between two copies",
+        versions: &[&[0], &[0, 1]],
+        racers: &[Racer { versions: 1, ..copy_at(0, &[]) }, copy_at(0, &[1])],
+        bounds: Bounds { timeouts: 1, crashes: 1, purges: 1, ..NONE },
+        mutations: &[],
+        is_long: false,
+    },
+    Scenario {
+        name: "a read of two items while another leader writes them, and repair moves one",
+        versions: THREE,
+        racers: &[Racer { wish: Wish::Read, ..at(0, &[2]) }, copy_at(1, &[0])],
+        bounds: Bounds { repairs: 1, steps: 22, ..NONE },
+        mutations: &[Mutation::NewerProposalReadInPart],
+        is_long: false,
+    },
+    Scenario {
+        name: "a read of two items after their leader may have crashed",
+        versions: THREE,
+        racers: &[copy_at(0, &[2]), Racer { wish: Wish::Read, ..at(1, &[2]) }],
+        bounds: Bounds { crashes: 1, repairs: 1, steps: 18, ..NONE },
+        mutations: &[],
+        is_long: true,
+    },
+];
+
+struct SearchResult {
+    states: usize,
+    /// The number of states in which a racer has won.
+    won: usize,
+    /// The broken promise, and a shortest path to it.
+    broken: Option<String>,
+}
+
+/// Searches breadth first, so that every state is reached by a shortest path.
+fn search(scenario: &Scenario, mutation: Option<Mutation>) -> SearchResult {
+    turn_on(mutation);
+    let first = Cluster::new(scenario.versions, scenario.racers);
+    let mut seen = HashSet::from([first.fingerprint()]);
+    let mut frontier = vec![(first, Vec::<Step>::new())];
+    let mut won = 0;
+    let mut broken = None;
+    'search: for _ in 0..scenario.bounds.steps {
+        for (cluster, way) in std::mem::take(&mut frontier) {
+            for step in cluster.possible_steps(scenario.bounds) {
+                let mut next = cluster.clone();
+                next.apply(step);
+                if !seen.insert(next.fingerprint()) {
+                    continue;
+                }
+                let way = [&way[..], &[step]].concat();
+                won += usize::from(next.has_winner());
+                if let Err(promise) = next.check() {
+                    broken = Some(format!("{promise}, after {way:?}"));
+                    break 'search;
+                }
+                frontier.push((next, way));
+            }
+        }
+    }
+    turn_on(None);
+    SearchResult { states: seen.len(), won, broken }
+}
+
+fn scenarios() -> impl Iterator<Item = &'static Scenario> {
+    SCENARIOS.iter().filter(|scenario| tried(true, !scenario.is_long))
+}
+
+#[test]
+fn no_interleaving_of_racers_makes_two_winners() {
+    for scenario in scenarios() {
+        let found = search(scenario, None);
+        println!("{}: {} states, a racer has won in {}", scenario.name, found.states, found.won);
+        assert!(found.broken.is_none(), "{}: {}", scenario.name, found.broken.unwrap_or_default());
+        assert!(found.won > 0, "{}: no racer ever won", scenario.name);
+    }
+}
+
+#[test]
+fn every_mutation_of_conditional_writes_is_caught() {
+    let mut missed: Vec<&Mutation> = Vec::new();
+    for scenario in scenarios() {
+        for mutation in scenario.mutations {
+            let SearchResult { states, broken, .. } = search(scenario, Some(*mutation));
+            println!(
+                "{}: {mutation:?}: {states} states, {}",
+                scenario.name,
+                broken.as_deref().unwrap_or("nothing")
+            );
+            missed.extend(broken.is_none().then_some(mutation));
+        }
+    }
+    assert!(missed.is_empty(), "these break nothing: {missed:?}");
+}

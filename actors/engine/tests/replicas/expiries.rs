@@ -1,0 +1,74 @@
+//! Users' backlogs of expired values, beside the values of others.
+
+use crate::world::{Cluster, partition, until, with_nodes};
+use actix::System;
+use std::sync::Arc;
+use troupe_base::ids::{Partition, SortKey};
+use troupe_base::limits::{EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX, EXPIRY_STEP_ROWS};
+use troupe_causality::{Context, Expiry, Value};
+use troupe_shard::ItemWrite;
+use troupe_store::Snapshot;
+
+/// A value that expired `at_ms` after 1970.
+fn expired(partition: &Partition, at_ms: usize) -> ItemWrite {
+    ItemWrite {
+        partition: partition.clone(),
+        sort_key: SortKey::new(&at_ms.to_string()).expect("a number is a key"),
+        context: Context::empty(),
+        value: Value::until(b"x"[..].into(), Expiry::at_ms(at_ms as u64)),
+    }
+}
+
+async fn write(cluster: &Cluster, writes: Vec<ItemWrite>) {
+    let shard = writes[0].partition.shard();
+    cluster.nodes[0].replicas.write(&cluster.layout, shard, Arc::new(writes)).await.expect("the node is up");
+}
+
+#[test]
+fn an_expiry_overtakes_the_backlogs_of_two_other_users() {
+    System::new().block_on(async {
+        let cluster = Cluster::start_with_anti_entropy(1, 1, |network, id| network.node(id)).await;
+        // In one shard, one commit makes all values due, and positions tell the order of their deletions.
+        let eve = partition("u/eve/x");
+        let [ann, bob] = ["ann", "bob"].map(|user| {
+            let mut own = (0..100_000).map(|n| partition(&format!("u/{user}/{n}")));
+            own.find(|own| own.shard() == eve.shard()).unwrap()
+        });
+        let earlier = expired(&eve, 2 * EXPIRY_STEP_ROWS);
+        let later = expired(&ann, 3 * EXPIRY_STEP_ROWS + 9);
+        let backlogs = (1..=4 * EXPIRY_STEP_ROWS).map(|at| expired([&eve, &bob][at % 2], at));
+        write(&cluster, backlogs.chain([later.clone()]).collect()).await;
+        let deleted_at = |write: &ItemWrite| {
+            let snapshot = cluster.nodes[0].shards.store().snapshot().unwrap();
+            let stored = snapshot.stored_item(&write.key()).unwrap().unwrap();
+            stored.item.is_tombstone().then_some(stored.changed)
+        };
+        until(|| deleted_at(&earlier).and(deleted_at(&later)).is_some()).await;
+        assert!(deleted_at(&later) < deleted_at(&earlier));
+    });
+}
+
+#[test]
+fn a_long_index_omits_few_and_many_values_that_await_their_deletion() {
+    with_nodes(1, 1, async |cluster| {
+        for n in 0..EXPIRY_INDEX_LOOKUPS_MAX {
+            let value = Value::Bytes(b"x"[..].into());
+            cluster.write_to(0, &format!("u/ann/{n}"), "s", Context::empty(), value).await.unwrap();
+        }
+        let before = cluster.index(0).await.unwrap();
+        write(&cluster, vec![expired(&partition("u/ann/7"), 1)]).await;
+        for count in [1, 2 * EXPIRY_INDEX_LOOKUPS_MAX, EXPIRY_INDEX_ROWS_MAX] {
+            write(&cluster, (1..=count).map(|at| expired(&partition("u/eve/x"), at)).collect()).await;
+            let jobs = || {
+                let stats = cluster.nodes[0].shards.readers().stats();
+                stats.reads + stats.in_flight as u64
+            };
+            let earlier = jobs();
+            assert_eq!(cluster.index(0).await.unwrap(), before);
+            assert!(
+                count < EXPIRY_INDEX_ROWS_MAX || jobs() > earlier,
+                "a long backlog is left to another thread"
+            );
+        }
+    });
+}

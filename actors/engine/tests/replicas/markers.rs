@@ -1,0 +1,128 @@
+//! Followers of a quiet partition, while the tombstones of other partitions in its shard are collected.
+
+use crate::queues::simulate_with_limits;
+use crate::watches::follower::list_feed;
+use crate::world::{Cluster, partition};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use troupe_base::clock::wall_now;
+use troupe_base::mutation::Mutation;
+use troupe_causality::{Context, SeenMarker, Value};
+use troupe_replication::ReadError;
+use troupe_replication::feed::{Feed, FeedEvent, PartitionMarkers};
+use troupe_replication::range_poll::RangeChange;
+use troupe_replication::range_poll::{PollVerdict, renewal_of};
+use troupe_shard::{PollError, ShardLimits};
+use troupe_store::Position;
+use troupe_store::range::KeyRange;
+
+/// How long tombstones are kept. Markers are renewed after a quarter of it.
+const DELAY: Duration = Duration::from_secs(80);
+
+fn limits() -> ShardLimits {
+    ShardLimits { tombstone_delay_ms: DELAY.as_secs() * 1000, ..ShardLimits::default() }
+}
+
+/// Runs `follow` while an item of a neighbouring partition is deleted, and its tombstone is collected after the delay.
+fn beside_a_collection<T: Send + 'static>(
+    mutation: Option<Mutation>,
+    follow: impl AsyncFnOnce(&Cluster, Instant) -> T + Send + 'static,
+) -> T {
+    simulate_with_limits(3, limits(), mutation, async |cluster| {
+        let shard = partition("pk").shard();
+        let neighbour =
+            (0_u32..).map(|number| number.to_string()).find(|key| partition(key).shard() == shard);
+        let neighbour = neighbour.expect("every shard has partitions");
+        cluster.write(0, "key", Context::empty(), "v").await.expect("all nodes are up");
+        let collect = async {
+            sleep(DELAY / 100).await;
+            let deletion = cluster.write_to(0, &neighbour, "key", Context::empty(), Value::Tombstone);
+            deletion.await.expect("all nodes are up");
+            let upto = Position(wall_now().0 + 1000);
+            sleep(DELAY).await;
+            for node in &cluster.nodes[..3] {
+                node.shards.allow_collection(shard, upto, false).await.expect("the shard runs");
+            }
+        };
+        futures_util::future::join(follow(&cluster, Instant::now() + DELAY * 5 / 4), collect).await.0
+    })
+}
+
+/// One PollRange that ends at once. Returns the marker of its response, or `seen` after a 304.
+async fn poll(cluster: &Cluster, node: usize, seen: SeenMarker) -> Result<SeenMarker, ReadError> {
+    let replicas = &cluster.nodes[node].replicas;
+    let issued = wall_now();
+    let mut next = SeenMarker::default();
+    let mut has_items = false;
+    let mut changes = replicas.changes(&partition("pk"), KeyRange::all(), seen.clone()).await?;
+    let mut emit = |change: RangeChange<'_>| match change {
+        RangeChange::Marker(marker) => next = marker.issued_at(issued),
+        RangeChange::Item(..) => has_items = true,
+    };
+    let is_last = changes.next_page(usize::MAX, &mut emit).await?;
+    let needs_marker = renewal_of(&seen, issued, replicas.marker_renewal()).is_none();
+    Ok(if PollVerdict::of(has_items, is_last, needs_marker) == PollVerdict::Respond { next } else { seen })
+}
+
+#[test]
+fn a_client_that_keeps_polling_never_loses_its_marker() {
+    let outcome = |mutation| {
+        beside_a_collection(mutation, async |cluster, end| {
+            let mut marker = SeenMarker::default();
+            for node in (0..4).cycle().take_while(|_| Instant::now() < end) {
+                marker = poll(cluster, node, marker).await?;
+                sleep(DELAY / 24).await;
+            }
+            Ok::<(), ReadError>(())
+        })
+    };
+    assert_eq!(outcome(None), Ok(()));
+    assert_eq!(
+        outcome(Some(Mutation::QuietMarkerNotRenewed)),
+        Err(ReadError::Poll(PollError::MarkerExpired))
+    );
+}
+
+/// The replica that was away has no pair in the marker, whose other pairs are as old as the last write.
+#[test]
+fn a_marker_that_was_renewed_without_a_replica_is_accepted_there() {
+    let outcome = |mutation| {
+        simulate_with_limits(3, limits(), mutation, async |cluster| {
+            cluster.write(0, "key", Context::empty(), "v").await.expect("all nodes are up");
+            sleep(DELAY).await;
+            cluster.sever(2);
+            let marker = poll(&cluster, 3, SeenMarker::default()).await?;
+            cluster.reconnect(2);
+            poll(&cluster, 2, marker).await.map(drop)
+        })
+    };
+    assert_eq!(outcome(None), Ok(()));
+    assert_eq!(
+        outcome(Some(Mutation::MarkerAgedByItsPositions)),
+        Err(ReadError::Poll(PollError::MarkerExpired))
+    );
+}
+
+#[test]
+fn a_watch_that_stayed_connected_resumes_without_a_reset() {
+    let resets = |mutation| {
+        beside_a_collection(mutation, async |cluster, end| {
+            let mut markers = PartitionMarkers::new();
+            let mut resets = 0;
+            for node in [3, 0] {
+                let mut feed = list_feed(cluster.nodes[node].replicas.clone(), &["pk"], &markers);
+                let mut emit = |event: FeedEvent<'_, PartitionMarkers>| match event {
+                    FeedEvent::Reset(..) => resets += 1,
+                    FeedEvent::Position(reached) => markers.clone_from(reached),
+                    FeedEvent::Item(..) | FeedEvent::Ready => {}
+                };
+                while !feed.next_page(usize::MAX, &mut emit).await.expect("all nodes are up")
+                    || timeout_at(end, feed.changed()).await.is_ok()
+                {}
+            }
+            resets
+        })
+    };
+    assert_eq!(resets(None), 1, "a watch begins with one");
+    assert_eq!(resets(Some(Mutation::QuietMarkerNotRenewed)), 2);
+}

@@ -1,0 +1,324 @@
+//! Takes and conditional writes through the real shells, under one seed and with paused time. The oracle checks safety
+//! (each job is taken once) and liveness (no outcome is unknown, and no client waits long).
+
+use crate::conditional::{transaction, write_if};
+use crate::world::Cluster;
+use actix::prelude::System;
+use futures_util::future::{join, join_all, join3};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use troupe_base::clock::{WallMs, simulate_clocks};
+use troupe_base::limits::{LATE_COMMIT_MS, STALLED_AFTER_MS};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_causality::{Context, Value};
+use troupe_replication::transact::{TakeKind, TakeQuery, TransactionBody};
+use troupe_shard::{Condition, ShardLimits, WriteError};
+use troupe_store::range::KeyRange;
+
+/// The seeds of each condition, unless `TROUPE_SIM_SHELL_SEEDS` names another number.
+const SEEDS: u64 = 3;
+
+/// Stands for an item that a take has returned although another one had deleted it.
+const GONE: &str = "(gone)";
+
+const REQUESTS_PER_CLIENT: usize = 25;
+
+/// The longest virtual time that a client may go without success.
+pub(crate) const GAP_MAX: Duration = Duration::from_secs(5);
+
+/// What is wrong with the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Trouble {
+    /// All disks pause now and then, some long enough to count as stalled.
+    SlowDisks,
+    /// One replica's messages take long.
+    SlowNode,
+    /// The leader's disk stalls for longer than the run takes.
+    StalledLeader,
+    /// The same for another replica.
+    StalledFollower,
+    /// The first two leaders cannot reach each other, so both lead.
+    CutLink,
+}
+
+/// What the clients of one run have seen.
+#[derive(Default, Debug)]
+struct Observed {
+    queued: BTreeSet<String>,
+    taken: Vec<String>,
+    unknown: usize,
+    /// Creations of a new key that were refused, or acknowledged and then missing.
+    wrong: usize,
+    gap: Duration,
+}
+
+struct Run {
+    cluster: Cluster,
+    random: RefCell<StdRng>,
+    observed: RefCell<Observed>,
+}
+
+/// Runs a story with paused time, on a thread of its own. Node `replicas` is a gateway only.
+pub(crate) fn simulate<T: Send + 'static>(
+    replicas: u8,
+    mutation: Option<Mutation>,
+    story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
+) -> T {
+    simulate_with_limits(replicas, ShardLimits::default(), mutation, story)
+}
+
+pub(crate) fn simulate_with_limits<T: Send + 'static>(
+    replicas: u8,
+    limits: ShardLimits,
+    mutation: Option<Mutation>,
+    story: impl AsyncFnOnce(Cluster) -> T + Send + 'static,
+) -> T {
+    let runtime = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_time().start_paused(true).build().expect("a runtime without threads")
+    };
+    let run = move || {
+        System::with_tokio_rt(runtime).block_on(async move {
+            turn_on(mutation);
+            simulate_clocks(WallMs(1_000_000));
+            story(Cluster::start_with_limits(replicas, replicas + 1, limits).await).await
+        })
+    };
+    std::thread::spawn(run).join().expect("the story ends")
+}
+
+/// Returns the promise that the run breaks.
+fn run(trouble: Trouble, seed: u64, mutation: Option<Mutation>) -> Result<(), String> {
+    let observed = simulate(3, mutation, async move |cluster| {
+        let run = Run { cluster, random: StdRng::seed_from_u64(seed).into(), observed: RefCell::default() };
+        run.play(trouble).await;
+        run.observed.take()
+    });
+    let Observed { queued, taken, unknown, wrong, gap } = observed;
+    let distinct: BTreeSet<String> = taken.iter().cloned().collect();
+    let promises = [
+        (unknown == 0, "no outcome is unknown"),
+        (wrong == 0, "a new key is created"),
+        (distinct.len() == taken.len() && !distinct.contains(GONE), "no job is taken twice"),
+        (!queued.is_empty() && queued.is_subset(&distinct), "no job is lost"),
+        // Slow disks are no single fault.
+        (gap <= GAP_MAX || trouble == Trouble::SlowDisks, "no client waits long"),
+    ];
+    let broken = promises.iter().find(|(holds, _)| !holds);
+    broken.map_or(Ok(()), |(_, promise)| Err(format!("{promise}: {trouble:?}, seed {seed}, gap {gap:?}")))
+}
+
+impl Run {
+    fn draw(&self, bound_ms: u64) -> Duration {
+        Duration::from_millis(self.random.borrow_mut().random_range(0..bound_ms))
+    }
+
+    async fn play(&self, trouble: Trouble) {
+        let cluster = &self.cluster;
+        let [leader, second, third] = cluster.leaders()[..] else { panic!("three replicas") };
+        let stalled = match trouble {
+            Trouble::StalledLeader => Some(leader),
+            Trouble::StalledFollower => Some(second),
+            Trouble::SlowDisks | Trouble::SlowNode | Trouble::CutLink => None,
+        };
+        let nodes = || (0..4).filter(|node| Some(*node) != stalled);
+        let clients = join3(
+            join_all(nodes().map(|node| self.keep_taking(node))),
+            join_all(nodes().map(|node| self.keep_creating(node))),
+            self.keep_queueing(third),
+        );
+        let fault = async {
+            sleep(self.draw(300)).await;
+            stalled.iter().for_each(|node| cluster.nodes[*node].disk.stall(Duration::from_secs(600)));
+            if trouble == Trouble::CutLink {
+                cluster.network.sever(cluster.nodes[leader].id, cluster.nodes[second].id);
+            }
+        };
+        // A link that is lost leaves the requests on it unknown, so the clients of that run begin after the cut.
+        let clients = async {
+            sleep(Duration::from_millis(if trouble == Trouble::CutLink { 300 } else { 0 })).await;
+            clients.await;
+        };
+        tokio::select! {
+            biased;
+            _ = join(clients, fault) => {}
+            () = self.keep_disturbing(trouble, leader) => {}
+        }
+        while self.take(third).await != Ok(0) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Draws new delays for all links, and pauses of the disks.
+    async fn keep_disturbing(&self, trouble: Trouble, slow: usize) {
+        let nodes = &self.cluster.nodes;
+        loop {
+            for (from, to) in (0..4).flat_map(|from| (0..4).map(move |to| (from, to))) {
+                let is_slow = trouble == Trouble::SlowNode && (from == slow || to == slow);
+                self.cluster.network.delay(
+                    nodes[from].id,
+                    nodes[to].id,
+                    self.draw(if is_slow { 60 } else { 6 }),
+                );
+            }
+            if trouble == Trouble::SlowDisks && self.draw(12).is_zero() {
+                nodes[self.draw(3).as_millis() as usize].disk.stall(self.draw(2 * STALLED_AFTER_MS));
+            }
+            sleep(self.draw(100) + Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Repeats a request that was not applied.
+    async fn insist<T>(&self, request: impl AsyncFn() -> Result<T, WriteError>) -> Result<T, WriteError> {
+        sleep(self.draw(40)).await;
+        let began = Instant::now();
+        let outcome = loop {
+            match request().await {
+                Err(WriteError::Contended | WriteError::Overloaded | WriteError::NoCoordinator)
+                    if began.elapsed() <= 12 * GAP_MAX =>
+                {
+                    sleep(Duration::from_millis(10)).await;
+                }
+                outcome => break outcome,
+            }
+        };
+        let mut observed = self.observed.borrow_mut();
+        observed.gap = observed.gap.max(began.elapsed());
+        observed.unknown += usize::from(matches!(outcome, Err(WriteError::Unknown(_))));
+        outcome
+    }
+
+    async fn take(&self, node: usize) -> Result<usize, WriteError> {
+        let taken = take(&self.cluster, node).await?;
+        let count = taken.len();
+        self.observed.borrow_mut().taken.extend(taken);
+        Ok(count)
+    }
+
+    async fn keep_taking(&self, node: usize) {
+        for _ in 0..REQUESTS_PER_CLIENT {
+            // `insist` has recorded a failure.
+            let _ = self.insist(async || self.take(node).await).await;
+        }
+    }
+
+    async fn keep_creating(&self, node: usize) {
+        for number in 0..REQUESTS_PER_CLIENT {
+            let key = format!("name {node}.{number}");
+            let create =
+                async || self.cluster.decide(node, vec![write_if(&key, Condition::Absent, &key)]).await;
+            let is_created = self.insist(create).await.is_ok();
+            let is_missing =
+                self.cluster.values(node, &key).await.is_ok_and(|values| values != [key.clone()]);
+            self.observed.borrow_mut().wrong += usize::from(!is_created || is_missing);
+        }
+    }
+
+    /// Adds jobs to few keys with plain writes, so that items change while they are being taken.
+    async fn keep_queueing(&self, node: usize) {
+        for number in 0..3 * REQUESTS_PER_CLIENT {
+            sleep(self.draw(30)).await;
+            let key = format!("job {}", number % 3);
+            let job = number.to_string();
+            if self.cluster.write(node, &key, Context::empty(), &job).await.is_ok() {
+                self.observed.borrow_mut().queued.insert(job);
+            }
+        }
+    }
+}
+
+pub(crate) async fn take(cluster: &Cluster, node: usize) -> Result<Vec<String>, WriteError> {
+    let query = TakeQuery { kind: TakeKind::Delete(KeyRange::prefix("job")), items_max: 1, will_wait: false };
+    let taken =
+        cluster.nodes[node].replicas.transact(transaction(TransactionBody::Take(query)).into()).await?;
+    let mut jobs = Vec::new();
+    for item in taken {
+        let values = item.values.iter().filter_map(Value::bytes);
+        jobs.extend(values.map(|job| String::from_utf8_lossy(job).into_owned()));
+        jobs.extend((!item.existed).then(|| GONE.to_owned()));
+    }
+    Ok(jobs)
+}
+
+#[test]
+fn one_sick_node_or_link_leaves_no_outcome_unknown_and_loses_no_job() {
+    let seeds = std::env::var("TROUPE_SIM_SHELL_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"));
+    let troubles = [
+        Trouble::SlowDisks,
+        Trouble::SlowNode,
+        Trouble::StalledLeader,
+        Trouble::StalledFollower,
+        Trouble::CutLink,
+    ];
+    let runs = troubles.into_iter().flat_map(|trouble| (0..seeds).map(move |seed| run(trouble, seed, None)));
+    let broken: Vec<String> = runs.filter_map(Result::err).collect();
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn every_mutation_of_takes_and_of_leaders_is_caught() {
+    for (mutation, trouble, promise) in [
+        (Mutation::TakeTrustsItsCandidates, Trouble::SlowNode, "no job is"),
+        (Mutation::StalledLeaderStays, Trouble::StalledLeader, "no outcome is unknown"),
+        (Mutation::OutbidLeaderGivesUp, Trouble::CutLink, "no outcome is unknown"),
+    ] {
+        let is_caught =
+            |seed| run(trouble, seed, Some(mutation)).is_err_and(|broken| broken.starts_with(promise));
+        assert!((0..20).any(is_caught), "{mutation:?}");
+    }
+}
+
+#[test]
+fn nothing_is_proposed_for_a_client_that_has_gone() {
+    let is_written = |mutation, through_gateway: bool| {
+        simulate(3, mutation, async move |cluster| {
+            let leader = cluster.leaders()[0];
+            cluster.nodes[leader].disk.stall(Duration::from_millis(STALLED_AFTER_MS / 2));
+            let node = if through_gateway { 3 } else { leader };
+            let create = cluster.decide(node, vec![write_if("key", Condition::Absent, "late")]);
+            timeout(Duration::from_millis(STALLED_AFTER_MS / 4), create).await.expect_err("the disk stalls");
+            sleep(2 * GAP_MAX).await;
+            !cluster.values(3, "key").await.expect("a quorum is up").is_empty()
+        })
+    };
+    for through_gateway in [false, true] {
+        assert!(!is_written(None, through_gateway));
+        assert!(is_written(Some(Mutation::AbandonedRequestEvaluated), through_gateway));
+    }
+}
+
+#[test]
+fn a_sole_replica_with_a_stalled_disk_takes_a_job_only_for_a_client_that_waits() {
+    simulate(1, None, async |cluster| {
+        cluster.write(0, "job", Context::empty(), "work").await.expect("the disk works");
+        cluster.nodes[0].disk.stall(2 * GAP_MAX);
+        let stuck = cluster.write(0, "other", Context::empty(), "");
+        timeout(Duration::from_millis(LATE_COMMIT_MS + 1), stuck).await.expect_err("the disk stalls");
+        for node in [0, 1, 0, 1] {
+            timeout(Duration::from_millis(STALLED_AFTER_MS / 2), take(&cluster, node))
+                .await
+                .expect_err("the disk stalls");
+        }
+        assert_eq!(take(&cluster, 1).await, Ok(vec!["work".to_owned()]));
+    });
+}
+
+#[test]
+fn a_leader_that_stops_finishes_what_it_has_begun_and_sends_the_rest_to_the_next() {
+    simulate(3, None, async |cluster| {
+        let leader = cluster.leaders()[0];
+        cluster.nodes[leader].disk.stall(Duration::from_millis(STALLED_AFTER_MS / 2));
+        let create = |key| cluster.decide(3, vec![write_if(key, Condition::Absent, key)]);
+        let stop = async {
+            sleep(Duration::from_millis(10)).await;
+            cluster.nodes[leader].replicas.drain().await;
+            create("after").await.expect("the next replica leads");
+            cluster.sever(leader);
+        };
+        join(create("before"), stop).await.0.expect("the stop waits for it");
+    });
+}

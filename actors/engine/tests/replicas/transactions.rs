@@ -1,0 +1,277 @@
+//! Operations, request ids and leased takes through the real shells, with one replica and with three, in paused time.
+
+use crate::conditional::{operation, transaction, write_if};
+use crate::queues::{simulate, simulate_with_limits};
+use crate::world::{Cluster, partition};
+use futures_util::future::{join, join_all};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use troupe_base::clock::wall_now;
+use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S};
+use troupe_causality::{Context, Expiry, Value};
+use troupe_replication::transact::outcomes::keep_purging;
+use troupe_replication::transact::{
+    Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
+    Transaction, TransactionBody,
+};
+use troupe_shard::{Condition, FailureReason, ShardLimits, WriteError};
+use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
+use troupe_store::range::KeyRange;
+
+const LEASE: TakeKind = TakeKind::Lease { lease_ms: 1000 };
+
+fn with_one_replica_and_three(story: impl AsyncFnOnce(Cluster) + Copy + Send + 'static) {
+    [1, 3].into_iter().for_each(|replicas| simulate(replicas, None, story));
+}
+
+fn value(text: &str) -> Value<'static> {
+    Value::Bytes(text.as_bytes().to_vec().into())
+}
+
+fn add(key: &str, amount: i64) -> ItemOperation {
+    operation(key, Some(ItemAction::Add { amount, min: Some(0), max: Some(100), expiry: None }))
+}
+
+fn get(key: &str) -> ItemOperation {
+    ItemOperation { wants_values: true, ..operation(key, None) }
+}
+
+fn enqueue(name: &str, delay_ms: u64) -> ItemOperation {
+    operation(name, Some(ItemAction::Enqueue { value: value(name), delay_ms }))
+}
+
+fn lease(will_wait: bool) -> TransactionBody {
+    TransactionBody::Take(TakeQuery { kind: LEASE, items_max: 1, will_wait })
+}
+
+fn once(number: u8, body: TransactionBody) -> Transaction {
+    let id = TransactionId { time_ms: wall_now().0, hash: [number; 16] };
+    Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..transaction(body) }
+}
+
+fn key_of(job: &OperationResult) -> &str {
+    job.sort_key.as_ref().expect("a job has a key").as_str()
+}
+
+fn name_and_attempts(job: &OperationResult) -> (&str, u32) {
+    JobKey::parse(key_of(job)).map(|key| (key.name, key.attempts)).expect("the key of a job")
+}
+
+impl Cluster {
+    async fn send(&self, at: usize, transaction: &Transaction) -> RequestOutcome {
+        self.nodes[at % self.nodes.len()].replicas.transact(Arc::new(transaction.clone())).await
+    }
+
+    async fn apply(&self, operation: ItemOperation) -> OperationResult {
+        self.decide(1, vec![operation]).await.expect("nothing refuses it").remove(0)
+    }
+
+    async fn lease(&self, at: usize) -> Option<OperationResult> {
+        self.send(at, &transaction(lease(false))).await.expect("a majority is up").pop()
+    }
+}
+
+#[test]
+fn additions_that_are_each_sent_three_times_at_once_count_once() {
+    with_one_replica_and_three(async |cluster| {
+        let requests: Vec<_> =
+            (0..50).map(|id| once(id, TransactionBody::Operations(vec![add("n", 1)]))).collect();
+        let outcomes = join_all((0..150).map(|copy| cluster.send(copy, &requests[copy / 3]))).await;
+        assert!(outcomes.chunks(3).all(|copies| copies[0] == copies[1] && copies[1] == copies[2]));
+        let sums: BTreeSet<_> = outcomes.iter().flatten().filter_map(|results| results[0].sum).collect();
+        assert_eq!(sums, (1..=50).collect());
+    });
+}
+
+#[test]
+fn a_refusal_names_each_item_that_failed_and_changes_no_other() {
+    with_one_replica_and_three(async |cluster| {
+        for (key, text) in [("text", "007"), ("two", "1"), ("two", "2"), ("full", "1")] {
+            cluster.write(0, key, Context::empty(), text).await.expect("a quorum is up");
+        }
+        let amounts = [("fine", 1), ("text", 1), ("two", 1), ("full", i64::MAX), ("low", -1), ("high", 101)];
+        let outcome = cluster.decide(1, amounts.map(|(key, amount)| add(key, amount)).into()).await;
+        let Err(WriteError::ConditionFailed(failed)) = outcome else { panic!("{outcome:?}") };
+        use FailureReason::{AboveMax, BelowMin, NotInteger, Overflow, SeveralValues};
+        let reasons: Vec<_> = failed.iter().map(|item| item.reason).collect();
+        assert_eq!(reasons, [NotInteger, SeveralValues, Overflow, BelowMin, AboveMax]);
+        assert!(!cluster.apply(get("fine")).await.existed);
+    });
+}
+
+#[test]
+fn a_touch_keeps_all_siblings_a_set_replaces_them_and_neither_a_touch_nor_a_deletion_creates_a_row() {
+    with_one_replica_and_three(async |cluster| {
+        let expiry = Expiry::at_ms(wall_now().0 + 5000);
+        for action in [ItemAction::Touch(expiry), ItemAction::Set(Value::Tombstone)] {
+            assert!(!cluster.apply(operation("k", Some(action))).await.existed);
+            assert!(cluster.item(1, "k").await.expect("a quorum is up").is_empty());
+        }
+        for text in ["a", "b"] {
+            cluster.write(0, "k", Context::empty(), text).await.expect("a quorum is up");
+        }
+        let touched = cluster.apply(operation("k", Some(ItemAction::Touch(expiry)))).await;
+        assert_eq!(touched.expiry, expiry);
+        assert_eq!(cluster.values(1, "k").await.expect("a quorum is up"), ["a", "b"]);
+        cluster.apply(write_if("k", Condition::Matches(touched.receipt.etag), "c")).await;
+        assert_eq!(cluster.apply(get("k")).await.values, [value("c")]);
+    });
+}
+
+#[test]
+fn a_read_proposes_nothing() {
+    with_one_replica_and_three(async |cluster| {
+        cluster.apply(add("n", 1)).await;
+        let accepted =
+            || cluster.nodes[cluster.leaders()[0]].shards.register(partition("pk").shard()).accepted;
+        let before = accepted();
+        assert_eq!(cluster.apply(get("n")).await.values, [value("1")]);
+        assert_eq!(accepted(), before);
+    });
+}
+
+#[test]
+fn a_leader_that_missed_a_refusal_repeats_it_although_the_condition_holds_by_now() {
+    simulate(3, None, async |cluster| {
+        let [first, second, _] = cluster.leaders()[..] else { panic!("three replicas") };
+        cluster.sever(second);
+        let mut request =
+            once(1, TransactionBody::Operations(vec![write_if("k", Condition::Exists, "late")]));
+        let refusal = cluster.send(3, &request).await.expect_err("it is absent");
+        cluster.write(3, "k", Context::empty(), "plain").await.expect("a quorum is up");
+        cluster.reconnect(second);
+        cluster.sever(first);
+        assert_eq!(cluster.send(3, &request).await, Err(refusal));
+        request.once.iter_mut().for_each(|once| once.fingerprint = [1; 8]);
+        assert_eq!(cluster.send(3, &request).await, Err(WriteError::IdReused));
+    });
+}
+
+#[test]
+fn an_outcome_is_repeated_until_it_is_purged_and_its_request_is_never_evaluated_again() {
+    simulate(1, None, async |cluster| {
+        actix::spawn(keep_purging(cluster.nodes[0].shards.clone()));
+        let pass = Duration::from_secs(OUTCOME_PURGE_INTERVAL_S + 1);
+        let id =
+            TransactionId { time_ms: wall_now().0 - OUTCOME_KEPT_MS + 1500 * pass.as_secs(), hash: [1; 16] };
+        let addition = transaction(TransactionBody::Operations(vec![add("n", 1)]));
+        let request = Transaction { once: Some(Idempotency { id, fingerprint: [0; 8] }), ..addition };
+        let first = cluster.send(0, &request).await.expect("the id is young enough");
+        sleep(pass).await;
+        assert_eq!(cluster.send(0, &request).await, Ok(first));
+        sleep(pass).await;
+        assert_eq!(cluster.send(0, &request).await, Err(WriteError::IdExpired));
+        let snapshot = cluster.nodes[0].store.snapshot().expect("it is in memory");
+        assert_eq!(outcomes::lookup(&snapshot, partition("pk").shard(), id), Ok(KnownOutcome::Forgotten));
+    });
+}
+
+#[test]
+fn an_answer_without_memory_is_refused_without_using_up_the_id() {
+    with_one_replica_and_three(async |cluster| {
+        cluster.apply(write_if("k", Condition::Absent, "value")).await;
+        let pop = ItemOperation { action: Some(ItemAction::Set(Value::Tombstone)), ..get("k") };
+        let request = once(1, TransactionBody::Operations(vec![pop]));
+        for _ in 0..2 {
+            let small = Transaction { answer_bytes_max: 4, ..request.clone() };
+            assert_eq!(cluster.send(1, &small).await, Err(WriteError::AnswerTooLarge { bytes: 5 }));
+            assert_eq!(cluster.send(1, &request).await.expect("it fits")[0].values, [value("value")]);
+        }
+    });
+}
+
+#[test]
+fn a_job_comes_back_after_its_lease_and_the_late_worker_cannot_touch_it() {
+    with_one_replica_and_three(async |cluster| {
+        cluster.write(0, "~job/0", Context::empty(), "no job").await.expect("a quorum is up");
+        cluster.decide(0, vec![enqueue("later", 1500), enqueue("now", 0)]).await.expect("a majority is up");
+        let first = cluster.lease(1).await.expect("it is due");
+        assert_eq!((name_and_attempts(&first), &first.values[..]), (("now", 1), &[value("now")][..]));
+        assert_eq!(cluster.lease(0).await, None);
+        sleep(Duration::from_millis(1100)).await;
+        let second = cluster.lease(0).await.expect("its lease has ended");
+        assert_eq!(name_and_attempts(&second), ("now", 2));
+        let extend = operation(key_of(&first), Some(ItemAction::Requeue { delay_ms: 9, is_attempt: false }));
+        assert!(matches!(cluster.decide(0, vec![extend]).await, Err(WriteError::ConditionFailed(_))));
+        for (job, is_held) in [(first, false), (second, true)] {
+            let acknowledge = operation(key_of(&job), Some(ItemAction::Set(Value::Tombstone)));
+            assert_eq!(cluster.apply(acknowledge).await.existed, is_held);
+        }
+        sleep(Duration::from_millis(1100)).await;
+        assert_eq!(name_and_attempts(&cluster.lease(0).await.expect("it is due")), ("later", 1));
+        assert_eq!(cluster.lease(0).await, None);
+    });
+}
+
+#[test]
+fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
+    with_one_replica_and_three(async |cluster| {
+        let items = vec![enqueue("a", 0), enqueue("b", 0), write_if("ü", Condition::Absent, "item")];
+        cluster.decide(0, items).await.expect("a majority is up");
+        for (prefix, expected) in [("", Some("item")), ("", None), ("~job/", Some("a"))] {
+            let query = TakeQuery {
+                kind: TakeKind::Delete(KeyRange::prefix(prefix)),
+                items_max: 1,
+                will_wait: false,
+            };
+            let mut taken =
+                cluster.send(1, &transaction(TransactionBody::Take(query))).await.expect("a majority is up");
+            assert_eq!(taken.pop().and_then(|mut item| item.values.pop()), expected.map(value));
+        }
+    });
+}
+
+#[test]
+fn an_empty_take_is_an_outcome_unless_its_caller_waits() {
+    with_one_replica_and_three(async |cluster| {
+        let ended = once(1, lease(false));
+        let waiting = once(2, lease(true));
+        assert_eq!(join(cluster.send(0, &ended), cluster.send(0, &waiting)).await, (Ok(vec![]), Ok(vec![])));
+        cluster.decide(0, vec![enqueue("a", 0), enqueue("b", 0)]).await.expect("a majority is up");
+        assert_eq!(cluster.send(1, &ended).await, Ok(vec![]));
+        let taken = cluster.send(1, &waiting).await.expect("a majority is up");
+        assert_eq!(name_and_attempts(&taken[0]), ("a", 1));
+        assert_eq!(cluster.send(0, &waiting).await, Ok(taken));
+    });
+}
+
+#[test]
+fn each_of_many_workers_gets_its_own_job_although_few_fit_into_a_proposal() {
+    let limits = ShardLimits { proposal_bytes_max: 300, ..ShardLimits::default() };
+    simulate_with_limits(3, limits, None, async |cluster| {
+        join_all((0..60).map(|number| cluster.apply(enqueue(&format!("{number:050}"), 0)))).await;
+        let jobs: Vec<_> =
+            join_all((0..70).map(|at| cluster.lease(at))).await.into_iter().flatten().collect();
+        assert_eq!((jobs.len(), jobs.iter().map(name_and_attempts).collect::<BTreeSet<_>>().len()), (60, 60));
+    });
+}
+
+#[test]
+fn a_job_wakes_one_of_many_waiters_when_it_arrives_or_becomes_due() {
+    with_one_replica_and_three(async |cluster| {
+        let attempts = Cell::new(0);
+        let taken = Cell::new(0);
+        let work = async |_| {
+            let mut waiter = cluster.nodes[1].replicas.take_waiter(&partition("pk"), &LEASE);
+            while cluster.lease(1).await.is_none() {
+                waiter.ready().await.expect("a quorum is up");
+                attempts.set(attempts.get() + 1);
+            }
+            taken.set(taken.get() + 1);
+        };
+        let produce = async {
+            for (delay_ms, taken_before) in [(0, 0), (300, 1)] {
+                sleep(Duration::from_millis(100)).await;
+                assert_eq!(taken.get(), taken_before);
+                cluster.apply(enqueue("job", delay_ms)).await;
+            }
+        };
+        let all = join(join_all((0..100).map(&work)), produce);
+        timeout(Duration::from_millis(700), all).await.expect_err("most workers still wait");
+        assert_eq!(taken.get(), 2);
+        assert!(attempts.get() < 20, "{attempts:?}");
+    });
+}

@@ -1,0 +1,361 @@
+//! Engines with memory stores and a memory network, all on one thread.
+
+// The benchmark `scale` includes this file too.
+#[path = "slow_disk.rs"]
+mod slow_disk;
+
+use actix::prelude::{Arbiter, ArbiterHandle, System};
+use slow_disk::SlowDisk;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::cluster_time::ClusterClock;
+use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, SortKey};
+use troupe_causality::{Context, Item, Value};
+use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+use troupe_control::{Command, Control};
+use troupe_engine::{Engine, EngineSettings, EngineStores, EngineTransport};
+use troupe_membership::incarnation::actor::OpenedIncarnation;
+use troupe_membership::{About, MemberId};
+use troupe_replication::index::IndexEntry;
+use troupe_replication::range_read::core::{ItemFilter, ItemsReader, ReadProgress};
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits, Selection};
+use troupe_replication::{ReadError, Replicas};
+use troupe_shard::{ItemWrite, ShardLimits, Shards, WriteError, WritePlan};
+use troupe_store::lane::LaneHandle;
+use troupe_store::lane::actor::LaneActor;
+use troupe_store::partition::PartitionCounters;
+use troupe_store::range::KeyRange;
+use troupe_store::{Epoch, Snapshot};
+use troupe_test_kit::layouts::held_by;
+use troupe_test_kit::network::MemoryNetwork;
+use troupe_test_kit::store::{MemoryStore, memory_store};
+use troupe_transport::{Environment, Peers};
+
+pub(crate) const BUCKET: BucketId = BucketId([1; 32]);
+
+/// A timeout that only a hanging test reaches.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+pub(crate) struct Node {
+    pub(crate) id: NodeId,
+    pub(crate) control: Control,
+    pub(crate) shards: Shards,
+    pub(crate) replicas: Replicas,
+    pub(crate) store: Arc<MemoryStore>,
+    pub(crate) disk: SlowDisk,
+}
+
+pub(crate) struct Cluster {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) network: MemoryNetwork,
+    pub(crate) layout: Layout,
+}
+
+/// Runs a test with three replicas, and a fourth node that is a gateway only.
+pub(crate) fn with_cluster(story: impl AsyncFnOnce(Cluster)) {
+    with_nodes(3, 4, async |cluster| {
+        tokio::time::timeout(PATIENCE * 15, story(cluster)).await.expect("the story ends");
+    });
+}
+
+/// The same with this many nodes, of which the first ones have a capacity. Three replicas, or one of a single node.
+pub(crate) fn with_nodes(storage: u8, nodes: u8, story: impl AsyncFnOnce(Cluster)) {
+    System::new().block_on(async { story(Cluster::start(storage, nodes).await).await });
+}
+
+fn layout(storage: u8, nodes: u8) -> Layout {
+    layout_of_copies(storage, nodes, storage.min(3))
+}
+
+pub(crate) fn layout_of_copies(storage: u8, nodes: u8, copies: u8) -> Layout {
+    let role = |number| NodeRole {
+        zone: format!("zone{number}"),
+        capacity_bytes: (number < storage).then_some(1_000_000_000),
+        tags: Vec::new(),
+    };
+    let roles: BTreeMap<NodeId, StagedRole> =
+        (0..nodes).map(|number| (node_id(number), StagedRole::Assign(role(number)))).collect();
+    Layout::new(Arc::new(
+        LayoutVersion::empty().next(&roles, LayoutParameters::replicated(copies)).expect("an assignment"),
+    ))
+}
+
+fn node_id(number: u8) -> NodeId {
+    NodeId([number + 1; 32])
+}
+
+impl Cluster {
+    pub(crate) async fn start(storage: u8, nodes: u8) -> Cluster {
+        Cluster::start_with_limits(storage, nodes, ShardLimits::default()).await
+    }
+
+    pub(crate) async fn start_with_limits(storage: u8, nodes: u8, limits: ShardLimits) -> Cluster {
+        Cluster::without_background(layout(storage, nodes), nodes, limits).await
+    }
+
+    pub(crate) async fn with_layout(layout: Layout, nodes: u8) -> Cluster {
+        Cluster::without_background(layout, nodes, ShardLimits::default()).await
+    }
+
+    /// The thread of anti-entropy, tombstone collection and expiry has ended, so replicas differ for as long as a test wants.
+    async fn without_background(layout: Layout, nodes: u8, limits: ShardLimits) -> Cluster {
+        let thread = Arbiter::new();
+        let background = thread.handle();
+        thread.stop();
+        thread.join().expect("an idle thread ends");
+        Cluster::found(layout, nodes, limits, background, |network, id| network.node(id)).await
+    }
+
+    /// Each node sends through the transport that `links` makes for it.
+    pub(crate) async fn start_with_anti_entropy(
+        storage: u8,
+        nodes: u8,
+        links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
+    ) -> Cluster {
+        Cluster::found(layout(storage, nodes), nodes, ShardLimits::default(), Arbiter::current(), links).await
+    }
+
+    /// Starts the nodes, applies the layout's versions as an operator does, and waits until every replica votes.
+    async fn found(
+        layout: Layout,
+        count: u8,
+        limits: ShardLimits,
+        background: ArbiterHandle,
+        links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
+    ) -> Cluster {
+        let network = MemoryNetwork::new();
+        let parameters = layout.version().parameters;
+        let mut nodes = Vec::new();
+        let mut engines = Vec::new();
+        for id in (0..count).map(node_id) {
+            let (node, engine) =
+                Node::start(id, &network, parameters, limits, links(&network, id), background.clone()).await;
+            nodes.push(node);
+            engines.push(engine);
+        }
+        until(|| engines.iter().all(|engine| engine.control.serves())).await;
+        for version in layout.live_versions() {
+            let before = nodes[0].replicas.layout().version().roles.clone();
+            let mut roles: BTreeMap<_, _> = before.into_keys().map(|id| (id, StagedRole::Remove)).collect();
+            roles.extend(version.roles.iter().map(|(id, role)| (*id, StagedRole::Assign(role.clone()))));
+            let stage = Command::StageLayout { roles: roles.into_iter().collect(), parameters: None };
+            for command in [stage, Command::ApplyLayout { version: version.number }] {
+                nodes[0].control.change(command).await.expect("the layout is valid");
+            }
+            let is_ready = |engine: &Engine| {
+                engine.replicas.layout().version().number == version.number
+                    && engine.data_loss.warning().is_none()
+            };
+            until(|| engines.iter().all(is_ready)).await;
+        }
+        let applied = nodes[0].replicas.layout();
+        assert!(
+            applied.version().assignment == layout.version().assignment,
+            "the same roles, the same shards"
+        );
+        Cluster { nodes, network, layout }
+    }
+
+    /// Cuts node `at` off from all others.
+    pub(crate) fn sever(&self, at: usize) {
+        for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
+            self.network.sever(self.nodes[at].id, other.id);
+        }
+    }
+
+    pub(crate) fn reconnect(&self, at: usize) {
+        for other in self.nodes.iter().filter(|other| other.id != self.nodes[at].id) {
+            self.network.reconnect(self.nodes[at].id, other.id);
+        }
+    }
+
+    /// Writes through node `at`.
+    pub(crate) async fn write(
+        &self,
+        at: usize,
+        sort_key: &str,
+        context: Context,
+        value: &str,
+    ) -> Result<(), WriteError> {
+        self.write_to(at, "pk", sort_key, context, Value::Bytes(value.as_bytes().to_vec().into())).await
+    }
+
+    pub(crate) async fn write_to(
+        &self,
+        at: usize,
+        partition_key: &str,
+        sort_key: &str,
+        context: Context,
+        value: Value<'static>,
+    ) -> Result<(), WriteError> {
+        let partition = partition(partition_key);
+        let shard = partition.shard();
+        let write = ItemWrite {
+            partition,
+            sort_key: SortKey::new(sort_key).expect("nothing fails here"),
+            context,
+            value,
+        };
+        self.nodes[at].replicas.write(&self.layout, shard, Arc::new(vec![write])).await.map(drop)
+    }
+
+    /// Writes at one replica only.
+    pub(crate) async fn write_only_at(&self, at: usize, sort_key: &str, context: Context, value: &str) {
+        let partition = partition("pk");
+        let node = &self.nodes[at];
+        let shard = partition.shard();
+        let value = Value::Bytes(value.as_bytes().to_vec().into());
+        let write = ItemWrite {
+            partition,
+            sort_key: SortKey::new(sort_key).expect("nothing fails here"),
+            context,
+            value,
+        };
+        node.shards
+            .write(shard, Arc::new(vec![write]), WritePlan::new(held_by(&[node.id])))
+            .await
+            .expect("nothing fails here");
+    }
+
+    /// Reads an item through node `at`.
+    pub(crate) async fn item(&self, at: usize, sort_key: &str) -> Result<Item<'static>, ReadError> {
+        self.item_of(at, "pk", sort_key).await
+    }
+
+    /// The same in any partition.
+    pub(crate) async fn item_of(
+        &self,
+        at: usize,
+        partition_key: &str,
+        sort_key: &str,
+    ) -> Result<Item<'static>, ReadError> {
+        let partition = partition(partition_key);
+        let sort_key = SortKey::new(sort_key).expect("it is short");
+        let key = ItemKey { partition: partition.hash, sort_key };
+        self.nodes[at]
+            .replicas
+            .read_item(&partition, &key, usize::MAX, |item| item.clone().into_owned())
+            .await
+            .map(|(item, _)| item)
+    }
+
+    /// The values of an item, read through node `at`.
+    pub(crate) async fn values(&self, at: usize, sort_key: &str) -> Result<Vec<String>, ReadError> {
+        Ok(texts(&self.item(at, sort_key).await?))
+    }
+
+    /// What one replica holds of an item.
+    pub(crate) fn held(&self, at: usize, sort_key: &str) -> Vec<String> {
+        texts(&self.held_of(at, "pk", sort_key))
+    }
+
+    /// The same in any partition.
+    pub(crate) fn held_of(&self, at: usize, partition_key: &str, sort_key: &str) -> Item<'static> {
+        let key = ItemKey {
+            partition: partition(partition_key).hash,
+            sort_key: SortKey::new(sort_key).expect("nothing fails here"),
+        };
+        let store = self.nodes[at].shards.store();
+        let snapshot = store.snapshot().expect("nothing fails here");
+        let item = snapshot.item(&key).expect("nothing fails here");
+        item.map(Item::into_owned).unwrap_or_default()
+    }
+
+    /// Reads a range through node `at`, a few items at a time.
+    pub(crate) async fn range(
+        &self,
+        at: usize,
+        range: KeyRange,
+    ) -> Result<Vec<(String, Vec<String>)>, ReadError> {
+        let limits = PageLimits { items_max: 3, ..PageLimits::default() };
+        let filter = ItemFilter { with_tombstones: false, ..ItemFilter::default() };
+        let mut reader = ItemsReader::new(Selection::Range(range), filter, None);
+        let mut returned = Vec::new();
+        loop {
+            let mut budget = PageBudget::new(limits);
+            let mut emit = |key: &str, item: &Item<'_>| returned.push((key.to_owned(), texts(item)));
+            let replicas = &self.nodes[at].replicas;
+            let progress =
+                replicas.read_range(&partition("pk"), &mut reader, limits, &mut budget, &mut emit).await?;
+            if progress != ReadProgress::More {
+                return Ok(returned);
+            }
+        }
+    }
+
+    /// Reads the index through node `at`.
+    pub(crate) async fn index(&self, at: usize) -> Result<Vec<(String, PartitionCounters)>, ReadError> {
+        let mut pages = self.nodes[at].replicas.index(BUCKET, KeyRange::all(), None);
+        let mut listed = Vec::new();
+        loop {
+            match pages.next().await? {
+                IndexEntry::Partition(key, counters, _) => listed.push((key, counters)),
+                IndexEntry::End(_) => return Ok(listed),
+            }
+        }
+    }
+}
+
+impl Node {
+    async fn start(
+        id: NodeId,
+        network: &MemoryNetwork,
+        first_parameters: LayoutParameters,
+        limits: ShardLimits,
+        peers: Peers,
+        background_thread: ArbiterHandle,
+    ) -> (Node, Engine) {
+        let number = u64::from(id.0[0]);
+        let store = Arc::new(memory_store(Epoch(number)));
+        let on_broken = Box::new(|failure: &_| panic!("{failure}"));
+        let lane = LaneActor::start_on(&Arbiter::current(), Arc::clone(&store) as _, on_broken);
+        let (disk, lane) = SlowDisk::before(lane.recipient());
+        let positions = move || vec![Environment { id: number, sequence: 0 }];
+        let stores = EngineStores {
+            store: Arc::clone(&store) as _,
+            lane: LaneHandle::new(lane),
+            positions: Arc::new(positions),
+            incarnation: OpenedIncarnation::in_memory(positions(), 1, number),
+        };
+        let transport =
+            EngineTransport { peers, own: MemberId::new(id, 1, None), on_cluster: Box::new(|_, _| ()) };
+        let settings = EngineSettings {
+            node_key: id.0,
+            seed: id.0,
+            about: About::default(),
+            has_peers: id != node_id(0),
+            first_parameters,
+            limits,
+            shard_threads: vec![Arbiter::current()],
+            background_thread,
+        };
+        let started = Engine::start(stores, transport, ClusterClock::start(), settings).await;
+        let (engine, services) = started.expect("a store in memory can be read");
+        network.start(id, 1, services);
+        let Engine { control, shards, replicas, .. } = engine.clone();
+        (Node { id, control, shards, replicas, store, disk }, engine)
+    }
+}
+
+/// Polls a condition that depends on several nodes.
+pub(crate) async fn until(is_so: impl Fn() -> bool) {
+    let polling = async {
+        while !is_so() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE * 3, polling).await.expect("the condition comes true");
+}
+
+pub(crate) fn partition(key: &str) -> Partition {
+    Partition::new(BUCKET, PartitionKey::new(key).expect("nothing fails here"))
+}
+
+pub(crate) fn texts(item: &Item<'_>) -> Vec<String> {
+    let values = item.values().into_iter();
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("nothing fails here");
+    let mut texts: Vec<_> = values.map(|value| value.bytes().map_or("(deleted)".to_owned(), text)).collect();
+    texts.sort();
+    texts
+}

@@ -1,0 +1,175 @@
+use crate::world::{Cluster, partition, texts, with_cluster, with_nodes};
+use std::sync::Arc;
+use troupe_base::ids::{SortKey, WriterId};
+use troupe_causality::{CLOSED, Context, Item, Value};
+use troupe_shard::clock::{Moment, PeerSide};
+use troupe_shard::message::{MergeAnswer, MergeRequest};
+use troupe_shard::{
+    BatchPart, ItemState, ItemWrite, MergeServer, RoundEnd, States, UnknownCause, WriteError,
+};
+use troupe_transport::PeerService;
+
+#[test]
+fn what_one_node_acknowledged_is_read_by_every_other_at_once() {
+    with_cluster(async |cluster| {
+        for at in 0..4 {
+            let key = format!("key{at}");
+            cluster.write(at, &key, Context::empty(), "value").await.expect("nothing fails here");
+            for reader in 0..4 {
+                assert_eq!(
+                    cluster.values(reader, &key).await.expect("nothing fails here"),
+                    ["value"],
+                    "{at} {reader}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn a_write_and_its_read_do_not_miss_a_replica_that_is_away() {
+    with_cluster(async |cluster| {
+        cluster.write(0, "key", Context::empty(), "first").await.expect("nothing fails here");
+        cluster.sever(1);
+        let context = cluster.item(3, "key").await.expect("nothing fails here").token_context();
+        cluster.write(3, "key", context, "second").await.expect("nothing fails here");
+        for reader in [0, 2, 3] {
+            assert_eq!(cluster.values(reader, "key").await.expect("nothing fails here"), ["second"]);
+        }
+        cluster.reconnect(1);
+        assert_eq!(cluster.values(1, "key").await.expect("nothing fails here"), ["second"]);
+    });
+}
+
+#[test]
+fn a_cut_off_node_does_not_acknowledge_and_says_what_may_have_happened() {
+    with_cluster(async |cluster| {
+        cluster.sever(3);
+        let outcome = cluster.write(3, "key", Context::empty(), "value").await;
+        assert_eq!(outcome, Err(WriteError::NoCoordinator));
+        cluster.sever(2);
+        let outcome = cluster.write(2, "key", Context::empty(), "value").await;
+        assert!(
+            outcome.is_err_and(|error| error.is_certainly_not_stored()),
+            "it is refused before it is stored"
+        );
+    });
+}
+
+#[test]
+fn a_coordinator_that_falls_silent_leaves_an_unknown_outcome() {
+    with_cluster(async |cluster| {
+        let nodes = &cluster.nodes;
+        let coordinate = cluster.write(3, "key", Context::empty(), "value");
+        // Whichever replica is asked, its answer is lost with the link.
+        for replica in &nodes[..3] {
+            cluster.network.lose(replica.id, nodes[3].id);
+        }
+        let sever = async {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            cluster.sever(3);
+        };
+        let (outcome, ()) = tokio::join!(coordinate, sever);
+        assert_eq!(outcome, Err(WriteError::Unknown(UnknownCause::Remote)));
+        cluster.reconnect(3);
+        assert_eq!(
+            cluster.values(3, "key").await.expect("nothing fails here"),
+            ["value"],
+            "once, not once for each replica"
+        );
+    });
+}
+
+/// One new item for each of many partitions.
+fn batch(value: &str) -> Vec<BatchPart> {
+    let part = |number| {
+        let partition = partition(&format!("p{number}"));
+        let sort_key = SortKey::new("key").expect("nothing fails here");
+        let value = Value::Bytes(value.as_bytes().to_vec().into());
+        let shard = partition.shard();
+        let write = ItemWrite { partition, sort_key, context: Context::empty(), value };
+        BatchPart { shard, writes: Arc::new(vec![write]) }
+    };
+    (0..PARTITIONS).map(part).collect()
+}
+
+const PARTITIONS: usize = 60;
+
+async fn write_all(cluster: &Cluster, at: usize, value: &str) {
+    let replicas = &cluster.nodes[at].replicas;
+    replicas.check_all(&cluster.layout, &batch(value)).await.expect("nothing speaks against it");
+    let outcomes = replicas.write_all(&cluster.layout, batch(value), false).await;
+    assert_eq!(outcomes, vec![Ok(vec![]); PARTITIONS], "through {at}");
+}
+
+/// Five nodes: each holds some shards of a batch, and others are written elsewhere.
+#[test]
+fn a_batch_over_many_shards_is_stored_through_every_node_also_while_one_is_away() {
+    with_nodes(5, 5, async |cluster| {
+        for at in 0..5 {
+            if at == 3 {
+                cluster.sever(4);
+            }
+            if at == 4 {
+                cluster.reconnect(4);
+            }
+            write_all(&cluster, at, &at.to_string()).await;
+        }
+        for number in 0..PARTITIONS {
+            let item = cluster.item_of(0, &format!("p{number}"), "key").await.expect("nothing fails here");
+            assert_eq!(texts(&item), ["0", "1", "2", "3", "4"], "p{number}");
+        }
+    });
+}
+
+#[test]
+fn of_merges_that_share_a_message_those_of_shards_that_are_elsewhere_are_refused_alone() {
+    with_cluster(async |cluster| {
+        let node = &cluster.nodes[0];
+        let names = ["a", "b", "c"];
+        let elsewhere = partition("b").shard();
+        let body: Vec<u8> = names
+            .iter()
+            .flat_map(|name| {
+                let sort_key = SortKey::new("key").expect("nothing fails here");
+                let state = ItemState::new(partition(name), sort_key, Item::empty().encode().into());
+                let states = States::new(Context::empty(), state.into_iter().collect());
+                MergeRequest::encode(partition(name).shard(), &states)
+            })
+            .collect();
+        let server = MergeServer::new(node.shards.clone(), Arc::new(move |shard| shard != elsewhere));
+        let answer = server.serve(cluster.nodes[1].id, body.into()).await.expect("it is well-formed");
+        let refused = MergeAnswer::Refused(WriteError::NotHere);
+        let expected = vec![MergeAnswer::Stored, refused, MergeAnswer::Stored];
+        assert_eq!(MergeAnswer::decode_all(&answer, names.len()), Ok(expected));
+    });
+}
+
+#[test]
+fn replicas_acknowledge_writes_whichever_writers_each_has_closed() {
+    with_cluster(async |cluster| {
+        let shard = partition("pk").shard();
+        // Only node 1 can make the quorum.
+        cluster.sever(2);
+        for (at, closed) in [(0, 1..100), (1, 1..100), (1, 100..110), (0, 105..120)] {
+            let node = &cluster.nodes[at];
+            let peer = cluster.nodes[2].id;
+            let pairs = closed.clone().map(|writer| (WriterId(writer), CLOSED)).collect();
+            let end = RoundEnd {
+                began: Moment(1),
+                side: PeerSide { peer, writer: WriterId(0), committed: 0, is_complete: true, finished: 0 },
+                register: Default::default(),
+                others: [peer].into(),
+                under_way: [].into(),
+                is_answer: false,
+                clock: Context::from_ascending(pairs).expect("they ascend"),
+            };
+            node.shards.round_is_stored(shard, end).await.expect("the shard runs");
+            for write in 0..3 {
+                let key = format!("{at} {closed:?} {write}");
+                cluster.write(0, &key, Context::empty(), "value").await.expect("node 1 stores it");
+            }
+            assert_eq!(node.shards.clock(shard).time_of(WriterId(closed.start)), CLOSED);
+        }
+    });
+}

@@ -1,0 +1,137 @@
+//! Snapshots stay consistent whatever happens between loading the memtables and viewing the tree.
+
+use crate::model::{Model, commit};
+use crate::recorded::RecordedFile;
+use std::sync::{Arc, Mutex, OnceLock};
+use troupe_base::mutation::{Mutation, turn_on};
+use troupe_store::journal::JournalHeader;
+use troupe_store::journalled::{Durability, JournalledStore};
+use troupe_store::rows::RowChange;
+use troupe_store::tree::{SpaceNeed, Tree};
+use troupe_store::{CommitError, Epoch, StoreError, Write};
+use troupe_test_kit::store::{MemorySnapshot, MemoryTree};
+
+type Meanwhile = Box<dyn FnOnce(&Interrupted) + Send>;
+type Interrupted = JournalledStore<InterruptedTree, RecordedFile>;
+
+/// A tree that runs a callback before its next view.
+struct InterruptedTree {
+    tree: MemoryTree,
+    store: Arc<OnceLock<Arc<Interrupted>>>,
+    meanwhile: Mutex<Option<Meanwhile>>,
+}
+
+impl Tree for InterruptedTree {
+    type View<'t> = MemorySnapshot;
+
+    fn view(&self) -> Result<MemorySnapshot, StoreError> {
+        let meanwhile = self.meanwhile.lock().unwrap().take();
+        if let (Some(meanwhile), Some(store)) = (meanwhile, self.store.get()) {
+            meanwhile(store);
+        }
+        self.tree.view()
+    }
+
+    fn apply(&self, rows: &mut dyn Iterator<Item = RowChange<'_>>) -> Result<(), CommitError> {
+        self.tree.apply(rows)
+    }
+
+    fn reserve_space(&self, need: SpaceNeed) -> Result<(), CommitError> {
+        self.tree.reserve_space(need)
+    }
+
+    fn epoch(&self) -> Epoch {
+        self.tree.epoch()
+    }
+
+    fn end_epoch(&self) {
+        self.tree.end_epoch();
+    }
+}
+
+/// Commits `before` and checkpoints `rows_before` of its rows. Then takes a snapshot that is interrupted by a commit of
+/// `after` and by `steps_meanwhile` checkpoint steps. The snapshot must contain all of `after` or none of it.
+fn check(rows_before: usize, steps_meanwhile: usize) {
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let place = Arc::new(OnceLock::new());
+    let tree = InterruptedTree {
+        tree: MemoryTree::new(Epoch(1)),
+        store: Arc::clone(&place),
+        meanwhile: Mutex::new(None),
+    };
+    let store = Arc::new(
+        JournalledStore::recover(tree, RecordedFile::new(header), header, Durability::Commit).unwrap(),
+    );
+    place.set(Arc::clone(&store)).ok().unwrap();
+    let mut model = Model::default();
+    let mut group = |value: &[u8]| -> Vec<Write> {
+        ["a", "b", "c", "d"].map(|name| model.put("p", name, Some(value))).to_vec()
+    };
+    let before = group(b"before");
+    let after = group(b"after");
+    commit(&*store, &before);
+    for _ in 0..rows_before {
+        store.checkpoint_step(1).unwrap();
+    }
+    let meanwhile = move |store: &Interrupted| {
+        commit(store, &after);
+        for _ in 0..steps_meanwhile {
+            store.checkpoint_step(1).unwrap();
+        }
+    };
+    *store.tree().meanwhile.lock().unwrap() = Some(Box::new(meanwhile));
+    let snapshot = store.snapshot().unwrap();
+    let scanned = crate::model::items(&snapshot, "p", &troupe_store::range::KeyRange::all());
+    let values: Vec<_> = scanned.iter().map(|(_, item)| item.values()[0].bytes().unwrap()).collect();
+    let is_whole = values == vec![&b"before"[..]; 4] || values == vec![&b"after"[..]; 4];
+    assert!(is_whole, "{rows_before} rows before, {steps_meanwhile} steps: {values:?}");
+}
+
+#[test]
+fn a_relaxed_journal_is_synced_in_the_background() {
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let file = RecordedFile::new(header);
+    let store =
+        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
+            .unwrap();
+    let is_synced = || file.state().1.is_empty();
+    commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
+    assert!(!is_synced(), "a commit waits for no sync");
+    std::thread::scope(|scope| {
+        scope.spawn(|| store.run_syncs().unwrap());
+        while !is_synced() {
+            std::thread::yield_now();
+        }
+        store.stop_background();
+    });
+}
+
+#[test]
+fn no_row_of_a_relaxed_journal_reaches_the_tree_before_its_record_is_synced() {
+    let header = JournalHeader { environment: 7, capacity: 64 << 10 };
+    let file = RecordedFile::new(header);
+    let store =
+        JournalledStore::recover(MemoryTree::new(Epoch(1)), file.clone(), header, Durability::Relaxed)
+            .unwrap();
+    commit(&store, &[Model::default().put("p", "s", Some(b"v"))]);
+    store.checkpoint_step(1).unwrap();
+    assert!(file.state().1.is_empty());
+}
+
+#[test]
+fn a_snapshot_that_skips_its_check_is_detected() {
+    let found = std::thread::spawn(|| {
+        turn_on(Some(Mutation::OldTableHidesNewerTree));
+        check(7, 1);
+    });
+    assert!(found.join().is_err());
+}
+
+#[test]
+fn no_table_hides_a_newer_tree_and_no_row_is_in_neither() {
+    for rows_before in 0..8 {
+        for steps_meanwhile in 0..17 {
+            check(rows_before, steps_meanwhile);
+        }
+    }
+}

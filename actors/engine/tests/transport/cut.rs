@@ -1,0 +1,122 @@
+//! Links over a network that silently drops traffic.
+
+use crate::world::{NodeConfig, TIMEOUT, TcpNode};
+use bytes::Bytes;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use troupe_base::clock::monotonic_now;
+use troupe_transport::{Link, NotSent, PeerAddr, RequestError, Subsystem, Transport, UnknownOutcome};
+
+/// The directions in which traffic is dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Dropped {
+    Nothing,
+    ToServer,
+    ToDialer,
+    Both,
+}
+
+/// A proxy between two nodes.
+struct Network {
+    addr: String,
+    dropped: watch::Sender<Dropped>,
+}
+
+impl Network {
+    async fn to(server: String) -> Network {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let addr = listener.local_addr().expect("it is bound").to_string();
+        let (dropped, watched) = watch::channel(Dropped::Nothing);
+        tokio::spawn(async move {
+            while let Ok((dialer, _)) = listener.accept().await {
+                let server = TcpStream::connect(&server).await.expect("the node listens");
+                let dialer = Arc::new(dialer);
+                let server = Arc::new(server);
+                let to_server = [Dropped::ToServer, Dropped::Both];
+                tokio::spawn(carry(Arc::clone(&dialer), Arc::clone(&server), watched.clone(), to_server));
+                tokio::spawn(carry(server, dialer, watched.clone(), [Dropped::ToDialer, Dropped::Both]));
+            }
+        });
+        Network { addr, dropped }
+    }
+}
+
+/// Forwards bytes in one direction. Once that direction is cut, nothing more is forwarded, not even the close.
+async fn carry(
+    from: Arc<TcpStream>,
+    to: Arc<TcpStream>,
+    mut dropped: watch::Receiver<Dropped>,
+    cut: [Dropped; 2],
+) {
+    let mut bytes = [0; 4096];
+    loop {
+        if from.readable().await.is_err() {
+            return;
+        }
+        let count = match from.try_read(&mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+            Ok(0) | Err(_) => 0,
+            Ok(count) => count,
+        };
+        if cut.contains(&*dropped.borrow_and_update()) {
+            // The connection is as good as lost: TCP cannot leave out bytes.
+            std::future::pending::<()>().await;
+        }
+        let mut rest = &bytes[..count];
+        if rest.is_empty() {
+            return;
+        }
+        while !rest.is_empty() {
+            if to.writable().await.is_err() {
+                return;
+            }
+            match to.try_write(rest) {
+                Ok(written) => rest = &rest[written..],
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Both nodes notice a cut within seconds, and are linked again soon after it ends.
+async fn check_cut(dropped: Dropped) {
+    let mut server = TcpNode::start(NodeConfig { advertises_addr: false, ..NodeConfig::of(1) });
+    let network = Network::to(server.addr.clone()).await;
+    let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
+    let mut dialer = TcpNode::start(NodeConfig { advertises_addr: false, peers, ..NodeConfig::of(2) });
+    dialer.node.wait_for_link(server.node.id, true).await;
+    server.node.wait_for_link(dialer.node.id, true).await;
+    dialer.reaches(server.node.id).await;
+
+    network.dropped.send_replace(dropped);
+    let begun = monotonic_now();
+    let tcp = Arc::clone(&dialer.tcp);
+    let id = server.node.id;
+    let ask = || tcp.request(id, Link::Request, Subsystem::Merge, Bytes::from_static(b"x"), TIMEOUT);
+    assert_eq!(ask().await, Err(RequestError::Unknown(UnknownOutcome::LinkLost)), "{dropped:?}");
+    dialer.node.wait_for_link(server.node.id, false).await;
+    server.node.wait_for_link(dialer.node.id, false).await;
+    assert!(begun.elapsed() < Duration::from_secs(12), "{dropped:?}: noticed after {:?}", begun.elapsed());
+    assert_eq!(ask().await, Err(NotSent::NoLink.into()), "{dropped:?}");
+
+    network.dropped.send_replace(Dropped::Nothing);
+    let begun = monotonic_now();
+    dialer.node.wait_for_link(server.node.id, true).await;
+    server.node.wait_for_link(dialer.node.id, true).await;
+    assert!(begun.elapsed() < Duration::from_secs(10), "{dropped:?}: back after {:?}", begun.elapsed());
+    assert_eq!(ask().await, Ok("x".into()));
+}
+
+#[tokio::test]
+async fn a_network_that_carries_nothing_is_noticed_and_its_return_too() {
+    check_cut(Dropped::Both).await;
+}
+
+#[tokio::test]
+async fn a_network_that_carries_nothing_to_one_side_is_noticed_by_both() {
+    tokio::join!(check_cut(Dropped::ToServer), check_cut(Dropped::ToDialer));
+}

@@ -1,0 +1,191 @@
+//! Finds the items with values that are due, a page at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::{ItemKey, Partition, ShardIndex, SortKey};
+use troupe_base::limits::{
+    EXPIRY_BACKLOG_DIVISOR, EXPIRY_COMMIT_ROWS, EXPIRY_LATE_MS, EXPIRY_OVERTAKING_ROWS_MAX,
+    EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS,
+};
+use troupe_causality::Expiry;
+use troupe_store::partition::CountersDelta;
+use troupe_store::schedule::ScheduleKey;
+use troupe_store::totals::ExpiredTotals;
+use troupe_store::{Snapshot, StoreError};
+
+/// The result of one step of an [`ExpiryPass`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DuePage {
+    /// The time of the page's first row.
+    pub oldest: Expiry,
+    /// The rows, by shard.
+    pub rows: BTreeMap<ShardIndex, Vec<ScheduleKey>>,
+    /// What their values count in the totals of their buckets.
+    pub totals: ExpiredTotals,
+    /// Whether the step reached its limit, so that more rows may be due.
+    pub is_full: bool,
+}
+
+impl DuePage {
+    /// Splits the rows into commits of [`EXPIRY_COMMIT_ROWS`], unless they have been due for [`EXPIRY_LATE_MS`].
+    pub(super) fn into_commits(self, now: WallMs) -> Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> {
+        if now.0.saturating_sub(self.oldest.unix_ms()) >= EXPIRY_LATE_MS {
+            return vec![self.rows];
+        }
+        let mut commits: Vec<BTreeMap<ShardIndex, Vec<ScheduleKey>>> = Vec::new();
+        for (at, row) in self.rows.into_values().flatten().enumerate() {
+            commits.resize_with(at / EXPIRY_COMMIT_ROWS + 1, BTreeMap::new);
+            commits[at / EXPIRY_COMMIT_ROWS].entry(row.item.partition.shard()).or_default().push(row);
+        }
+        commits
+    }
+}
+
+struct DueRow {
+    key: ScheduleKey,
+    delta: CountersDelta,
+    /// `None` if the partition's row is damaged. The shard reports that, and other partitions must not wait for it.
+    partition: Option<Partition>,
+}
+
+/// A pass over the schedule of one store. A row that cannot be handled now is left to the next pass, and holds up no other.
+#[derive(Clone, Debug)]
+pub struct ExpiryPass {
+    upto: WallMs,
+    after: Option<ScheduleKey>,
+}
+
+impl ExpiryPass {
+    /// A pass over the rows that are due at `upto`.
+    pub fn new(upto: WallMs) -> ExpiryPass {
+        ExpiryPass { upto, after: None }
+    }
+
+    /// Goes on to the rows that are due at `upto`.
+    pub fn extend_to(&mut self, upto: WallMs) {
+        self.upto = self.upto.max(upto);
+    }
+
+    /// The next [`EXPIRY_STEP_ROWS`] rows, or fewer if their values have [`EXPIRY_STEP_BYTES`]. `None` at the end.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn next_page(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
+        self.step(snapshot, |_| {})
+    }
+
+    /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of partition keys that fill it. The
+    /// store knows no users, but the partitions of one user have a common prefix.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
+        let name = |partition: &Partition| [&partition.bucket.0, partition.key.as_str().as_bytes()].concat();
+        self.step(snapshot, |rows| {
+            keep_outliers(rows, |row| row.partition.as_ref().map(name).unwrap_or_default());
+        })
+    }
+
+    fn step(
+        &mut self,
+        snapshot: &impl Snapshot,
+        if_full: impl FnOnce(&mut Vec<DueRow>),
+    ) -> Result<Option<DuePage>, StoreError> {
+        let mut rows = Vec::new();
+        let mut bytes = 0_u64;
+        let mut is_full = false;
+        snapshot.scan_due(self.after.as_ref(), self.upto, &mut |row| {
+            let item =
+                SortKey::new(row.sort_key).map(|sort_key| ItemKey { partition: row.partition, sort_key });
+            let key = item.map(|item| ScheduleKey { at: row.at, item });
+            rows.extend(key.map(|key| DueRow { key, delta: row.delta, partition: None }));
+            bytes = bytes.saturating_add(row.delta.bytes.unsigned_abs());
+            is_full = rows.len() >= EXPIRY_STEP_ROWS || bytes >= EXPIRY_STEP_BYTES;
+            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        let Some(oldest) = rows.first().map(|row| row.key.at) else { return Ok(None) };
+        self.after = rows.last().map(|row| row.key.clone());
+        for same in rows.chunk_by_mut(|a, b| a.key.item.partition == b.key.item.partition) {
+            let Ok(Some(stored)) = snapshot.partition(same[0].key.item.partition) else { continue };
+            same.iter_mut().for_each(|row| row.partition = Some(stored.partition.clone()));
+        }
+        if is_full {
+            if_full(&mut rows);
+        }
+        let mut page = DuePage { oldest, rows: BTreeMap::new(), totals: ExpiredTotals::new(), is_full };
+        for DueRow { key, delta, partition } in rows {
+            let shard = key.item.partition.shard();
+            if let Some(partition) = partition {
+                let sum = page.totals.entry((partition.bucket, shard)).or_default();
+                *sum = sum.checked_add(delta).unwrap_or(*sum);
+            }
+            page.rows.entry(shard).or_default().push(key);
+        }
+        Ok(Some(page))
+    }
+}
+
+/// Keeps the rows that belong to no backlog. Each row joins the group of the longest prefix that it shares with many others, and
+/// a group of many is a backlog. Of the other groups the smallest are kept, up to a limit.
+fn keep_outliers<T>(rows: &mut Vec<T>, name: impl Fn(&T) -> Vec<u8>) {
+    let many = rows.len().div_ceil(EXPIRY_BACKLOG_DIVISOR).max(2);
+    let mut names: Vec<_> = rows.iter().map(name).zip(0_usize..).collect();
+    names.sort_unstable();
+    let mut shared = vec![0; names.len()];
+    for (first, run) in names.windows(many).enumerate() {
+        let common = run[0].0.iter().zip(&run[many - 1].0).take_while(|(low, high)| low == high).count();
+        shared[first..first + many].iter_mut().for_each(|bytes| *bytes = common.max(*bytes));
+    }
+    let mut groups: BTreeMap<&[u8], Vec<usize>> = BTreeMap::new();
+    for ((name, row), bytes) in names.iter().zip(shared) {
+        groups.entry(&name[..bytes]).or_default().push(*row);
+    }
+    let mut small: Vec<_> = groups.into_values().filter(|group| group.len() < many).collect();
+    small.sort_by_key(Vec::len);
+    let kept: BTreeSet<_> = small.into_iter().flatten().take(EXPIRY_OVERTAKING_ROWS_MAX).collect();
+    let numbered = std::mem::take(rows).into_iter().enumerate();
+    rows.extend(numbered.filter_map(|(at, row)| kept.contains(&at).then_some(row)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_is_split_into_short_commits_until_it_is_late() {
+        let at = Expiry::at_ms(0).unwrap();
+        let partition = troupe_base::ids::PartitionHash::of_bytes(b"p");
+        let row = ScheduleKey { at, item: ItemKey { partition, sort_key: SortKey::new("s").unwrap() } };
+        let rows = BTreeMap::from([(partition.shard(), vec![row; EXPIRY_COMMIT_ROWS + 1])]);
+        let page = DuePage { oldest: at, rows, totals: ExpiredTotals::new(), is_full: false };
+        let sizes = |now| -> Vec<usize> {
+            page.clone().into_commits(WallMs(now)).iter().map(|rows| rows[&partition.shard()].len()).collect()
+        };
+        assert_eq!(sizes(EXPIRY_LATE_MS - 1), [EXPIRY_COMMIT_ROWS, 1]);
+        assert_eq!(sizes(EXPIRY_LATE_MS), [EXPIRY_COMMIT_ROWS + 1]);
+    }
+
+    #[test]
+    fn other_users_overtake_those_that_fill_a_page_with_any_number_of_partitions() {
+        let users = ["eve", "bob", "kim", "max", "eve2"];
+        let others = ["u/zoe/x", "u/eva/x", "u/ann/x"];
+        for backlogs in 1..=users.len() {
+            for partitions in [1, 7, 500] {
+                let name = |n| format!("u/{}/{}", users[n % backlogs], n / backlogs % partitions);
+                let mut rows: Vec<_> = (0..500).map(name).collect();
+                rows.splice(250..250, others.map(String::from));
+                keep_outliers(&mut rows, |row| row.clone().into_bytes());
+                assert_eq!(rows, others, "{backlogs} backlogs in {partitions} partitions each");
+            }
+        }
+    }
+
+    #[test]
+    fn a_backlog_that_poses_as_many_small_groups_overtakes_only_in_part() {
+        let name = |n: usize| format!("u/eve/{}-{n}", "/".repeat(n / 8));
+        let mut rows: Vec<_> = (0..500).map(name).chain(["u/zoe/x".to_owned()]).collect();
+        keep_outliers(&mut rows, |row| row.clone().into_bytes());
+        assert_eq!((rows.len(), rows.last().unwrap().as_str()), (EXPIRY_OVERTAKING_ROWS_MAX, "u/zoe/x"));
+    }
+}

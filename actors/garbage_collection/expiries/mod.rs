@@ -1,0 +1,157 @@
+//! Deletes expired values: turns the rows that the schedule names into tombstones, at a pace that leaves clients alone.
+//!
+//! Each replica does this for itself, and sends nothing. Reads do not depend on it, but polls are woken by it.
+
+mod core;
+
+pub use self::core::{DuePage, ExpiryPass};
+
+use actix::ArbiterHandle;
+use futures_util::future::join_all;
+use std::time::Duration;
+use troupe_base::clock::{WallMs, monotonic_now};
+use troupe_base::cluster_time::ClusterTime;
+use troupe_base::ids::NodeId;
+use troupe_base::job;
+use troupe_base::job::Progress;
+use troupe_base::limits::{EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS};
+use troupe_control::layout::CurrentLayout;
+use troupe_shard::Shards;
+use troupe_store::{Store, StoreError, StoreSnapshot};
+
+/// Counters of the deletion of expired values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ExpiryProgress {
+    /// Rows of the schedule that were handled since the start: one for each item and time of expiry.
+    pub expired: u64,
+    /// Rows that a shard or the store refused since the start. The next pass tries them again.
+    pub failures: u64,
+    /// How long the values that are being deleted have been due, in milliseconds; zero if none is due.
+    pub lag_ms: u64,
+}
+
+/// Starts the deletion on `arbiter`, which it blocks with store reads. The clocks of the layout's storage nodes count
+/// towards the cluster's time when this returns.
+pub fn start(
+    node: NodeId,
+    shards: Shards,
+    layout: CurrentLayout,
+    arbiter: &ArbiterHandle,
+) -> Progress<ExpiryProgress> {
+    let time = shards.time().clone();
+    let follow_clocks = move || {
+        time.set_peers(layout().version().storage_nodes().into_iter().filter(|peer| *peer != node));
+        time.tick();
+    };
+    follow_clocks();
+    arbiter.spawn(job::every(Duration::from_secs(1), async move || follow_clocks()));
+    let progress = Progress::default();
+    arbiter.spawn(run(shards, progress.clone()));
+    progress
+}
+
+async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
+    let new_counts = || (ExpiryPass::new(WallMs(0)), monotonic_now());
+    let (mut counts, mut counted_since) = new_counts();
+    let mut is_failing = false;
+    job::repeat(async move || {
+        let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
+        // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
+        let is_held_back = now.0.saturating_sub(upto.0) >= 1000;
+        let began = monotonic_now();
+        let age = began.saturating_duration_since(counted_since);
+        if !is_held_back || is_failing || age >= Duration::from_millis(EXPIRY_RECOUNT_MS) {
+            shards.store().digests().buckets().unhide_all();
+            (counts, counted_since) = new_counts();
+        }
+        let failure = pass(&shards, upto, &mut counts, &progress).await.err();
+        if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
+            log::warn!("expired values stay hidden but are not deleted yet: {error}");
+        }
+        is_failing = failure.is_some();
+        if is_failing {
+            return Some(Duration::from_millis(EXPIRY_RETRY_MS));
+        }
+        progress.lock().lag_ms = 0;
+        Some(
+            (began + Duration::from_millis(EXPIRY_PASS_INTERVAL_MS))
+                .saturating_duration_since(monotonic_now()),
+        )
+    })
+    .await;
+}
+
+/// One pass over the store, whose totals leave out the rows that `counting` has passed. Returns the last error, if
+/// there was any.
+async fn pass(
+    shards: &Shards,
+    upto: WallMs,
+    counting: &mut ExpiryPass,
+    progress: &Progress<ExpiryProgress>,
+) -> Result<(), String> {
+    let mut pass = ExpiryPass::new(upto);
+    let mut ahead = None;
+    let mut outcome = Ok(());
+    let store = &**shards.store();
+    loop {
+        let latest = shards.time().read().deletes_upto;
+        // Counting is much faster than deleting. So it runs ahead, and quotas do not wait for the deletion.
+        counting.extend_to(shards.time().now().hides_upto.max(upto).max(latest));
+        while let Some(due) = read(store, |snapshot| counting.next_page(snapshot))? {
+            store.digests().buckets().hide(&due.totals);
+            tokio::task::yield_now().await;
+        }
+        let Some(page) = read(store, |snapshot| pass.next_page(snapshot))? else { return outcome };
+        progress.lock().lag_ms = latest.0.saturating_sub(page.oldest.moment().0);
+        let has_backlog = page.is_full;
+        outcome = delete(shards, upto, page, progress).await.and(outcome);
+        if has_backlog {
+            let ahead = ahead.get_or_insert_with(|| pass.clone());
+            ahead.extend_to(latest);
+            while let Some(mut page) = read(store, |snapshot| ahead.next_overtaking(snapshot))? {
+                // The time may have gone back since the cursor was extended.
+                page.rows.retain(|_, rows| rows.iter().all(|row| row.at.is_due(latest)));
+                outcome = delete(shards, latest, page, progress).await.and(outcome);
+            }
+        }
+    }
+}
+
+/// Deletes the values of one step, and pauses after each commit.
+async fn delete(
+    shards: &Shards,
+    upto: WallMs,
+    page: DuePage,
+    progress: &Progress<ExpiryProgress>,
+) -> Result<(), String> {
+    if page.rows.is_empty() {
+        tokio::task::yield_now().await;
+        return Ok(());
+    }
+    shards.store().digests().buckets().unhide(&page.totals);
+    let mut outcome = Ok(());
+    for commit in page.into_commits(shards.time().read().deletes_upto) {
+        let began = monotonic_now();
+        let batches = commit
+            .into_iter()
+            .map(|(shard, rows)| async move { (rows.len() as u64, shards.expire(shard, upto, rows).await) });
+        for (rows, stored) in join_all(batches).await {
+            match stored {
+                Ok(()) => progress.lock().expired += rows,
+                Err(error) => {
+                    progress.lock().failures += rows;
+                    outcome = Err(error.with_source());
+                }
+            }
+        }
+        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
+    }
+    outcome
+}
+
+fn read<T>(
+    store: &dyn Store,
+    step: impl FnOnce(&StoreSnapshot<'_>) -> Result<T, StoreError>,
+) -> Result<T, String> {
+    store.snapshot().and_then(|snapshot| step(&snapshot)).map_err(|error| error.to_string())
+}

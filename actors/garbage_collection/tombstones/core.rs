@@ -1,0 +1,111 @@
+//! Finds the tombstones that may be collected, a page at a time.
+
+use std::ops::ControlFlow;
+use troupe_base::ids::{Partition, PartitionHash, ShardIndex, SortKey};
+use troupe_base::limits::{ANTI_ENTROPY_REMOVED_ROWS, TOMBSTONE_STEP_ROWS};
+use troupe_shard::StoredShards;
+use troupe_shard::may_collect;
+use troupe_store::range::KeyRange;
+use troupe_store::segments::SegmentSet;
+use troupe_store::{Position, Snapshot, StoreError};
+
+/// The result of one step of a [`Sweep`].
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SweepPage {
+    /// Rows to remove now.
+    pub rows: Vec<(Partition, SortKey)>,
+    /// The newest position among the tombstones that the next pass may collect; zero if there are none.
+    pub next: Position,
+    /// The number of tombstone rows that may not be collected yet.
+    pub kept: u64,
+    /// Whether the sweep has finished.
+    pub is_last: bool,
+}
+
+/// A pass over one shard.
+#[derive(Clone, Debug)]
+pub struct Sweep {
+    shard: ShardIndex,
+    /// Rows that changed up to this position are collected now; those up to `upto` in the next pass.
+    collectable_upto: Position,
+    upto: Position,
+    /// The last partition that was visited.
+    after: Option<PartitionHash>,
+    /// The current partition and its remaining range.
+    current: Option<(Partition, KeyRange)>,
+}
+
+impl Sweep {
+    /// A pass over `shard` for tombstones that changed up to `upto`.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
+        let meta = shards.store().snapshot()?.shard_meta(shard)?;
+        let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
+        Ok(Sweep { shard, collectable_upto: announced.min(upto), upto, after: None, current: None })
+    }
+
+    /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
+        if !shards.store().digests().buckets().has_tombstones(self.shard) {
+            return Ok(SweepPage { is_last: true, ..SweepPage::default() });
+        }
+        // A sweep relies only on rows that it finds. The shard verifies their segments before it removes them.
+        let view = shards.view_of(self.shard, SegmentSet::NONE)?;
+        let mut page = SweepPage::default();
+        let mut rows_left = TOMBSTONE_STEP_ROWS;
+        while rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
+            let Some((partition, rest)) = &mut self.current else {
+                self.next_partition(&view.snapshot, &mut rows_left)?;
+                if self.current.is_none() && rows_left > 0 {
+                    page.is_last = true;
+                    break;
+                }
+                continue;
+            };
+            let mut last = None;
+            view.snapshot.scan_items(partition.hash, rest, &mut |name, scanned| {
+                rows_left -= 1;
+                // A damaged row stays until it is replaced.
+                if let (Ok(stored), Ok(sort_key)) = (scanned, SortKey::new(name))
+                    && stored.item.is_tombstone()
+                {
+                    match may_collect(&stored.item, stored.changed, self.upto, &view.clock) {
+                        true if stored.changed <= self.collectable_upto => {
+                            page.rows.push((partition.clone(), sort_key));
+                        }
+                        true => page.next = page.next.max(stored.changed),
+                        false => page.kept += 1,
+                    }
+                }
+                if rows_left > 0 && page.rows.len() < ANTI_ENTROPY_REMOVED_ROWS {
+                    return ControlFlow::Continue(());
+                }
+                last = Some(name.to_owned());
+                ControlFlow::Break(())
+            })?;
+            match last {
+                Some(last) => rest.pass(&last),
+                None => self.current = None,
+            }
+        }
+        Ok(page)
+    }
+
+    /// Advances to the next partition that has rows without a value.
+    fn next_partition(&mut self, snapshot: &impl Snapshot, rows_left: &mut usize) -> Result<(), StoreError> {
+        snapshot.scan_shard_partitions(self.shard, self.after, &mut |stored| {
+            *rows_left -= 1;
+            self.after = Some(stored.partition.hash);
+            if stored.state.rows > stored.state.counters.entries {
+                self.current = Some((stored.partition, KeyRange::all()));
+            }
+            let continues = self.current.is_none() && *rows_left > 0;
+            if continues { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })
+    }
+}

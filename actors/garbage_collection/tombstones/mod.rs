@@ -1,0 +1,108 @@
+//! Garbage collection of tombstones.
+//!
+//! A pass scans the partitions of a shard that hold tombstones. Collection takes two passes. The first has the shard record
+//! durably up to which position tombstones may be collected, so that it refuses older seen markers. The next removes the rows.
+
+mod core;
+
+pub use self::core::{Sweep, SweepPage};
+
+use actix::ArbiterHandle;
+use std::time::Duration;
+use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::job;
+use troupe_base::job::Progress;
+use troupe_base::limits::{TOMBSTONE_PASS_INTERVAL_MS, TOMBSTONE_PASSES_PER_DELAY, TOMBSTONE_PAUSE_FACTOR};
+use troupe_control::layout::CurrentLayout;
+use troupe_shard::{Removal, Shards};
+use troupe_store::Position;
+
+/// What the tombstone collector depends on.
+pub struct CollectorParts {
+    /// This node.
+    pub node: NodeId,
+    /// Its shards.
+    pub shards: Shards,
+    /// The source of the current layout.
+    pub layout: CurrentLayout,
+    /// The minimum age of a collected tombstone.
+    pub delay: Duration,
+}
+
+/// Counters of tombstone collection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CollectionProgress {
+    /// Tombstones collected since the start.
+    pub forgotten: u64,
+    /// Tombstones that the last pass kept: they are too young, or not known to have reached all replicas.
+    pub kept: u64,
+    /// Passes over all shards since the start.
+    pub passes: u64,
+    /// Shards finished in the current pass; `None` between passes.
+    pub shards: Option<usize>,
+}
+
+/// Starts the collector on `arbiter`, which it blocks with store reads.
+pub fn start(parts: CollectorParts, arbiter: &ArbiterHandle) -> Progress<CollectionProgress> {
+    let progress = Progress::default();
+    let reported = progress.clone();
+    let [shortest, longest] = TOMBSTONE_PASS_INTERVAL_MS.map(Duration::from_millis);
+    let interval = (parts.delay / TOMBSTONE_PASSES_PER_DELAY).clamp(shortest, longest);
+    arbiter.spawn(job::every(interval, async move || pass(&parts, &reported).await));
+    progress
+}
+
+/// One pass over all shards that this node holds.
+async fn pass(parts: &CollectorParts, reported: &Progress<CollectionProgress>) {
+    let before = reported.get();
+    let mut progress = CollectionProgress { kept: 0, passes: before.passes + 1, ..before };
+    for shard in ShardIndex::all() {
+        progress.shards = Some(shard.index());
+        *reported.lock() = progress;
+        let layout = (parts.layout)();
+        if !layout.is_holder(parts.node, shard) {
+            continue;
+        }
+        let is_sole_replica = layout.is_sole_holder(parts.node, shard);
+        drop(layout);
+        if let Err(error) = sweep(parts, shard, is_sole_replica, &mut progress).await {
+            log::warn!("shard {shard}: cannot collect its tombstones in this pass: {error}");
+        }
+    }
+    progress.shards = None;
+    *reported.lock() = progress;
+}
+
+async fn sweep(
+    parts: &CollectorParts,
+    shard: ShardIndex,
+    is_sole_replica: bool,
+    progress: &mut CollectionProgress,
+) -> Result<(), String> {
+    let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
+    let upto = Position(wall_now().0.saturating_sub(delay_ms));
+    let mut next = Position(0);
+    let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
+    loop {
+        let began = monotonic_now();
+        let page = sweep.next_page(&parts.shards).map_err(|error| error.to_string())?;
+        progress.kept += page.kept;
+        next = next.max(page.next);
+        if !page.rows.is_empty() {
+            let rows = page.rows.len() as u64;
+            let removed = parts.shards.remove(shard, Removal::Collected, page.rows);
+            removed.await.map_err(|error| error.with_source())?;
+            progress.forgotten += rows;
+        }
+        if page.is_last {
+            break;
+        }
+        job::rest(began, TOMBSTONE_PAUSE_FACTOR).await;
+    }
+    if next > Position(0) || is_sole_replica {
+        // An error only means that the shard has stopped.
+        let _ = parts.shards.allow_collection(shard, next, is_sole_replica).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! The membership actor, its handle, and the service through which the transport reaches it.
+
+use super::core::{Effect, Event, MembershipCore, Now};
+use super::identity::{About, MemberId, Members};
+use super::message::Message;
+use crate::incarnation::{self, IncarnationHandle};
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::{ClockReport, ClusterClock};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
+use troupe_transport::{PeerService, Peers, Refusal, Subsystem};
+
+/// A handle to the current members. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    members: Arc<ArcSwap<Members>>,
+    events: mpsc::Sender<Event>,
+    started: Instant,
+}
+
+impl Membership {
+    /// Starts the actor on the current arbiter. It reports the wall clock in each peer's gossip to `time`, and passes the
+    /// messages of data loss detection to `incarnation`.
+    pub fn start(
+        peers: Peers,
+        own: MemberId,
+        about: About,
+        seed: u64,
+        time: ClusterClock,
+        incarnation: IncarnationHandle,
+    ) -> (Membership, MembershipService) {
+        let (sender, mut events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
+        let members = Arc::new(ArcSwap::from_pointee(Members::default()));
+        let has_missed_links = Arc::new(AtomicBool::new(false));
+        let started = Instant::now();
+        MembershipActor::create(|context| {
+            context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
+            MembershipActor {
+                core: MembershipCore::new(own, about, seed),
+                peers,
+                started,
+                members: Arc::clone(&members),
+                time: time.clone(),
+                has_missed_links: Arc::clone(&has_missed_links),
+                alarm: None,
+            }
+        });
+        let service = MembershipService { events: sender.clone(), incarnation, time, has_missed_links };
+        (Membership { members, events: sender, started }, service)
+    }
+
+    /// The other nodes as of now.
+    pub fn members(&self) -> Arc<Members> {
+        self.members.load_full()
+    }
+
+    /// The time elapsed since a member's [`Member::since`](super::Member::since).
+    pub fn ago(&self, since: Duration) -> Duration {
+        self.started.elapsed().saturating_sub(since)
+    }
+
+    /// Notifies the others that this node stops. Returns once the transport has the messages.
+    pub async fn leave(&self) {
+        if self.events.send(Event::Leave).await.is_ok() {
+            // The actor closes its inbox once it has left.
+            self.events.closed().await;
+        }
+    }
+}
+
+/// The service to which the transport delivers membership messages.
+#[derive(Debug)]
+pub struct MembershipService {
+    events: mpsc::Sender<Event>,
+    incarnation: IncarnationHandle,
+    time: ClusterClock,
+    /// Whether a link event was dropped because the inbox was full. The actor must then reread the links.
+    has_missed_links: Arc<AtomicBool>,
+}
+
+impl PeerService for MembershipService {
+    fn serve(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, Result<Bytes, Refusal>> {
+        Box::pin(std::future::ready(Err(Refusal::NotServed)))
+    }
+
+    fn on_tell(&self, from: NodeId, body: Bytes) {
+        let event = match Message::decode(&body) {
+            Ok(Message::Gossip { wall_ms, distrusted_ms, packet }) => {
+                self.time.report(from, ClockReport { wall: WallMs(wall_ms), distrusted_ms });
+                Event::Gossip { from, wall_ms, packet }
+            }
+            Ok(Message::About(about)) => Event::About { from, about },
+            Ok(Message::Incarnation(message)) => return self.incarnation.deliver(from, message),
+            Err(error) => {
+                log::debug!("from node {from}: {error}");
+                return;
+            }
+        };
+        // A message that finds the inbox full is dropped, like any packet on the network.
+        let _ = self.events.try_send(event);
+    }
+
+    fn on_untrusted_tell(&self, from: NodeId, body: Bytes) {
+        // Other messages about incarnations could convince this node that it lost its disk.
+        let is_allowed = matches!(
+            Message::decode(&body),
+            Ok(Message::Gossip { .. }
+                | Message::About(_)
+                | Message::Incarnation(incarnation::Message::Query { .. }))
+        );
+        if is_allowed {
+            self.on_tell(from, body);
+        }
+    }
+
+    fn link(&self, peer: NodeId, is_up: bool) {
+        self.incarnation.link(peer, is_up);
+        let event = if is_up { Event::LinkUp(peer) } else { Event::LinkDown(peer) };
+        if self.events.try_send(event).is_err() {
+            self.has_missed_links.store(true, Ordering::Release);
+        }
+    }
+}
+
+/// The shell of a [`MembershipCore`]: it sends messages, sets timers and publishes the members.
+struct MembershipActor {
+    core: MembershipCore,
+    peers: Peers,
+    started: Instant,
+    members: Arc<ArcSwap<Members>>,
+    time: ClusterClock,
+    has_missed_links: Arc<AtomicBool>,
+    alarm: Option<SpawnHandle>,
+}
+
+impl Actor for MembershipActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        self.sync_links(context);
+    }
+}
+
+impl StreamHandler<Event> for MembershipActor {
+    fn handle(&mut self, event: Event, context: &mut Context<Self>) {
+        let leaves = event == Event::Leave;
+        self.run(event, context);
+        if self.has_missed_links.swap(false, Ordering::AcqRel) {
+            self.sync_links(context);
+        }
+        if leaves {
+            context.stop();
+        }
+    }
+}
+
+impl MembershipActor {
+    /// Reports the state of every link to the core. Peers that are already members simply answer again.
+    fn sync_links(&mut self, context: &mut Context<Self>) {
+        for (peer, link) in self.peers.links().iter() {
+            self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
+        }
+    }
+
+    fn run(&mut self, event: Event, context: &mut Context<Self>) {
+        let ClockReport { wall, distrusted_ms } = self.time.own_report();
+        let now = Now { monotone: self.started.elapsed(), wall, distrusted_ms };
+        for effect in self.core.step(now, event) {
+            match effect {
+                Effect::Tell { to, message } => {
+                    // The protocol tolerates lost messages.
+                    let _ = self.peers.tell(to, Subsystem::Membership, message.encode());
+                }
+                Effect::WakeAt(at) => {
+                    let after = at.saturating_sub(now.monotone);
+                    let wake =
+                        |actor: &mut Self, context: &mut Context<Self>| actor.run(Event::Tick, context);
+                    let alarm = context.run_later(after, wake);
+                    self.alarm.replace(alarm).map(|replaced| context.cancel_future(replaced));
+                }
+                Effect::Changed(members) => self.publish(&members),
+                Effect::Dropped { from, why } => {
+                    log::debug!("membership: dropped a packet of node {from}: {why}");
+                }
+            }
+        }
+    }
+
+    fn publish(&mut self, members: &Arc<Members>) {
+        let before = self.members.swap(Arc::clone(members));
+        for (node, member) in members.iter() {
+            if before.get(node).is_none_or(|before| before.state != member.state) {
+                log::info!("node {node} is {}", member.state);
+            }
+        }
+    }
+}

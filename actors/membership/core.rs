@@ -1,0 +1,506 @@
+use super::identity::{About, Member, MemberId, MemberState, Members};
+use super::message::Message;
+use foca::{
+    Config, Foca, Header, Identity, NoCustomBroadcast, Notification, PeriodicParams, PostcardCodec, Runtime,
+    State, Timer,
+};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::{NonZeroU8, NonZeroUsize};
+use std::sync::Arc;
+use std::time::Duration;
+use troupe_base::clock::WallMs;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{MEMBERS_MAX, MEMBERSHIP_PACKET_BYTES_MAX};
+
+/// The smallest change of a peer's clock offset that is published, in milliseconds.
+const CLOCK_STEP_MS: u64 = 500;
+
+/// Changes within this interval are published together. When a thousand nodes start at once, a new table for each
+/// update would take most of a node's time.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often this node announces itself to linked peers that it does not consider up. The first announcement may be
+/// lost, and foca does not repeat it for a node that knows no live member.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time of an event.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Now {
+    /// Monotonic time from an arbitrary origin, for durations.
+    pub monotone: Duration,
+    /// Wall clock time, for comparison with other nodes.
+    pub wall: WallMs,
+    /// How far the wall clock has jumped ahead, as long as this node distrusts the jump.
+    pub distrusted_ms: u64,
+}
+
+/// An input of the membership protocol.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// A link to a node came up. This node announces itself to it.
+    LinkUp(NodeId),
+    /// The last link to a node went down. The node is not suspected for that, as others may still reach it.
+    LinkDown(NodeId),
+    /// A node sent a [`Message::Gossip`].
+    Gossip {
+        /// The sender, as authenticated by the link.
+        from: NodeId,
+        /// The sender's wall clock, in milliseconds since the Unix epoch.
+        wall_ms: u64,
+        /// The packet.
+        packet: Vec<u8>,
+    },
+    /// A node sent a [`Message::About`].
+    About {
+        /// The sender, as authenticated by the link.
+        from: NodeId,
+        /// Its description of itself.
+        about: About,
+    },
+    /// The time that the last [`Effect::WakeAt`] named has come.
+    Tick,
+    /// This node stops, and notifies the others so that they need not detect it.
+    Leave,
+}
+
+/// An action for the shell. Only packets to the same node must keep their order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send a message, which may be lost.
+    Tell {
+        /// The receiver.
+        to: NodeId,
+        /// The message.
+        message: Message,
+    },
+    /// Deliver [`Event::Tick`] at this monotonic time. Replaces the previous timer.
+    WakeAt(Duration),
+    /// Publish these members.
+    Changed(Arc<Members>),
+    /// Log that a message was dropped.
+    Dropped {
+        /// The sender.
+        from: NodeId,
+        /// The reason.
+        why: Dropped,
+    },
+}
+
+/// Why a message was dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Dropped {
+    /// It is not a packet.
+    #[error("it cannot be read")]
+    Malformed,
+    /// It names another sender than the link's peer.
+    #[error("it names another sender than the node that the link belongs to")]
+    AnotherSender,
+    /// The member table is full.
+    #[error("more than {MEMBERS_MAX} nodes are known already")]
+    TooManyMembers,
+}
+
+type Protocol = Foca<MemberId, PostcardCodec, SeededRng, NoCustomBroadcast>;
+
+/// One node's view of which nodes are up.
+pub struct MembershipCore {
+    foca: Protocol,
+    about: About,
+    timers: Timers,
+    linked: BTreeSet<NodeId>,
+    clocks_ahead_ms: BTreeMap<NodeId, i64>,
+    abouts: BTreeMap<NodeId, Arc<About>>,
+    members: Arc<Members>,
+    /// A hash of foca's state when `members` was built, to detect changes cheaply.
+    fingerprint: u64,
+    /// Whether a peer's clock offset or description changed since `members` was built.
+    is_stale: bool,
+    /// The earliest time at which `members` is rebuilt.
+    publish_at: Duration,
+    wake_at: Option<Duration>,
+    announce_at: Duration,
+    /// When this node last resumed after a pause.
+    resumed_at: Duration,
+}
+
+impl MembershipCore {
+    /// Creates a node that knows no members yet. The same seed gives the same choices.
+    pub fn new(own: MemberId, about: About, seed: u64) -> MembershipCore {
+        MembershipCore {
+            foca: Foca::new(own, config(), SeededRng::new(seed), PostcardCodec),
+            about,
+            timers: Timers::default(),
+            linked: BTreeSet::new(),
+            clocks_ahead_ms: BTreeMap::new(),
+            abouts: BTreeMap::new(),
+            members: Arc::default(),
+            fingerprint: 0,
+            is_stale: false,
+            publish_at: Duration::ZERO,
+            wake_at: None,
+            announce_at: ANNOUNCE_INTERVAL,
+            resumed_at: Duration::ZERO,
+        }
+    }
+
+    /// This node's current identity.
+    pub fn identity(&self) -> &MemberId {
+        self.foca.identity()
+    }
+
+    /// The other members.
+    pub fn members(&self) -> &Arc<Members> {
+        &self.members
+    }
+
+    /// Handles one event and returns the effects to run.
+    pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
+        let abandoned = if event == Event::Tick { self.abandoned_suspects(now) } else { Vec::new() };
+        let mut runtime =
+            FocaRuntime { now, timers: &mut self.timers, effects: Vec::new(), has_rejoined: false };
+        let outcome = match event {
+            Event::LinkUp(peer) => {
+                self.linked.insert(peer);
+                runtime.effects.push(Effect::Tell { to: peer, message: Message::About(self.about.clone()) });
+                self.foca.announce(MemberId::any(peer), &mut runtime)
+            }
+            Event::LinkDown(peer) => {
+                self.linked.remove(&peer);
+                Ok(())
+            }
+            Event::Gossip { from, wall_ms, packet } => match drop_reason(&self.members, from, &packet) {
+                Some(why) => {
+                    runtime.effects.push(Effect::Dropped { from, why });
+                    Ok(())
+                }
+                None => {
+                    let ahead_ms = i64::try_from(i128::from(wall_ms) - i128::from(now.wall.0));
+                    let ahead_ms = ahead_ms.unwrap_or(i64::MAX);
+                    let before = self.clocks_ahead_ms.insert(from, ahead_ms);
+                    self.is_stale |= before.map(clock_steps) != Some(clock_steps(ahead_ms));
+                    let outcome = self.foca.handle_data(&packet, &mut runtime);
+                    if outcome.is_err() {
+                        runtime.effects.push(Effect::Dropped { from, why: Dropped::Malformed });
+                    }
+                    outcome
+                }
+            },
+            Event::About { from, about } => {
+                self.is_stale |= self.abouts.get(&from).is_none_or(|before| **before != about);
+                self.abouts.insert(from, Arc::new(about));
+                Ok(())
+            }
+            Event::Tick => {
+                self.wake_at = None;
+                for timer in runtime.timers.due(now.monotone) {
+                    // A timer that fails does not affect the others.
+                    let _ = self.foca.handle_timer(timer, &mut runtime);
+                }
+                self.foca.apply_many(abandoned.into_iter(), true, &mut runtime)
+            }
+            Event::Leave => self.foca.leave_cluster(&mut runtime),
+        };
+        // Except for unreadable packets, foca recovers from its errors by itself: a late probe starts again.
+        drop(outcome);
+        let is_time = now.monotone >= self.announce_at;
+        if is_time {
+            self.announce_at = now.monotone + ANNOUNCE_INTERVAL;
+        }
+        if is_time || runtime.has_rejoined {
+            Self::announce_to_linked(&mut self.foca, &self.linked, &mut runtime);
+        }
+        let effects = runtime.effects;
+        self.finish(now, effects)
+    }
+
+    /// The members that have been suspected for too long, marked as down. Only the node that raised a suspicion waits
+    /// for its refutation. If that node stops or renews its identity, the others would suspect forever a member that
+    /// never learned of the suspicion. A live member that is declared down rejoins.
+    fn abandoned_suspects(&mut self, now: Now) -> Vec<foca::Member<MemberId>> {
+        if self.timers.pause(now.monotone).is_some() {
+            self.resumed_at = now.monotone;
+        }
+        let is_abandoned = |node: NodeId| {
+            let member = self.members.get(node).filter(|member| member.state == MemberState::Suspected);
+            member.is_some_and(|member| {
+                now.monotone.saturating_sub(member.since.max(self.resumed_at)) >= SUSPICION_OF_OTHERS
+            })
+        };
+        let suspects = self.foca.iter_membership_state().filter(|known| known.state() == State::Suspect);
+        let abandoned = suspects.filter(|known| is_abandoned(known.id().node));
+        abandoned
+            .map(|known| foca::Member::new(known.id().clone(), known.incarnation(), State::Down))
+            .collect()
+    }
+
+    /// Announces this node to every linked peer that it does not consider up, as each may have declared the other down.
+    fn announce_to_linked(foca: &mut Protocol, linked: &BTreeSet<NodeId>, runtime: &mut FocaRuntime<'_>) {
+        let active: BTreeSet<NodeId> = foca.iter_members().map(|member| member.id().node).collect();
+        for peer in linked.difference(&active) {
+            // An identity without an address fits into any packet.
+            let _ = foca.announce(MemberId::any(*peer), &mut *runtime);
+        }
+    }
+
+    fn finish(&mut self, now: Now, mut effects: Vec<Effect>) -> Vec<Effect> {
+        let mut wake_at = self.timers.next();
+        if !self.linked.is_empty() {
+            wake_at = Some(wake_at.map_or(self.announce_at, |at| at.min(self.announce_at)));
+        }
+        if now.monotone >= self.publish_at {
+            self.publish_at = now.monotone + PUBLISH_INTERVAL;
+            effects.extend(self.refreshed(now).map(Effect::Changed));
+        } else {
+            wake_at = Some(wake_at.map_or(self.publish_at, |at| at.min(self.publish_at)));
+        }
+        if wake_at != self.wake_at {
+            self.wake_at = wake_at;
+            effects.extend(wake_at.map(Effect::WakeAt));
+        }
+        effects
+    }
+
+    /// Rebuilds the members, if they changed since they were last published.
+    fn refreshed(&mut self, now: Now) -> Option<Arc<Members>> {
+        let fingerprint = self.fingerprint();
+        if fingerprint == self.fingerprint && !self.is_stale {
+            return None;
+        }
+        self.fingerprint = fingerprint;
+        self.is_stale = false;
+        let own = self.foca.identity().node;
+        let mut members = BTreeMap::new();
+        for known in self.foca.iter_membership_state().filter(|known| known.id().node != own) {
+            let id = known.id();
+            let state = state_of(known.state());
+            let before = self.members.get(id.node);
+            let since = before.filter(|before| before.state == state && before.boot == id.boot);
+            members.insert(
+                id.node,
+                Member {
+                    state,
+                    since: since.map_or(now.monotone, |before| before.since),
+                    boot: id.boot,
+                    generation: id.generation(),
+                    addr: id.addr.clone(),
+                    clock_ahead_ms: self.clocks_ahead_ms.get(&id.node).copied(),
+                    about: self.abouts.get(&id.node).cloned(),
+                },
+            );
+        }
+        // A linked node may send its description before it is a member.
+        let is_kept = |node: &NodeId| members.contains_key(node) || self.linked.contains(node);
+        self.clocks_ahead_ms.retain(|node, _| is_kept(node));
+        self.abouts.retain(|node, _| is_kept(node));
+        self.members = Arc::new(Members(members));
+        Some(Arc::clone(&self.members))
+    }
+
+    /// An order-independent hash of all member states in foca.
+    fn fingerprint(&self) -> u64 {
+        let mixed = |known: &foca::Member<MemberId>| {
+            let word = known.id().node.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            let kind = (state_of(known.state()) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let folded = word ^ known.id().generation().rotate_left(17) ^ kind;
+            folded.wrapping_mul(0xff51_afd7_ed55_8ccd).rotate_left(31).wrapping_mul(0xc4ce_b9fe_1a85_ec53)
+        };
+        self.foca.iter_membership_state().map(mixed).fold(0, u64::wrapping_add)
+    }
+}
+
+impl std::fmt::Debug for MembershipCore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MembershipCore").field("own", self.foca.identity()).finish_non_exhaustive()
+    }
+}
+
+/// The reason to drop a packet, if there is one.
+fn drop_reason(members: &Members, from: NodeId, packet: &[u8]) -> Option<Dropped> {
+    match postcard::take_from_bytes::<Header<MemberId>>(packet) {
+        Err(_) => Some(Dropped::Malformed),
+        Ok((header, _)) if header.src.node != from => Some(Dropped::AnotherSender),
+        Ok(_) if members.0.len() >= MEMBERS_MAX && members.get(from).is_none() => {
+            Some(Dropped::TooManyMembers)
+        }
+        Ok(_) => None,
+    }
+}
+
+/// A clock offset, rounded to the precision that is published.
+fn clock_steps(ahead_ms: i64) -> (bool, u64) {
+    (ahead_ms < 0, ahead_ms.unsigned_abs() / CLOCK_STEP_MS)
+}
+
+fn state_of(state: State) -> MemberState {
+    match state {
+        State::Alive => MemberState::Up,
+        State::Suspect => MemberState::Suspected,
+        State::Down => MemberState::Down,
+    }
+}
+
+/// Collects foca's messages and timers.
+struct FocaRuntime<'c> {
+    now: Now,
+    timers: &'c mut Timers,
+    effects: Vec<Effect>,
+    /// Whether this node was declared down and renewed its identity.
+    has_rejoined: bool,
+}
+
+impl Runtime<MemberId> for FocaRuntime<'_> {
+    fn notify(&mut self, notification: Notification<'_, MemberId>) {
+        // The members are read from foca as a whole, because notifications omit suspicions.
+        self.has_rejoined |= matches!(notification, Notification::Rejoin(_));
+    }
+
+    fn send_to(&mut self, to: MemberId, packet: &[u8]) {
+        let Now { wall, distrusted_ms, .. } = self.now;
+        let message = Message::Gossip { wall_ms: wall.0, distrusted_ms, packet: packet.to_vec() };
+        self.effects.push(Effect::Tell { to: to.addr(), message });
+    }
+
+    fn submit_after(&mut self, timer: Timer<MemberId>, after: Duration) {
+        self.timers.insert(self.now.monotone.saturating_add(after), timer);
+    }
+}
+
+/// A timer that is this late means that the process was paused: stopped, suspended, or starved of CPU.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// The timers that foca has set, the earliest last.
+#[derive(Debug, Default)]
+struct Timers {
+    waiting: Vec<(Duration, Timer<MemberId>)>,
+}
+
+impl Timers {
+    /// Sets `timer` for `due`. Only one removal timer is kept per node, so a flapping node costs one timer.
+    fn insert(&mut self, due: Duration, timer: Timer<MemberId>) {
+        if let Timer::RemoveDown(down) = &timer {
+            self.waiting
+                .retain(|(_, other)| !matches!(other, Timer::RemoveDown(other) if other.node == down.node));
+        }
+        let place = self.waiting.partition_point(|(other_due, _)| *other_due > due);
+        self.waiting.insert(place, (due, timer));
+    }
+
+    /// Takes the timers that are due. After a pause, suspicion timers are extended by its length, because this node
+    /// could not receive refutations.
+    fn due(&mut self, now: Duration) -> Vec<Timer<MemberId>> {
+        if let Some(pause) = self.pause(now) {
+            let (suspicions, others) = std::mem::take(&mut self.waiting)
+                .into_iter()
+                .partition(|(_, timer)| matches!(timer, Timer::ChangeSuspectToDown { .. }));
+            self.waiting = others;
+            for (due, timer) in suspicions {
+                self.insert(due.saturating_add(pause), timer);
+            }
+        }
+        let first_due = self.waiting.partition_point(|(due, _)| *due > now);
+        self.waiting.split_off(first_due).into_iter().rev().map(|(_, timer)| timer).collect()
+    }
+
+    /// The length of the pause, if the next timer is so late that the process must have been paused.
+    fn pause(&self, now: Duration) -> Option<Duration> {
+        self.next().map(|due| now.saturating_sub(due)).filter(|late| *late >= PAUSE_MIN)
+    }
+
+    /// When the next timer is due.
+    fn next(&self) -> Option<Duration> {
+        self.waiting.last().map(|(due, _)| *due)
+    }
+}
+
+/// The probe period. A member that has not answered by its end is suspected. A healthy link answers within
+/// milliseconds.
+const PROBE_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a direct probe waits before other members are asked to probe indirectly.
+const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
+
+/// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all members, each in
+/// some ten gossip rounds in a cluster of a thousand.
+const SUSPICION: Duration = Duration::from_secs(3);
+
+/// How long the other members wait for the verdict of the member that raised a suspicion. The verdict comes after
+/// [`SUSPICION`] and reaches all members within some ten gossip rounds.
+const SUSPICION_OF_OTHERS: Duration = Duration::from_secs(10);
+
+/// How long a member that is down is remembered. It comes back with a higher generation at any time.
+const DOWN_REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How often pending updates are gossiped.
+const GOSSIP_PERIOD: Duration = Duration::from_millis(200);
+
+/// How often each member transmits one update: enough to reach a cluster of thousands.
+const TRANSMISSIONS: u8 = 12;
+
+pub(super) fn config() -> Config {
+    let every = |frequency, members| PeriodicParams { frequency, num_members: at_least_one(members) };
+    Config {
+        probe_period: PROBE_PERIOD,
+        probe_rtt: PROBE_ROUND_TRIP,
+        num_indirect_probes: at_least_one(3),
+        max_transmissions: NonZeroU8::new(TRANSMISSIONS).unwrap_or(NonZeroU8::MIN),
+        suspect_to_down_after: SUSPICION,
+        remove_down_after: DOWN_REMEMBERED,
+        max_packet_size: at_least_one(MEMBERSHIP_PACKET_BYTES_MAX),
+        notify_down_members: true,
+        periodic_announce: Some(every(Duration::from_secs(30), 1)),
+        periodic_announce_to_down_members: Some(every(Duration::from_secs(10), 2)),
+        periodic_gossip: Some(every(GOSSIP_PERIOD, 3)),
+    }
+}
+
+fn at_least_one(number: usize) -> NonZeroUsize {
+    NonZeroUsize::new(number).unwrap_or(NonZeroUsize::MIN)
+}
+
+/// A seeded generator that implements the trait of the `rand` version that `foca` uses.
+#[derive(Debug)]
+pub(super) struct SeededRng(StdRng);
+
+impl SeededRng {
+    pub(super) fn new(seed: u64) -> SeededRng {
+        SeededRng(StdRng::seed_from_u64(seed))
+    }
+}
+
+impl rand_core::RngCore for SeededRng {
+    fn next_u32(&mut self) -> u32 {
+        self.0.next_u32()
+    }
+
+    fn next_u64(&mut self) -> u64 {
+        self.0.next_u64()
+    }
+
+    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+        self.0.fill_bytes(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_takes_packets_only_from_its_members() {
+        let node = |number: usize| NodeId(std::array::from_fn(|at| number.to_le_bytes()[at % 4]));
+        let state = MemberState::Up;
+        let since = Duration::ZERO;
+        let member =
+            Member { state, since, boot: 0, generation: 0, addr: None, clock_ahead_ms: None, about: None };
+        let members = Members((0..MEMBERS_MAX).map(|number| (node(number), member.clone())).collect());
+        let reason = |from| {
+            let src = MemberId::any(from);
+            let dst = MemberId::any(node(1));
+            let header = Header { src, src_incarnation: 0, dst, message: foca::Message::Gossip };
+            drop_reason(&members, from, &postcard::to_allocvec(&header).unwrap())
+        };
+        assert_eq!([0, MEMBERS_MAX].map(node).map(reason), [None, Some(Dropped::TooManyMembers)]);
+    }
+}

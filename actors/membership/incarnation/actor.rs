@@ -1,0 +1,331 @@
+//! The shell of [`IncarnationCore`]: the file, the timer, and messages to peers.
+
+use super::core::{Effect, Event, IncarnationCore};
+use super::message::Message;
+use super::record::{DataState, IncarnationRecord, RecordError};
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::poll_fn;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use troupe_base::ids::NodeId;
+use troupe_base::limits::MEMBERSHIP_INBOX_MAX;
+use troupe_base::{blocking, whole_file};
+use troupe_transport::{Environment, Peers};
+
+const FILE: &str = "incarnation";
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// Encodes a message for the membership subsystem, which carries it.
+pub type EncodeMessage = fn(super::Message) -> Bytes;
+
+/// Returns this node's stores with their newest durable commits.
+pub type CommitPositions = Arc<dyn Fn() -> Vec<Environment> + Send + Sync>;
+
+/// What the incarnation actor depends on.
+pub struct IncarnationParts {
+    /// The transport to the peers.
+    pub peers: Peers,
+    /// The message encoder.
+    pub wrap: EncodeMessage,
+    /// This node's stores.
+    pub stores: CommitPositions,
+    /// The shards.
+    pub shards: Arc<dyn LocalShards>,
+}
+
+/// The incarnation file cannot be read, decoded or written.
+#[derive(Debug, thiserror::Error)]
+pub enum IncarnationError {
+    /// An IO operation failed.
+    #[error("{}: {source}", path.display())]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The contents are invalid.
+    #[error("{}: {source}", path.display())]
+    Record {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: RecordError,
+    },
+}
+
+/// A core whose file durably records that the node is verifying its data. Must be created before any commit.
+#[derive(Debug)]
+pub struct OpenedIncarnation {
+    core: IncarnationCore,
+    home: Option<PathBuf>,
+    handle: IncarnationHandle,
+    events: mpsc::Receiver<Event>,
+}
+
+impl OpenedIncarnation {
+    /// Reads the file in `home` and records that the node is verifying. `boot` numbers this start; `fresh_id` is
+    /// random.
+    ///
+    /// # Errors
+    /// [`IncarnationError`]; the node must not start then.
+    pub fn open(
+        home: &Path,
+        stores: Vec<Environment>,
+        boot: u64,
+        fresh_id: u64,
+    ) -> Result<OpenedIncarnation, IncarnationError> {
+        let path = home.join(FILE);
+        let kept = match std::fs::read(&path) {
+            Ok(bytes) => Some(
+                IncarnationRecord::decode(&bytes)
+                    .map_err(|source| IncarnationError::Record { path, source })?,
+            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(source) => return Err(IncarnationError::Io { path, source }),
+        };
+        let core = IncarnationCore::new(kept, stores, boot, fresh_id);
+        write(home, core.state())?;
+        Ok(OpenedIncarnation::new(core, Some(home.to_owned())))
+    }
+
+    /// The first run of a node whose stores are in memory. Its record is in memory, too.
+    pub fn in_memory(stores: Vec<Environment>, boot: u64, fresh_id: u64) -> OpenedIncarnation {
+        OpenedIncarnation::new(IncarnationCore::new(None, stores, boot, fresh_id), None)
+    }
+
+    fn new(core: IncarnationCore, home: Option<PathBuf>) -> OpenedIncarnation {
+        let (sender, events) = mpsc::channel(MEMBERSHIP_INBOX_MAX);
+        let status = Arc::new(ArcSwap::from_pointee(status(&core)));
+        let handle = IncarnationHandle { status, status_changed: watch::Sender::default(), events: sender };
+        OpenedIncarnation { core, home, handle, events }
+    }
+
+    /// The handle of the actor. What is sent to it waits for [`OpenedIncarnation::start`].
+    pub fn handle(&self) -> IncarnationHandle {
+        self.handle.clone()
+    }
+
+    /// Starts the actor on the current arbiter.
+    pub fn start(self, parts: IncarnationParts) {
+        let OpenedIncarnation { core, home, handle, mut events } = self;
+        let IncarnationHandle { status, status_changed, .. } = handle;
+        IncarnationActor::create(|context| {
+            context.add_stream(poll_fn(move |waker| events.poll_recv(waker)));
+            context.run_interval(TICK, IncarnationActor::tick);
+            IncarnationActor { core, home, parts, status, status_changed, recovery: None }
+        });
+    }
+}
+
+/// Runs an [`IncarnationCore`].
+struct IncarnationActor {
+    core: IncarnationCore,
+    /// The folder of the file; `None` if the stores are in memory.
+    home: Option<PathBuf>,
+    parts: IncarnationParts,
+    status: Arc<ArcSwap<IncarnationStatus>>,
+    status_changed: watch::Sender<()>,
+    /// The task that waits for the shards to recover.
+    recovery: Option<SpawnHandle>,
+}
+
+impl Actor for IncarnationActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        self.check_links(context);
+    }
+}
+
+impl StreamHandler<Event> for IncarnationActor {
+    fn handle(&mut self, event: Event, context: &mut Context<Self>) {
+        self.run(event, context);
+    }
+}
+
+impl IncarnationActor {
+    fn tick(&mut self, context: &mut Context<Self>) {
+        self.check_links(context);
+        self.run(Event::Tick, context);
+    }
+
+    /// Finds link changes that were dropped because the inbox was full.
+    fn check_links(&mut self, context: &mut Context<Self>) {
+        for (peer, link) in self.parts.peers.links().iter() {
+            if link.is_up != self.core.is_linked(*peer) {
+                self.run(if link.is_up { Event::LinkUp(*peer) } else { Event::LinkDown(*peer) }, context);
+            }
+        }
+    }
+
+    fn run(&mut self, event: Event, context: &mut Context<Self>) {
+        let effects = self.core.step(&(self.parts.stores)(), event);
+        for effect in effects {
+            match effect {
+                Effect::Send { to, message } => {
+                    // Lost messages are resent at the next tick.
+                    let body = (self.parts.wrap)(message);
+                    let _ = self.parts.peers.tell(to, troupe_transport::Subsystem::Membership, body);
+                }
+                Effect::Save(state) => self.save(state, context),
+                Effect::VoidAcks(peer) => {
+                    _ = self.report_when(self.parts.shards.void_acks(peer), Event::AcksVoided(peer), context);
+                }
+                Effect::Recover => {
+                    self.cancel_recovery(context);
+                    self.recovery =
+                        Some(self.report_when(self.parts.shards.recover(), Event::Recovered, context));
+                }
+                Effect::AcceptLoss => {
+                    self.cancel_recovery(context);
+                    context.spawn(self.parts.shards.accept_loss().into_actor(self));
+                }
+                Effect::Publish(data_state) => log_change(self.status.load().data, data_state),
+            }
+        }
+        let now = status(&self.core);
+        if **self.status.load() != now {
+            self.status.store(Arc::new(now));
+            self.status_changed.send_replace(());
+        }
+    }
+
+    /// Handles `event` once `work` has finished.
+    fn report_when(
+        &self,
+        work: BoxFuture<'static, ()>,
+        event: Event,
+        context: &mut Context<Self>,
+    ) -> SpawnHandle {
+        context.spawn(work.into_actor(self).map(move |(), actor, context| actor.run(event, context)))
+    }
+
+    /// The end of an earlier recovery must not count for a later loss.
+    fn cancel_recovery(&mut self, context: &mut Context<Self>) {
+        if let Some(recovery) = self.recovery.take() {
+            context.cancel_future(recovery);
+        }
+    }
+
+    fn save(&mut self, state: IncarnationRecord, context: &mut Context<Self>) {
+        let Some(home) = self.home.clone() else {
+            self.report_when(std::future::ready(()).boxed(), Event::Saved, context);
+            return;
+        };
+        let path = home.join(FILE);
+        let written = blocking::run(move || write(&home, &state)).map(|written| {
+            let failed = |error| IncarnationError::Io { path, source: io::Error::other(error) };
+            written.unwrap_or_else(|error| Err(failed(error)))
+        });
+        context.spawn(written.into_actor(self).map(|outcome, actor, context| match outcome {
+            Ok(()) => actor.run(Event::Saved, context),
+            Err(error) => {
+                log::error!("cannot save the incarnation file, retrying: {error}");
+                let state = actor.core.state().clone();
+                context.run_later(TICK, move |actor, context| actor.save(state, context));
+            }
+        }));
+    }
+}
+
+fn status(core: &IncarnationCore) -> IncarnationStatus {
+    let incarnation = core.state().incarnation.id;
+    IncarnationStatus { data: core.data_state(), incarnation, answered: core.answered().collect() }
+}
+
+fn log_change(before: DataState, now: DataState) {
+    match (before, now) {
+        (_, DataState::Lost(_)) => log::warn!("this node {now}; until then it votes in no read"),
+        (DataState::Lost(_), DataState::Intact) => {
+            log::info!("this node has recovered its lost data from its peers: it votes in reads again");
+        }
+        // Every start passes through these.
+        (_, DataState::Verifying | DataState::Intact) => log::debug!("this node's data: {now}"),
+    }
+}
+
+/// Replaces the file atomically and durably.
+fn write(home: &Path, state: &IncarnationRecord) -> Result<(), IncarnationError> {
+    whole_file::replace(home, FILE, &state.encode())
+        .map_err(|source| IncarnationError::Io { path: home.join(FILE), source })
+}
+
+/// A snapshot of what the incarnation actor knows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IncarnationStatus {
+    /// Whether the node's data is intact.
+    pub data: DataState,
+    /// The id of the incarnation. Anything bound to it becomes invalid when the node loses data.
+    pub incarnation: u64,
+    /// The peers that replied since this start, and so have voided the acknowledgements of earlier incarnations. A
+    /// comparison counts towards recovery only if it began after that.
+    pub answered: BTreeSet<NodeId>,
+}
+
+/// A handle to the incarnation actor. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct IncarnationHandle {
+    pub(super) status: Arc<ArcSwap<IncarnationStatus>>,
+    status_changed: watch::Sender<()>,
+    pub(super) events: mpsc::Sender<Event>,
+}
+
+impl IncarnationHandle {
+    /// The current status.
+    pub fn status(&self) -> Arc<IncarnationStatus> {
+        self.status.load_full()
+    }
+
+    /// Subscribes to changes of the status.
+    pub fn status_changes(&self) -> watch::Receiver<()> {
+        self.status_changed.subscribe()
+    }
+
+    /// Whether this node counts towards the quorum of a read.
+    pub fn may_vote(&self) -> bool {
+        self.status.load().data.may_vote()
+    }
+
+    /// The live layout versions changed: see [`Event::Replicas`].
+    pub async fn set_replicas(&self, replicas: BTreeSet<BTreeSet<NodeId>>) {
+        // An error only means that the node is stopping.
+        let _ = self.events.send(Event::Replicas(replicas)).await;
+    }
+
+    /// Ends verification and recovery, because an operator accepted the possible data loss.
+    pub async fn trust(&self) {
+        let _ = self.events.send(Event::LossAccepted).await;
+    }
+
+    /// Delivers a peer's message. If the queue is full the message is dropped, and the peer resends it.
+    pub fn deliver(&self, from: NodeId, message: Message) {
+        let _ = self.events.try_send(Event::Received { from, message });
+    }
+
+    /// Reports a link change. If the queue is full, the next tick finds the change.
+    pub fn link(&self, peer: NodeId, is_up: bool) {
+        let _ = self.events.try_send(if is_up { Event::LinkUp(peer) } else { Event::LinkDown(peer) });
+    }
+}
+
+/// The local shards, as the incarnation actor uses them.
+pub trait LocalShards: Send + Sync + 'static {
+    /// `peer` has restarted and may have lost data. Resolves once its acknowledgements of unanswered writes are void.
+    fn void_acks(&self, peer: NodeId) -> BoxFuture<'static, ()>;
+
+    /// Reports data loss to every shard that has other replicas, and resolves once none is recovering any more.
+    fn recover(&self) -> BoxFuture<'static, ()>;
+
+    /// Ends the recovery of every shard, because an operator accepted the loss.
+    fn accept_loss(&self) -> BoxFuture<'static, ()>;
+}

@@ -1,0 +1,440 @@
+use super::message::{CommitReport, IncarnationId, Message, QueryReply};
+use super::record::{DataLoss, DataState, IncarnationRecord, SavedState};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use troupe_base::coverage;
+use troupe_base::coverage::Situation;
+use troupe_base::ids::NodeId;
+use troupe_base::limits::{ANSWERS_AWAITED_TICKS, MEMBERS_MAX, PEER_COMMITS_SAVE_TICKS};
+use troupe_base::mutation::{Mutation, is_on};
+use troupe_transport::Environment;
+
+/// The inputs of [`IncarnationCore`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    /// This node's shards or their replicas changed. Holds each distinct set of other replicas: an empty set for a
+    /// shard that this node holds alone, and no sets if it holds no shards.
+    Replicas(BTreeSet<BTreeSet<NodeId>>),
+    /// A link to a peer came up.
+    LinkUp(NodeId),
+    /// The last link to a peer went down.
+    LinkDown(NodeId),
+    /// A peer sent a message.
+    Received {
+        /// The sender, authenticated by the link.
+        from: NodeId,
+        /// The message.
+        message: Message,
+    },
+    /// An [`Effect::VoidAcks`] has finished.
+    AcksVoided(NodeId),
+    /// The last [`Effect::Save`] is durable.
+    Saved,
+    /// A second has passed.
+    Tick,
+    /// Every local shard has recovered since the last [`Effect::Recover`].
+    Recovered,
+    /// An operator accepted the possible data loss.
+    LossAccepted,
+}
+
+/// What the shell must do, in order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send a message, which may be lost.
+    Send {
+        /// The recipient.
+        to: NodeId,
+        /// The message.
+        message: Message,
+    },
+    /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in flight.
+    Save(IncarnationRecord),
+    /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::AcksVoided`]. The
+    /// peer's query is answered only after that.
+    VoidAcks(NodeId),
+    /// Make every shard recover from its other replicas, then report [`Event::Recovered`]. A comparison counts if it
+    /// began after its peer appeared in [`IncarnationCore::answered`]. Only emitted once the loss is durably recorded.
+    Recover,
+    /// End the recovery of all shards, because an operator accepted the loss.
+    AcceptLoss,
+    /// Publish the new state, which decides whether the node votes. If it ends voting, it precedes the other effects.
+    Publish(DataState),
+}
+
+/// Detects whether this node has lost data.
+#[derive(Debug)]
+pub struct IncarnationCore {
+    boot: u64,
+    /// The seed of the next incarnation's id.
+    fresh_id: u64,
+    state: IncarnationRecord,
+    stores: Vec<Environment>,
+    replicas: BTreeSet<BTreeSet<NodeId>>,
+    linked: BTreeSet<NodeId>,
+    /// Peers whose link went down or was replaced since this start. Their acknowledgements may come from an earlier
+    /// boot.
+    reconnected: BTreeSet<NodeId>,
+    /// The peers that replied since this start, and whether each reply counts.
+    answered: BTreeMap<NodeId, bool>,
+    /// The boot of each peer that the shards know of.
+    boots: BTreeMap<NodeId, u64>,
+    /// Peers whose query waits until the shards know of their current boot.
+    voiding: BTreeMap<NodeId, u64>,
+    is_saving: bool,
+    /// The state changed during a save.
+    has_more_to_save: bool,
+    /// Heartbeats wait for this. Otherwise a restart would resume verifying from an old position, and take the commits
+    /// reported since for lost.
+    is_state_durable: bool,
+    /// Peers' reports changed. Saving them is not urgent.
+    has_unsaved_reports: bool,
+    ticks: u32,
+    /// Ticks left before a majority suffices. The peer that knows of a later commit may reply last.
+    grace_ticks: u32,
+    /// [`Effect::Recover`] waits until the loss is durable.
+    is_recovery_pending: bool,
+}
+
+impl IncarnationCore {
+    /// The core for a node's `boot`-th start. `kept` is its saved record, and `fresh_id` is random.
+    ///
+    /// [`IncarnationCore::state`] must be made durable before anything is committed to the stores.
+    pub fn new(
+        kept: Option<IncarnationRecord>,
+        stores: Vec<Environment>,
+        boot: u64,
+        fresh_id: u64,
+    ) -> IncarnationCore {
+        let has_nothing = stores.iter().all(|store| store.sequence == 0);
+        let mut state = kept.map_or_else(
+            || IncarnationRecord {
+                incarnation: IncarnationId { number: 0, id: fresh_id },
+                saved: SavedState::Verifying { since: stores.clone(), is_new: has_nothing },
+                starts: Vec::new(),
+                heard: BTreeMap::new(),
+            },
+            |kept| resumed(kept, &stores),
+        );
+        state.started(boot);
+        let is_recovery_pending = matches!(state.saved, SavedState::Lost(_));
+        IncarnationCore {
+            boot,
+            fresh_id: fresh_id.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1),
+            state,
+            stores,
+            replicas: BTreeSet::new(),
+            linked: BTreeSet::new(),
+            reconnected: BTreeSet::new(),
+            answered: BTreeMap::new(),
+            boots: BTreeMap::new(),
+            voiding: BTreeMap::new(),
+            is_saving: false,
+            has_more_to_save: false,
+            is_state_durable: true,
+            has_unsaved_reports: false,
+            ticks: 0,
+            grace_ticks: ANSWERS_AWAITED_TICKS,
+            is_recovery_pending,
+        }
+    }
+
+    /// The record to save.
+    pub fn state(&self) -> &IncarnationRecord {
+        &self.state
+    }
+
+    /// Whether this node's data is known to be intact.
+    pub fn data_state(&self) -> DataState {
+        match &self.state.saved {
+            SavedState::Verifying { .. } => DataState::Verifying,
+            SavedState::Lost(loss) => DataState::Lost(*loss),
+            SavedState::Intact { .. } => DataState::Intact,
+        }
+    }
+
+    /// The peers that replied since this start. They have voided the acknowledgements of this node's earlier
+    /// incarnations.
+    pub fn answered(&self) -> impl Iterator<Item = NodeId> {
+        self.answered.keys().copied()
+    }
+
+    /// Whether the core considers the link to `peer` up.
+    pub(super) fn is_linked(&self, peer: NodeId) -> bool {
+        self.linked.contains(&peer)
+    }
+
+    /// Handles one event. `stores` are this node's stores with their newest durable commits.
+    pub fn step(&mut self, stores: &[Environment], event: Event) -> Vec<Effect> {
+        self.stores = stores.to_vec();
+        let mut effects = Vec::new();
+        match event {
+            Event::Replicas(replicas) => {
+                self.replicas = replicas;
+                // The loss also affects shards that the node learns of only now.
+                self.is_recovery_pending |= matches!(self.state.saved, SavedState::Lost(_));
+                self.decide(&mut effects);
+            }
+            Event::LinkUp(peer) => {
+                self.reconnected.extend(self.linked.replace(peer));
+                effects.push(Effect::Send { to: peer, message: self.query() });
+            }
+            Event::LinkDown(peer) => {
+                self.linked.remove(&peer);
+                self.reconnected.insert(peer);
+            }
+            Event::Received { from, message } => match message {
+                Message::Query { report, starts } => {
+                    self.record_start(from, &report, &starts);
+                    self.query_received(from, &report, &mut effects);
+                }
+                Message::Reply(answer) => self.reply_received(from, &answer, &mut effects),
+                Message::Heartbeat(report) => self.heartbeat_received(from, report, &mut effects),
+                Message::Contradiction(heard) => _ = self.compare(&heard, &mut effects),
+            },
+            Event::AcksVoided(peer) => {
+                if let Some(boot) = self.voiding.remove(&peer) {
+                    self.boots.insert(peer, boot);
+                    self.answer(peer, &mut effects);
+                }
+            }
+            Event::Saved => self.saved(&mut effects),
+            Event::Tick => self.tick(&mut effects),
+            Event::Recovered => {
+                if matches!(self.state.saved, SavedState::Lost(_)) && !self.is_recovery_pending {
+                    self.become_intact(&mut effects);
+                }
+            }
+            Event::LossAccepted => self.accept_loss(&mut effects),
+        }
+        effects
+    }
+
+    /// This node's report. While verifying, it reports the commits that it had when verification began.
+    fn report(&self) -> CommitReport {
+        let stores = match &self.state.saved {
+            SavedState::Verifying { since, .. } => since.clone(),
+            SavedState::Lost(_) | SavedState::Intact { .. } => self.stores.clone(),
+        };
+        CommitReport { incarnation: self.state.incarnation, boot: self.boot, stores }
+    }
+
+    fn query(&self) -> Message {
+        let starts = if self.is_state_durable { self.state.starts.clone() } else { Vec::new() };
+        Message::Query { report: self.report(), starts }
+    }
+
+    /// Records a peer's start before the reply lets it vote, because the run may end before its first heartbeat. A
+    /// record that proves a loss stays: the reply that carries it may not arrive.
+    fn record_start(&mut self, from: NodeId, report: &CommitReport, starts: &[u64]) {
+        if let Some(heard) = self.state.heard.get_mut(&from)
+            && heard.boot != report.boot
+            && !starts.is_empty()
+            && (heard.is_continued_by(report, starts) || is_on(Mutation::StartReplacesTheProofOfLoss))
+        {
+            heard.clone_from(report);
+            self.has_unsaved_reports = true;
+        }
+    }
+
+    fn query_received(&mut self, from: NodeId, report: &CommitReport, effects: &mut Vec<Effect>) {
+        let shares_shards = self.replicas.iter().any(|others| others.contains(&from));
+        // The peer's acknowledgements all came over this link, so they are of this boot. Voiding them would fail writes
+        // in flight.
+        if !self.reconnected.contains(&from) {
+            self.boots.entry(from).or_insert(report.boot);
+        }
+        let is_known =
+            self.boots.get(&from) == Some(&report.boot) || is_on(Mutation::NewIncarnationNotAnnounced);
+        if is_known || !shares_shards {
+            self.answer(from, effects);
+        } else if self.voiding.insert(from, report.boot).is_none() {
+            effects.push(Effect::VoidAcks(from));
+        }
+    }
+
+    fn answer(&self, to: NodeId, effects: &mut Vec<Effect>) {
+        let heard = self.state.heard.get(&to).cloned();
+        // Reports received since the loss are reliable, so two replicas can verify each other.
+        let is_lost = matches!(self.state.saved, SavedState::Lost(_)) && heard.is_none();
+        effects.push(Effect::Send { to, message: Message::Reply(QueryReply { heard, is_lost }) });
+    }
+
+    fn reply_received(&mut self, from: NodeId, answer: &QueryReply, effects: &mut Vec<Effect>) {
+        self.answered.insert(from, !answer.is_lost);
+        if answer.heard.as_ref().is_none_or(|heard| self.compare(heard, effects)) {
+            self.decide(effects);
+        }
+    }
+
+    /// Checks a peer's record of this node. Returns `false` if it proves data loss.
+    fn compare(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) -> bool {
+        let agrees = heard.is_continued_by(&self.report(), &self.state.starts);
+        if !agrees {
+            self.lose(heard, effects);
+        }
+        agrees
+    }
+
+    fn heartbeat_received(&mut self, from: NodeId, report: CommitReport, effects: &mut Vec<Effect>) {
+        let known = self.state.heard.len();
+        match self.state.heard.entry(from) {
+            Entry::Occupied(heard) if *heard.get() == report => {}
+            Entry::Occupied(heard) if heard.get().contradicts(report.incarnation, &report.stores) => {
+                let message = Message::Contradiction(heard.get().clone());
+                effects.push(Effect::Send { to: from, message });
+            }
+            Entry::Occupied(mut heard) => {
+                heard.insert(report);
+                self.has_unsaved_reports = true;
+            }
+            Entry::Vacant(place) if known < MEMBERS_MAX => {
+                place.insert(report);
+                self.has_unsaved_reports = true;
+            }
+            Entry::Vacant(_) => {}
+        }
+    }
+
+    /// Declares the data intact if a majority has replied, and either all peers have or the wait is over.
+    fn decide(&mut self, effects: &mut Vec<Effect>) {
+        let have_all = self.replicas.iter().flatten().all(|peer| self.answered.contains_key(peer));
+        if self.has_majority() && (have_all || self.grace_ticks == 0) {
+            self.become_intact(effects);
+        }
+    }
+
+    /// Whether this node is verifying and, for every shard, forms a majority with the peers that replied.
+    fn has_majority(&self) -> bool {
+        let is_enough = |others: &BTreeSet<NodeId>| {
+            let answered = others.iter().filter(|peer| self.answered.get(peer) == Some(&true)).count();
+            answered >= others.len().div_ceil(2)
+        };
+        let is_verifying = matches!(self.state.saved, SavedState::Verifying { .. });
+        is_verifying && !self.replicas.is_empty() && self.replicas.iter().all(is_enough)
+    }
+
+    fn become_intact(&mut self, effects: &mut Vec<Effect>) {
+        self.state.saved = SavedState::Intact { stores: self.stores.clone() };
+        self.is_state_durable = is_on(Mutation::CommitsReportedBeforeDurable);
+        effects.push(Effect::Publish(DataState::Intact));
+        self.save(effects);
+    }
+
+    fn lose(&mut self, heard: &CommitReport, effects: &mut Vec<Effect>) {
+        let is_new = matches!(self.state.saved, SavedState::Verifying { is_new: true, .. });
+        let report = self.report();
+        let loss = match heard.contradicts(report.incarnation, &report.stores) {
+            _ if is_new => DataLoss::Wiped,
+            true => rolled_back(heard, &report.stores),
+            false => DataLoss::Copied,
+        };
+        coverage::reach_if(Situation::PeerRevealsRollback, || matches!(loss, DataLoss::RolledBack { .. }));
+        self.next_incarnation(heard.incarnation.number);
+        // The peers' reports may be as old as the disk.
+        self.state.heard.clear();
+        self.state.saved = SavedState::Lost(loss);
+        self.is_recovery_pending = true;
+        self.is_state_durable = false;
+        effects.push(Effect::Publish(DataState::Lost(loss)));
+        self.save(effects);
+    }
+
+    fn accept_loss(&mut self, effects: &mut Vec<Effect>) {
+        // Shards of an intact node may be recovering, too, if rows were missing.
+        effects.push(Effect::AcceptLoss);
+        if matches!(self.state.saved, SavedState::Intact { .. }) {
+            return;
+        }
+        self.next_incarnation(self.state.incarnation.number);
+        self.is_recovery_pending = false;
+        self.become_intact(effects);
+    }
+
+    fn next_incarnation(&mut self, heard: u64) {
+        let number = self.state.incarnation.number.max(heard).saturating_add(1);
+        self.state.incarnation = IncarnationId { number, id: self.fresh_id ^ number };
+    }
+
+    fn save(&mut self, effects: &mut Vec<Effect>) {
+        self.has_more_to_save = self.is_saving;
+        if !self.is_saving {
+            self.is_saving = true;
+            self.has_unsaved_reports = false;
+            effects.push(Effect::Save(self.state.clone()));
+        }
+    }
+
+    fn saved(&mut self, effects: &mut Vec<Effect>) {
+        self.is_saving = false;
+        if self.has_more_to_save {
+            self.save(effects);
+            return;
+        }
+        self.is_state_durable = true;
+        // An empty disk has no layout. Until the node receives one it has no shards, and recovery would end at once.
+        if !self.replicas.is_empty() && std::mem::take(&mut self.is_recovery_pending) {
+            effects.push(Effect::Recover);
+        }
+    }
+
+    fn tick(&mut self, effects: &mut Vec<Effect>) {
+        self.ticks = self.ticks.saturating_add(1);
+        if self.has_majority() {
+            self.grace_ticks = self.grace_ticks.saturating_sub(1);
+            self.decide(effects);
+        }
+        if self.is_recovery_pending && !self.is_saving {
+            self.saved(effects);
+        }
+        if self.has_unsaved_reports && !self.is_saving && self.ticks.is_multiple_of(PEER_COMMITS_SAVE_TICKS) {
+            self.save(effects);
+        }
+        // Repeat the query until each peer's reply counts: recovery needs all of them.
+        let is_open = |peer: &&NodeId| self.answered.get(peer) != Some(&true);
+        for peer in self.linked.iter().filter(is_open) {
+            effects.push(Effect::Send { to: *peer, message: self.query() });
+        }
+        if self.is_state_durable && !matches!(self.state.saved, SavedState::Verifying { .. }) {
+            let peers: BTreeSet<NodeId> = self.replicas.iter().flatten().copied().collect();
+            for peer in peers.intersection(&self.linked) {
+                effects.push(Effect::Send { to: *peer, message: Message::Heartbeat(self.report()) });
+            }
+        }
+    }
+}
+
+/// The record at the next start. A node that was intact must verify its data again.
+fn resumed(kept: IncarnationRecord, stores: &[Environment]) -> IncarnationRecord {
+    let saved = match kept.saved {
+        SavedState::Lost(_) if is_on(Mutation::LossForgottenByRestart) => {
+            SavedState::Verifying { since: stores.to_vec(), is_new: false }
+        }
+        SavedState::Lost(loss) => SavedState::Lost(loss),
+        SavedState::Verifying { since, is_new } if !is_on(Mutation::AskingSinceTheLastStart) => {
+            coverage::reach(Situation::RestartBeforeLossIsDecided);
+            let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
+            let is_new = is_new || !since.iter().all(has);
+            // A store may have been rolled back since.
+            let earlier = |store: &Environment| {
+                let had = since.iter().find(|had| had.id == store.id).map_or(0, |had| had.sequence);
+                Environment { id: store.id, sequence: store.sequence.min(had) }
+            };
+            SavedState::Verifying { since: stores.iter().map(earlier).collect(), is_new }
+        }
+        SavedState::Verifying { .. } => SavedState::Verifying { since: stores.to_vec(), is_new: false },
+        SavedState::Intact { stores: had } => {
+            let has = |had: &Environment| stores.iter().any(|store| store.id == had.id);
+            SavedState::Verifying { since: stores.to_vec(), is_new: !had.iter().all(has) }
+        }
+    };
+    IncarnationRecord { saved, ..kept }
+}
+
+/// Describes the rollback by the store that is farthest behind.
+fn rolled_back(heard: &CommitReport, stores: &[Environment]) -> DataLoss {
+    let mine = |id| stores.iter().find(|own| own.id == id).map_or(0, |own| own.sequence);
+    let pairs = heard.stores.iter().map(|store| (store.sequence, mine(store.id)));
+    let (heard, mine) = pairs.max_by_key(|(heard, mine)| heard.saturating_sub(*mine)).unwrap_or_default();
+    DataLoss::RolledBack { heard, mine }
+}

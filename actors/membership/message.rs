@@ -1,0 +1,62 @@
+//! Membership messages: the body of [`Subsystem::Membership`](troupe_transport::Subsystem).
+//!
+//! ```text
+//! variant varint ‖ its fields, as postcard writes them
+//!   0 Gossip   wall_ms varint u64 ‖ distrusted_ms varint u64 ‖ length varint ‖ packet of foca
+//!   1 About    length varint ‖ version ‖ length varint ‖ host name
+//!   2 Incarnation   a message of `incarnation`
+//! ```
+//!
+//! A foca packet is a header (sender, its SWIM incarnation, receiver, kind) followed by member updates: their count
+//! (u16 BE), then each member with its SWIM incarnation and state. The variant order is the wire format: append only.
+
+use super::identity::About;
+use crate::incarnation;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// One message.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Message {
+    /// A packet of the membership protocol.
+    Gossip {
+        /// The sender's wall clock when it was sent, in milliseconds since the Unix epoch.
+        wall_ms: u64,
+        /// How far that clock has jumped ahead, as long as the sender distrusts the jump.
+        distrusted_ms: u64,
+        /// The packet from foca.
+        #[serde(with = "serde_bytes")]
+        packet: Vec<u8>,
+    },
+    /// The sender's description of itself, sent once per link.
+    About(About),
+    /// A message of data loss detection.
+    Incarnation(incarnation::Message),
+}
+
+/// A message cannot be decoded: its sender is newer, or is not a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a message about membership cannot be read")]
+pub struct MembershipDecodeError;
+
+impl Message {
+    /// The body to send.
+    pub fn encode(&self) -> Bytes {
+        postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows").into()
+    }
+
+    /// Reads a body.
+    ///
+    /// # Errors
+    /// [`MembershipDecodeError`].
+    pub fn decode(body: &[u8]) -> Result<Message, MembershipDecodeError> {
+        match postcard::take_from_bytes(body) {
+            Ok((Message::About(about), _)) if !about.is_short() => Err(MembershipDecodeError),
+            Ok((Message::Incarnation(message), _)) if !message.is_within_bounds() => {
+                Err(MembershipDecodeError)
+            }
+            Ok((message, [])) => Ok(message),
+            Ok(_) | Err(_) => Err(MembershipDecodeError),
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! A handle on one bucket: the nine calls.
+
+use crate::batch::{self, BatchDelete, BatchInsert, BatchRead, PartitionCounts, parse_deleted, parse_pages};
+use crate::call::Call;
+use crate::client::{CallResponse, K2vClient};
+use crate::error::Error;
+use crate::expiry::Expiry;
+use crate::item::{Entry, IntoData, Item};
+use crate::poll::{self, Changes, PollRange};
+use crate::range::{KeyRange, Page, check_bounds};
+use crate::token::{CausalityToken, SeenMarker};
+use std::time::Duration;
+
+/// One bucket of a server, with the calls of the protocol. Most applications use its [partitions](Self::partition).
+/// Clones are cheap.
+///
+/// Besides the errors that each call names, every call can fail with an access error ([`Error::AccessDenied`],
+/// [`Error::NoSuchBucket`], …) or a transport error ([`Error::Connect`], [`Error::Timeout`], [`Error::Unavailable`],
+/// …). A write that may have been applied despite its failure returns [`Error::OutcomeUnknown`].
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    pub(crate) client: K2vClient,
+    pub(crate) name: String,
+}
+
+impl Bucket {
+    pub(crate) fn new(client: K2vClient, name: String) -> Self {
+        Self { client, name }
+    }
+
+    /// The name of the bucket.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The client behind this handle.
+    #[must_use]
+    pub fn client(&self) -> &K2vClient {
+        &self.client
+    }
+
+    /// Reads an item: its values and the token that covers them. A deleted item reads as a tombstone.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchKey`] if the item was never written.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::Error;
+    /// match bucket.read_item("users", "ann").await {
+    ///     Ok(item) if item.is_conflict() => println!("several values: {:?}", item.values),
+    ///     Ok(item) => println!("{:?}", item.values),
+    ///     Err(Error::NoSuchKey(_)) => println!("never written"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_item(&self, pk: impl AsRef<str>, sk: impl AsRef<str>) -> Result<Item, Error> {
+        let call = Call::read_item(&self.name, pk.as_ref(), sk.as_ref())?;
+        self.client.send(&call).await?.item()
+    }
+
+    /// Waits until an item has a value that the token does not cover, and reads it. Returns at once if it already has
+    /// one. Returns `None` if nothing changed within the timeout (300 s if `None`; servers hold a poll for 600 s at
+    /// most).
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use std::time::Duration;
+    /// let item = bucket.read_item("users", "ann").await?;
+    /// let minute = Some(Duration::from_secs(60));
+    /// if let Some(newer) = bucket.poll_item("users", "ann", &item.token, minute).await? {
+    ///     println!("now it holds {:?}", newer.values);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn poll_item(
+        &self,
+        pk: impl AsRef<str>,
+        sk: impl AsRef<str>,
+        token: &CausalityToken,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Item>, Error> {
+        let call = Call::poll_item(&self.name, pk.as_ref(), sk.as_ref(), token, timeout)?;
+        self.client.send(&call).await?.unless_unchanged().map(CallResponse::item).transpose()
+    }
+
+    /// Writes a value. With a token, it replaces the values that the token covers. Without one, it is added as a
+    /// concurrent value.
+    ///
+    /// If the response is lost, a write with a token is retried and one without is not, unless the [retry
+    /// policy](crate::RetryPolicy) says otherwise. A retry can store the same value twice, but readers see it once.
+    ///
+    /// # Errors
+    /// [`Error::Conflict`] if the item holds too many concurrent values to take one more;
+    /// [`Error::TooLarge`]; [`Error::InvalidToken`].
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// bucket.insert_item("users", "ann", "first", None).await?;
+    /// let item = bucket.read_item("users", "ann").await?;
+    /// bucket.insert_item("users", "ann", "second", Some(&item.token)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn insert_item(
+        &self,
+        pk: impl AsRef<str>,
+        sk: impl AsRef<str>,
+        value: impl IntoData,
+        token: Option<&CausalityToken>,
+    ) -> Result<(), Error> {
+        let call = Call::insert_item(&self.name, pk.as_ref(), sk.as_ref(), value, token)?;
+        self.client.write(&call, CallResponse::nothing).await
+    }
+
+    /// Deletes what the token covers. A value that the token does not cover stays, beside a tombstone.
+    ///
+    /// # Errors
+    /// [`Error::InvalidToken`].
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// let item = bucket.read_item("users", "ann").await?;
+    /// bucket.delete_item("users", "ann", &item.token).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn delete_item(
+        &self,
+        pk: impl AsRef<str>,
+        sk: impl AsRef<str>,
+        token: &CausalityToken,
+    ) -> Result<(), Error> {
+        let call = Call::delete_item(&self.name, pk.as_ref(), sk.as_ref(), token)?;
+        self.client.write(&call, CallResponse::nothing).await
+    }
+
+    /// Lists the partitions that hold at least one value, with their counts. Without a limit, the server returns all of
+    /// them. [`partitions`](Self::partitions) lists them page by page.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::KeyRange;
+    /// let page = bucket.read_index(&KeyRange::all().prefix("user").limit(100)).await?;
+    /// for partition in &page.items {
+    ///     println!("{}: {} items", partition.partition_key, partition.entries);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_index(&self, range: &KeyRange) -> Result<Page<PartitionCounts>, Error> {
+        let call = Call::read_index(&self.name, range)?;
+        self.client.send(&call).await?.json(batch::parse)
+    }
+
+    /// Writes several values, of any partitions. All of them are checked before any is written.
+    ///
+    /// It is retried like [`insert_item`](Self::insert_item). A batch counts as a write with a token if each of its
+    /// operations has one. A batch with a condition or an expiry is a [`write_batch`](Self::write_batch).
+    ///
+    /// # Errors
+    /// As [`insert_item`](Self::insert_item).
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::BatchInsert;
+    /// bucket
+    ///     .insert_batch(&[BatchInsert::new("users", "ann", "1"), BatchInsert::new("users", "bob", "2")])
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn insert_batch(&self, ops: &[BatchInsert]) -> Result<(), Error> {
+        if ops.iter().any(|op| op.condition.is_some() || op.expiry.and_then(Expiry::parameter).is_some()) {
+            return self.write_batch(ops).await.map(drop);
+        }
+        let call = Call::insert_batch(&self.name, ops)?;
+        self.client.write(&call, CallResponse::nothing).await
+    }
+
+    /// Reads several ranges or items, of any partitions, and returns one page for each query. Without a limit, the
+    /// server returns all items. [`items`](Self::items) reads a range page by page.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::{BatchRead, KeyRange};
+    /// let pages = bucket
+    ///     .read_batch(&[
+    ///         BatchRead::item("users", "ann"),
+    ///         BatchRead::range("log", KeyRange::all().prefix("2026-").limit(100)),
+    ///     ])
+    ///     .await?;
+    /// # drop(pages);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_batch(&self, queries: &[BatchRead]) -> Result<Vec<Page<Entry>>, Error> {
+        let call = Call::read_batch(&self.name, queries)?;
+        self.client.send(&call).await?.json(|body| parse_pages(body, queries.len()))
+    }
+
+    /// Deletes several ranges or items, of any partitions, and returns the number of deleted items for each query.
+    ///
+    /// It is not retried once the server may have received it, except with
+    /// [`RepeatWrites::Always`](crate::RepeatWrites). A retry would return other counts, and would also delete items
+    /// that were written in between.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if a prefix, start or end is empty. [`BatchDelete::all`] alone is a whole partition.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::BatchDelete;
+    /// let deleted = bucket.delete_batch(&[BatchDelete::all("log").prefix("2025-")]).await?;
+    /// println!("{} items deleted", deleted[0]);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn delete_batch(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
+        for query in queries {
+            check_bounds([&query.prefix, &query.start, &query.end])?;
+        }
+        self.delete_batch_unchecked(queries).await
+    }
+
+    /// Accepts empty bounds, as the protocol does.
+    pub(crate) async fn delete_batch_unchecked(&self, queries: &[BatchDelete]) -> Result<Vec<u64>, Error> {
+        let call = Call::delete_batch(&self.name, queries)?;
+        self.client.write(&call, |answer| answer.json(|body| parse_deleted(body, queries.len()))).await
+    }
+
+    /// Waits for changes in a range of one partition. Without a marker, it returns the whole range at once, tombstones
+    /// included. With a marker, it returns the changes since that marker as soon as there are any, or `None` if nothing
+    /// changed within the timeout (300 s if `None`). [`watch`](Self::watch) calls this in a loop.
+    ///
+    /// # Errors
+    /// [`Error::InvalidToken`] or [`Error::InvalidRequest`] if the server does not know the marker.
+    /// [`Error::MarkerExpired`] if the server has collected tombstones since the marker: poll without one, and treat
+    /// the result as the complete content of the range.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use k2v_client::PollRange;
+    /// let range = PollRange::all().prefix("2026-");
+    /// let Some(now) = bucket.poll_range("log", &range, None, None).await? else { return Ok(()) };
+    /// let later = bucket.poll_range("log", &range, Some(&now.marker), None).await?;
+    /// # drop(later);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn poll_range(
+        &self,
+        pk: impl AsRef<str>,
+        range: &PollRange,
+        seen: Option<&SeenMarker>,
+        timeout: Option<Duration>,
+    ) -> Result<Option<Changes>, Error> {
+        let call = Call::poll_range(&self.name, pk.as_ref(), range, seen, timeout)?;
+        let answer = self.client.send(&call).await?;
+        let parse = |body: &[u8]| poll::parse(body, seen.is_none());
+        answer.unless_unchanged().map(|answer| answer.json(parse)).transpose()
+    }
+}

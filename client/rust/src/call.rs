@@ -1,0 +1,501 @@
+//! The description of one K2V call: the whole request except its date and signature.
+
+use crate::batch::{BatchDelete, BatchInsert, BatchRead};
+use crate::error::InvalidArgument;
+use crate::expiry::{Expiry, whole_seconds};
+use crate::item::{IntoData, Value};
+use crate::op::{Condition, Op, WireTake};
+use crate::poll::{PollRange, WireQuery};
+use crate::range::KeyRange;
+use crate::retry::Safety;
+use crate::seconds::Seconds;
+use crate::token::{CausalityToken, SeenMarker};
+use crate::{limits, sign};
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method};
+use serde::Serialize;
+use serde_json::json;
+use std::time::Duration;
+
+pub(crate) const CAUSALITY_TOKEN: HeaderName = HeaderName::from_static("x-garage-causality-token");
+
+/// A call that can be signed and sent any number of times.
+///
+/// [`K2vClient`](crate::K2vClient) builds, signs and sends calls itself. This type is for programs that send the signed
+/// request by other means, such as a test of a server.
+///
+/// ```
+/// use k2v_client::{Call, K2vClient};
+/// # fn main() -> Result<(), k2v_client::Error> {
+/// let client = K2vClient::new("garage", "http://localhost:3902", "GK1", "secret")?;
+/// let call = Call::read_item("my-bucket", "a/b", "key")?;
+/// let request = client.signed_request(&call)?;
+/// assert_eq!(request.uri(), "http://localhost:3902/my-bucket/a%2Fb?sort_key=key");
+/// assert!(request.headers().contains_key("authorization"));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub(crate) method: Method,
+    /// Encoded: `/bucket` or `/bucket/partition-key`.
+    pub(crate) path: String,
+    /// Encoded and sorted, with a `=` in every pair.
+    pub(crate) query: String,
+    pub(crate) accept: Option<HeaderValue>,
+    pub(crate) content_type: Option<HeaderValue>,
+    pub(crate) token: Option<HeaderValue>,
+    pub(crate) body: Bytes,
+    pub(crate) safety: Safety,
+    /// How long the server may hold the response back, for a poll or a take.
+    pub(crate) held: Option<Duration>,
+    /// For how long a call with an id waits out 429s, if that is less than the retry policy allows.
+    pub(crate) patience: Option<Duration>,
+}
+
+const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
+/// A single value is returned as raw bytes, and several as a list.
+const ANY_VALUES: HeaderValue = HeaderValue::from_static("application/octet-stream, application/json");
+
+/// The partition key and sort key of the item that probes read. It need not exist.
+pub(crate) const PROBE_KEY: &str = "k2v-client-trial";
+
+/// The body of a watch. With neither partitions nor a prefix, it follows the whole bucket.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WireWatch {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) partitions: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) prefix: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) last_event_id: Option<String>,
+}
+
+impl Call {
+    /// Reads one item.
+    pub fn read_item(bucket: &str, pk: &str, sk: &str) -> Result<Self, InvalidArgument> {
+        let mut call = Self::new(Method::GET, partition_path(bucket, pk)?, Safety::Read);
+        call.accept = Some(ANY_VALUES);
+        call.query = query([("sort_key", sort_key(sk)?)]);
+        Ok(call)
+    }
+
+    /// Waits until an item has a value that the token does not cover. Without a timeout, the server waits for 300
+    /// seconds.
+    pub fn poll_item(
+        bucket: &str,
+        pk: &str,
+        sk: &str,
+        token: &CausalityToken,
+        timeout: Option<Duration>,
+    ) -> Result<Self, InvalidArgument> {
+        let mut call = Self::read_item(bucket, pk, sk)?;
+        let seconds = timeout.map(|timeout| whole_seconds(timeout).to_string());
+        call.query = query(
+            [("causality_token", token_text(token)?), ("sort_key", sort_key(sk)?)]
+                .into_iter()
+                .chain(seconds.as_deref().map(|seconds| ("timeout", seconds))),
+        );
+        call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
+        Ok(call)
+    }
+
+    /// Writes one value, which replaces the values that the token covers, or is added as a concurrent value.
+    pub fn insert_item(
+        bucket: &str,
+        pk: &str,
+        sk: &str,
+        value: impl IntoData,
+        token: Option<&CausalityToken>,
+    ) -> Result<Self, InvalidArgument> {
+        Self::write(bucket, &BatchInsert { token: token.cloned(), ..BatchInsert::new(pk, sk, value) })
+    }
+
+    /// Deletes what the token covers.
+    pub fn delete_item(
+        bucket: &str,
+        pk: &str,
+        sk: &str,
+        token: &CausalityToken,
+    ) -> Result<Self, InvalidArgument> {
+        Self::write(bucket, &BatchInsert::delete(pk, sk, token))
+    }
+
+    /// Writes or deletes one item, with the token, condition and expiry of `op`.
+    ///
+    /// With a condition it is a batch of one write, which is a `POST`. A proxy may repeat a `PUT` or `DELETE` whose
+    /// answer was lost, and the repetition would be refused because of the first attempt.
+    pub fn write(bucket: &str, op: &BatchInsert) -> Result<Self, InvalidArgument> {
+        if op.condition.is_some() {
+            return Ok(Self::insert_batch(bucket, std::slice::from_ref(op))?.asking_for_tokens());
+        }
+        check_options(op)?;
+        let method = if op.value.is_tombstone() { Method::DELETE } else { Method::PUT };
+        let mut call = Self::new(method, partition_path(bucket, &op.partition_key)?, write_safety([op]));
+        let expiry = op.expiry.and_then(Expiry::parameter).map(|(name, seconds)| (name, seconds.to_string()));
+        let mut pairs = vec![("sort_key", sort_key(&op.sort_key)?)];
+        pairs.extend(expiry.as_ref().map(|(name, seconds)| (*name, seconds.as_str())));
+        pairs.sort_unstable();
+        call.query = query(pairs);
+        call.token = op.token.as_ref().map(token_header).transpose()?;
+        if let Value::Data(data) = &op.value {
+            call.content_type = Some(OCTET_STREAM);
+            call.body = data.clone();
+        }
+        Ok(call)
+    }
+
+    /// Lists the partitions of a bucket.
+    pub fn read_index(bucket: &str, range: &KeyRange) -> Result<Self, InvalidArgument> {
+        let mut call = Self::new(Method::GET, bucket_path(bucket)?, Safety::Read);
+        let limit = range.limit.map(|limit| limit.to_string());
+        call.query = query(
+            [
+                ("end", range.end.as_deref()),
+                ("limit", limit.as_deref()),
+                ("prefix", range.prefix.as_deref()),
+                ("reverse", range.reverse.then_some("true")),
+                ("start", range.start.as_deref()),
+            ]
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?))),
+        );
+        Ok(call)
+    }
+
+    /// Writes several values, of any partitions.
+    pub fn insert_batch(bucket: &str, ops: &[BatchInsert]) -> Result<Self, InvalidArgument> {
+        for op in ops {
+            partition_key(&op.partition_key)?;
+            sort_key(&op.sort_key)?;
+            op.token.as_ref().map(token_text).transpose()?;
+            check_options(op)?;
+        }
+        let call = Self::new(Method::POST, bucket_path(bucket)?, write_safety(ops));
+        call.with_json(&ops)
+    }
+
+    /// Reads several ranges or items, of any partitions.
+    pub fn read_batch(bucket: &str, queries: &[BatchRead]) -> Result<Self, InvalidArgument> {
+        for query in queries {
+            partition_key(&query.partition_key)?;
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::Read);
+        call.query = query([("search", "")]);
+        call.with_json(&queries)
+    }
+
+    /// Deletes several ranges or items, of any partitions.
+    pub fn delete_batch(bucket: &str, queries: &[BatchDelete]) -> Result<Self, InvalidArgument> {
+        for query in queries {
+            partition_key(&query.partition_key)?;
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::BlindWrite);
+        call.query = query([("delete", "")]);
+        call.with_json(&queries)
+    }
+
+    /// Reads a range with a marker, or waits until something in it changes that the marker does not
+    /// cover. Without a timeout the server waits for 300 seconds.
+    pub fn poll_range(
+        bucket: &str,
+        pk: &str,
+        range: &PollRange,
+        seen: Option<&SeenMarker>,
+        timeout: Option<Duration>,
+    ) -> Result<Self, InvalidArgument> {
+        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::Read);
+        call.query = query([("poll_range", "")]);
+        call.held = Some(timeout.unwrap_or(limits::POLL_TIMEOUT_DEFAULT));
+        call.with_json(&WireQuery { range, timeout: timeout.map(whole_seconds), seen_marker: seen })
+    }
+
+    /// A small read of the same bucket, which probes whether a server responds.
+    pub(crate) fn probe(&self) -> Self {
+        let bucket = self.path.split('/').nth(1).unwrap_or_default();
+        let mut call = Self::new(Method::GET, format!("/{bucket}/{PROBE_KEY}"), Safety::Read);
+        call.accept = Some(ANY_VALUES);
+        call.query = query([("sort_key", PROBE_KEY)]);
+        call
+    }
+
+    pub(crate) fn item_limits() -> Self {
+        Self::new(Method::GET, "/.well-known/k2v-limits".into(), Safety::Read)
+    }
+
+    /// Reads and deletes items of one partition.
+    pub(crate) fn take(bucket: &str, pk: &str, take: &WireTake<'_>) -> Result<Self, InvalidArgument> {
+        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, Safety::ConditionalWrite);
+        call.query = query([("take", "")]);
+        call.held = take.wait.map(Seconds::duration);
+        call.with_json(take)
+    }
+
+    pub(crate) fn transact(bucket: &str, pk: &str, ops: &[Op]) -> Result<Self, InvalidArgument> {
+        #[derive(Serialize)]
+        struct WireTransact<'a> {
+            ops: &'a [Op],
+        }
+        for op in ops {
+            sort_key(op.sort_key())?;
+        }
+        let safety = if ops.iter().all(Op::is_read) { Safety::Read } else { Safety::ConditionalWrite };
+        let mut call = Self::new(Method::POST, partition_path(bucket, pk)?, safety);
+        call.query = query([("transact", "")]);
+        call.with_json(&WireTransact { ops })
+    }
+
+    /// Lists the sort keys of a range.
+    pub(crate) fn read_keys(bucket: &str, search: &BatchRead) -> Result<Self, InvalidArgument> {
+        let mut keys_only = json!(search);
+        keys_only["keysOnly"] = true.into();
+        Self::read_batch(bucket, std::slice::from_ref(search))?.with_json(&[keys_only])
+    }
+
+    /// A copy with a request id. It becomes the first field of a body that is an object. The body of a batch is a list,
+    /// so there it becomes the first query parameter.
+    pub(crate) fn with_id(&self, id: &str) -> Self {
+        let mut copy = self.clone();
+        match self.body.strip_prefix(b"{") {
+            Some(b"}") => copy.body = format!(r#"{{"id":"{id}"}}"#).into(),
+            Some(fields) => copy.body = [format!(r#"{{"id":"{id}","#).as_bytes(), fields].concat().into(),
+            None => copy.query = format!("id={id}&{}", self.query),
+        }
+        copy
+    }
+
+    /// Opens or resumes a stream of events. Keys and id are in the body, because together they may not fit in a URL.
+    pub(crate) fn watch(bucket: &str, watch: &WireWatch) -> Result<Self, InvalidArgument> {
+        if watch.prefix.as_deref() == Some("") {
+            return Err(InvalidArgument::EmptyPrefix);
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::Read);
+        call.query = query([("watch", "")]);
+        call.with_json(watch)
+    }
+
+    /// Revokes temporary credentials. A repetition at worst revokes those that were issued during the call.
+    pub(crate) fn revoke(bucket: &str, prefix: &str, now_ms: u64) -> Result<Self, InvalidArgument> {
+        if prefix.is_empty() {
+            return Err(InvalidArgument::EmptySetting { what: "prefix to revoke" });
+        }
+        let mut call = Self::new(Method::POST, bucket_path(bucket)?, Safety::CoveredWrite);
+        call.query = query([("revoke", "")]);
+        call.with_json(&json!({ "prefix": prefix, "now": now_ms }))
+    }
+
+    /// Makes an InsertBatch answer with the token and ETag of each write.
+    pub(crate) fn asking_for_tokens(self) -> Self {
+        Self { query: query([("tokens", "")]), ..self }
+    }
+
+    fn new(method: Method, path: String, safety: Safety) -> Self {
+        Self {
+            method,
+            path,
+            query: String::new(),
+            accept: None,
+            content_type: None,
+            token: None,
+            body: Bytes::new(),
+            safety,
+            held: None,
+            patience: None,
+        }
+    }
+
+    fn with_json(mut self, body: &impl Serialize) -> Result<Self, InvalidArgument> {
+        // Queries hold only strings, numbers and lists, so serialising them cannot fail in practice.
+        self.body = serde_json::to_vec(body).map_err(InvalidArgument::Json)?.into();
+        self.content_type = Some(JSON);
+        Ok(self)
+    }
+}
+
+/// The safety of a request, which is that of its least safe write.
+fn write_safety<'a>(ops: impl IntoIterator<Item = &'a BatchInsert>) -> Safety {
+    let safety = |op: &BatchInsert| match (&op.condition, &op.token) {
+        (Some(_), _) => Safety::ConditionalWrite,
+        (None, None) => Safety::BlindWrite,
+        (None, Some(_)) => Safety::CoveredWrite,
+    };
+    ops.into_iter().map(safety).max().unwrap_or(Safety::CoveredWrite)
+}
+
+fn check_options(op: &BatchInsert) -> Result<(), InvalidArgument> {
+    if op.token.is_some() && op.condition.is_some() {
+        return Err(InvalidArgument::TokenAndCondition);
+    }
+    if op.value.is_tombstone() && op.expiry.is_some() {
+        return Err(InvalidArgument::ExpiringDeletion);
+    }
+    op.condition.as_ref().map_or(Ok(()), Condition::check)
+}
+
+fn bucket_path(bucket: &str) -> Result<String, InvalidArgument> {
+    if bucket.is_empty() {
+        return Err(InvalidArgument::EmptyBucket);
+    }
+    let mut path = String::from("/");
+    sign::encode_segment_into(&mut path, bucket);
+    Ok(path)
+}
+
+fn partition_path(bucket: &str, pk: &str) -> Result<String, InvalidArgument> {
+    let mut path = bucket_path(bucket)?;
+    path.push('/');
+    sign::encode_segment_into(&mut path, partition_key(pk)?);
+    Ok(path)
+}
+
+fn partition_key(pk: &str) -> Result<&str, InvalidArgument> {
+    if pk.is_empty() { Err(InvalidArgument::EmptyPartitionKey) } else { Ok(pk) }
+}
+
+fn sort_key(sk: &str) -> Result<&str, InvalidArgument> {
+    if sk.is_empty() { Err(InvalidArgument::EmptySortKey) } else { Ok(sk) }
+}
+
+fn token_header(token: &CausalityToken) -> Result<HeaderValue, InvalidArgument> {
+    HeaderValue::from_str(token_text(token)?).map_err(InvalidArgument::Token)
+}
+
+/// Refuses an empty token, which usually comes from a failed read. A server could treat it as absent, and the write
+/// would then replace nothing.
+fn token_text(token: &CausalityToken) -> Result<&str, InvalidArgument> {
+    match token.as_str() {
+        "" => Err(InvalidArgument::EmptyToken),
+        text => Ok(text),
+    }
+}
+
+/// Encodes a query. The pairs must be sorted by name, so that the sent query equals the signed one.
+fn query<'a>(pairs: impl IntoIterator<Item = (&'static str, &'a str)>) -> String {
+    let mut out = String::new();
+    for (name, value) in pairs {
+        if !out.is_empty() {
+            out.push('&');
+        }
+        out.push_str(name);
+        out.push('=');
+        sign::encode_into(&mut out, value);
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(call: Result<Call, InvalidArgument>, method: &str, target: &str, body: &str) {
+        let call = call.unwrap();
+        let found = if call.query.is_empty() { call.path } else { format!("{}?{}", call.path, call.query) };
+        assert_eq!(found, target);
+        assert_eq!(call.method, method);
+        assert_eq!(call.body, body.as_bytes());
+    }
+
+    #[test]
+    fn each_call_is_the_request_that_the_protocol_names() {
+        let token = CausalityToken::from("tok");
+        let marker = SeenMarker::from("mark");
+        let a_minute = Some(Duration::from_secs(60));
+        let all = PollRange::all();
+        check(Call::read_item("b", "p", "s"), "GET", "/b/p?sort_key=s", "");
+        check(
+            Call::poll_item("b", "p", "s", &token, a_minute),
+            "GET",
+            "/b/p?causality_token=tok&sort_key=s&timeout=60",
+            "",
+        );
+        check(Call::poll_item("b", "p", "s", &token, None), "GET", "/b/p?causality_token=tok&sort_key=s", "");
+        check(Call::insert_item("b", "p", "s", "v", None), "PUT", "/b/p?sort_key=s", "v");
+        check(Call::delete_item("b", "p", "s", &token), "DELETE", "/b/p?sort_key=s", "");
+        check(
+            Call::write("b", &BatchInsert::new("p", "s", Value::Tombstone).if_exists()),
+            "POST",
+            "/b?tokens=",
+            r#"[{"pk":"p","sk":"s","ct":null,"v":null,"if":"exists"}]"#,
+        );
+        check(Call::read_index("b", &KeyRange::all()), "GET", "/b", "");
+        check(
+            Call::read_index("b", &KeyRange::all().prefix("p/").start("p/1").end("").limit(0).reverse()),
+            "GET",
+            "/b?end=&limit=0&prefix=p%2F&reverse=true&start=p%2F1",
+            "",
+        );
+        check(Call::insert_batch("b", &[]), "POST", "/b", "[]");
+        check(Call::read_batch("b", &[]), "POST", "/b?search=", "[]");
+        check(Call::delete_batch("b", &[]), "POST", "/b?delete=", "[]");
+        check(
+            Call::poll_range("b", "p", &all, Some(&marker), None),
+            "POST",
+            "/b/p?poll_range=",
+            r#"{"seenMarker":"mark"}"#,
+        );
+    }
+
+    #[test]
+    fn a_probe_reads_one_item_of_the_same_bucket() {
+        for call in
+            [Call::read_index("a b", &KeyRange::all()), Call::insert_item("a b", "p/q", "s", "v", None)]
+        {
+            let probe = call.unwrap().probe();
+            assert_eq!(probe.safety, Safety::Read);
+            check(Ok(probe), "GET", "/a%20b/k2v-client-trial?sort_key=k2v-client-trial", "");
+        }
+    }
+
+    #[test]
+    fn only_writes_whose_duplicates_are_removed_count_as_covered() {
+        let token = CausalityToken::from("tok");
+        let safety = |call: Result<Call, InvalidArgument>| call.unwrap().safety;
+        assert_eq!(safety(Call::read_item("b", "p", "s")), Safety::Read);
+        assert_eq!(safety(Call::insert_item("b", "p", "s", "v", None)), Safety::BlindWrite);
+        assert_eq!(safety(Call::insert_item("b", "p", "s", "v", Some(&token))), Safety::CoveredWrite);
+        assert_eq!(safety(Call::delete_item("b", "p", "s", &token)), Safety::CoveredWrite);
+        let covered = BatchInsert::delete("p", "s", &token);
+        let blind = BatchInsert::new("p", "s", "v");
+        assert_eq!(safety(Call::insert_batch("b", std::slice::from_ref(&covered))), Safety::CoveredWrite);
+        assert_eq!(safety(Call::insert_batch("b", &[covered.clone(), blind])), Safety::BlindWrite);
+        let conditional = BatchInsert::new("p", "s", "v").if_exists();
+        assert_eq!(safety(Call::write("b", &conditional)), Safety::ConditionalWrite);
+        assert_eq!(safety(Call::insert_batch("b", &[conditional, covered])), Safety::ConditionalWrite);
+    }
+
+    #[test]
+    fn options_that_exclude_each_other_are_refused_before_sending() {
+        let deletion = BatchInsert::delete("p", "s", &"tok".into());
+        let refusals = |op: BatchInsert| [Call::write("b", &op), Call::insert_batch("b", &[op])];
+        for call in refusals(deletion.clone().if_exists()) {
+            assert!(matches!(call, Err(InvalidArgument::TokenAndCondition)), "{call:?}");
+        }
+        for call in refusals(deletion.expires_in(Duration::from_secs(1))) {
+            assert!(matches!(call, Err(InvalidArgument::ExpiringDeletion)), "{call:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_refused_before_sending() {
+        let token = CausalityToken::from("a\nb");
+        let refused = |call: Result<Call, InvalidArgument>| call.unwrap_err();
+        assert!(matches!(refused(Call::read_item("", "p", "s")), InvalidArgument::EmptyBucket));
+        assert!(matches!(refused(Call::read_item("b", "", "s")), InvalidArgument::EmptyPartitionKey));
+        assert!(matches!(refused(Call::read_item("b", "p", "")), InvalidArgument::EmptySortKey));
+        assert!(matches!(refused(Call::delete_item("b", "p", "s", &token)), InvalidArgument::Token(_)));
+        let op = BatchInsert::new("p", "", "v");
+        assert!(matches!(refused(Call::insert_batch("b", &[op])), InvalidArgument::EmptySortKey));
+        let none = CausalityToken::from("");
+        let op = BatchInsert::new("p", "s", "v").token(&none);
+        for call in [
+            Call::insert_item("b", "p", "s", "v", Some(&none)),
+            Call::delete_item("b", "p", "s", &none),
+            Call::poll_item("b", "p", "s", &none, None),
+            Call::insert_batch("b", &[op]),
+        ] {
+            assert!(matches!(refused(call), InvalidArgument::EmptyToken));
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Building a client.
+
+use super::Clock;
+use crate::client::{Inner, K2vClient};
+use crate::endpoint_pool::EndpointPool;
+use crate::error::{Error, InvalidArgument};
+use crate::http_client::{Connecting, HttpClient, Roots};
+use crate::limits;
+use crate::retry::RetryPolicy;
+use crate::setting::cleaned;
+use crate::sign::Signer;
+use crate::trace::TraceSource;
+use http::HeaderValue;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+/// The options of a [`K2vClient`]. [`K2vClient::builder`] creates a builder.
+///
+/// ```
+/// use std::time::Duration;
+/// use k2v_client::{K2vClient, RetryPolicy};
+/// # fn main() -> Result<(), k2v_client::Error> {
+/// let client = K2vClient::builder("garage", "http://localhost:3902", "GK1", "secret")
+///     .request_timeout(Duration::from_secs(5))
+///     .retry(RetryPolicy { attempts_max: 6, ..RetryPolicy::default() })
+///     .user_agent("my-program/1.0")
+///     .build()?;
+/// # drop(client);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct ClientBuilder {
+    endpoint: String,
+    signer: Signer,
+    user_agent: String,
+    trace: Option<TraceSource>,
+    request_timeout: Duration,
+    response_bytes_max: usize,
+    retry: RetryPolicy,
+    connecting: Connecting,
+    http_client: Option<HttpClient>,
+}
+
+impl K2vClient {
+    /// A client for the server at `endpoint`, such as `http://localhost:3902`. For several nodes of one cluster,
+    /// separate their URLs with commas: see [`ClientBuilder::also_at`]. Nothing is sent yet.
+    ///
+    /// The region is part of every signature and must match the server's configuration (by default `garage`).
+    /// Surrounding white space is removed from the arguments, because files and variables often contain it.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the endpoint is not a URL, or if it is `https` and the system has no
+    /// root certificates.
+    pub fn new(
+        region: impl AsRef<str>,
+        endpoint: impl AsRef<str>,
+        key: impl AsRef<str>,
+        secret: impl AsRef<str>,
+    ) -> Result<Self, Error> {
+        Self::builder(region, endpoint, key, secret).build()
+    }
+
+    /// A builder for a client with other timeouts, retries, certificates or HTTP client than the defaults.
+    pub fn builder(
+        region: impl AsRef<str>,
+        endpoint: impl AsRef<str>,
+        key: impl AsRef<str>,
+        secret: impl AsRef<str>,
+    ) -> ClientBuilder {
+        ClientBuilder::new(region.as_ref(), endpoint.as_ref(), key.as_ref(), secret.as_ref())
+    }
+}
+
+impl ClientBuilder {
+    pub(crate) fn new(region: &str, endpoint: &str, key: &str, secret: &str) -> Self {
+        Self {
+            endpoint: endpoint.to_owned(),
+            signer: Signer::new(cleaned(region), cleaned(key), cleaned(secret)),
+            user_agent: concat!("k2v-client/", env!("CARGO_PKG_VERSION")).to_owned(),
+            trace: None,
+            request_timeout: limits::REQUEST_TIMEOUT,
+            response_bytes_max: limits::RESPONSE_BYTES_MAX,
+            retry: RetryPolicy::default(),
+            connecting: Connecting {
+                roots: Roots::System,
+                connect_timeout: limits::CONNECT_TIMEOUT,
+                http2_only: false,
+            },
+            http_client: None,
+        }
+    }
+
+    /// Adds another node of the same cluster, which is used when those before it are down. The first endpoint may also
+    /// be a comma-separated list of URLs.
+    ///
+    /// ```
+    /// # use k2v_client::K2vClient;
+    /// # fn main() -> Result<(), k2v_client::Error> {
+    /// let client = K2vClient::builder("garage", "http://node-1:3904", "GK1", "secret")
+    ///     .also_at("http://node-2:3904")
+    ///     .also_at("http://node-3:3904")
+    ///     .build()?;
+    /// # drop(client);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Calls go to the first healthy endpoint. An endpoint that is unreachable, stops responding or returns 503 is
+    /// avoided for a second. Then a small background read probes whether it is back, with pauses that grow to half a
+    /// minute. A failed call fails over to the next endpoint without a pause, under the same [`RetryPolicy`]: this
+    /// applies to reads, to requests that were certainly not sent, and to the writes that the policy retries.
+    ///
+    /// A read or a write with a request id fails over if its endpoint is silent for a second while another one
+    /// responds, and a poll does so after ten seconds.
+    ///
+    /// A plain write that was sent must wait for its response or its timeout. So it goes only to an
+    /// endpoint that has responded within the last second. If necessary, the client first probes it by reading the item
+    /// `k2v-client-trial`, which need not exist.
+    #[must_use]
+    pub fn also_at(mut self, endpoint: &str) -> Self {
+        self.endpoint = format!("{},{endpoint}", self.endpoint);
+        self
+    }
+
+    /// The session token of [temporary credentials](crate::Bucket::delegate), which is sent with every request.
+    #[must_use]
+    pub fn session_token(mut self, token: &str) -> Self {
+        self.signer.session_token = Some(cleaned(token).to_owned());
+        self
+    }
+
+    /// The timeout of one attempt, including the response (default 30 s). Polls get their poll timeout plus ten seconds
+    /// for the round trip. A write with a request id gets at most a quarter of its [deadline](RetryPolicy::deadline).
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.request_timeout = timeout;
+        self
+    }
+
+    /// How long connecting may take, TLS included (default 3 s).
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connecting.connect_timeout = timeout;
+        self
+    }
+
+    /// Which failures are retried, how often, and after which pauses.
+    #[must_use]
+    pub fn retry(mut self, policy: RetryPolicy) -> Self {
+        self.retry = policy;
+        self
+    }
+
+    /// Trusts the certificate authorities of this PEM text instead of the system's.
+    #[must_use]
+    pub fn root_certificates_pem(mut self, pem: impl Into<Vec<u8>>) -> Self {
+        self.connecting.roots = Roots::Pem(pem.into());
+        self
+    }
+
+    /// Uses only HTTP/2, even without TLS. By default the server chooses over TLS, and plain connections use HTTP/1.1.
+    #[must_use]
+    pub fn http2_only(mut self) -> Self {
+        self.connecting.http2_only = true;
+        self
+    }
+
+    /// The `User-Agent` header (default `k2v-client/…`).
+    #[must_use]
+    pub fn user_agent(mut self, user_agent: &str) -> Self {
+        user_agent.clone_into(&mut self.user_agent);
+        self
+    }
+
+    /// Calls `current` for each request, in the task that makes it, and sends the result as the W3C `traceparent`. The
+    /// servers log it with the request. A text that cannot be a header is left out.
+    #[must_use]
+    pub fn traceparent(mut self, current: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        self.trace = Some(TraceSource(Box::new(current)));
+        self
+    }
+
+    /// The largest response that is read into memory (default 64 MiB).
+    #[must_use]
+    pub fn response_bytes_max(mut self, bytes_max: usize) -> Self {
+        self.response_bytes_max = bytes_max;
+        self
+    }
+
+    /// Uses this HTTP client and its connections instead of creating one. Its own connection settings (timeout,
+    /// certificates, HTTP version) then apply.
+    ///
+    /// ```
+    /// # use k2v_client::K2vClient;
+    /// # fn main() -> Result<(), k2v_client::Error> {
+    /// let one = K2vClient::new("garage", "http://localhost:3902", "GK1", "secret")?;
+    /// let other = K2vClient::builder("garage", "http://localhost:3902", "GK2", "other secret")
+    ///     .http_client(one.http_client().clone())
+    ///     .build()?;
+    /// # drop(other);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn http_client(mut self, client: HttpClient) -> Self {
+        self.http_client = Some(client);
+        self
+    }
+
+    /// Builds the client. Nothing is sent yet.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] for an endpoint that is neither a URL nor a list of them, for a region or an access key that is empty
+    /// or has several lines, or if no root certificate can be loaded for an `https` endpoint.
+    pub fn build(self) -> Result<K2vClient, Error> {
+        let endpoints = EndpointPool::parse(&self.endpoint)?;
+        self.signer.check()?;
+        let user_agent = HeaderValue::from_str(&self.user_agent).map_err(InvalidArgument::UserAgent)?;
+        let http = match self.http_client {
+            Some(client) => client,
+            None => self.connecting.client(endpoints.is_any_tls())?,
+        };
+        Ok(K2vClient {
+            inner: Arc::new(Inner {
+                endpoints,
+                signer: self.signer,
+                user_agent,
+                trace: self.trace,
+                http,
+                request_timeout: self.request_timeout,
+                response_bytes_max: self.response_bytes_max,
+                retry: self.retry,
+                was_answered: AtomicBool::new(false),
+                has_seen_etag: AtomicBool::new(false),
+                signing_clock: Clock::default(),
+                node_clock: Clock::default(),
+            }),
+        })
+    }
+}

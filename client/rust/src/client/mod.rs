@@ -1,0 +1,188 @@
+//! The client: an access key and a server.
+
+mod builder;
+mod by_bucket_name;
+mod once;
+mod probe;
+mod send;
+
+pub use builder::ClientBuilder;
+pub(crate) use send::CallResponse;
+
+use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::endpoint_pool::{Endpoint, EndpointPool};
+use crate::error::Error;
+use crate::expiry::unix_seconds;
+use crate::http_client::HttpClient;
+use crate::limits;
+use crate::retry::RetryPolicy;
+use crate::sign::{Signer, ToSign};
+use crate::trace::TraceSource;
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE, DATE, HOST, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Request};
+use http_body_util::Full;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// A client of one K2V server, with one access key. Clones are cheap and share their connections.
+///
+/// Each call names its bucket. A program that works with one bucket can take a [handle](Self::bucket), which also
+/// offers operations of several calls: partitions, page streams and watches.
+#[derive(Clone, Debug)]
+pub struct K2vClient {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    endpoints: EndpointPool,
+    signer: Signer,
+    user_agent: HeaderValue,
+    trace: Option<TraceSource>,
+    http: HttpClient,
+    request_timeout: Duration,
+    response_bytes_max: usize,
+    retry: RetryPolicy,
+    /// Whether any request has had an answer.
+    was_answered: AtomicBool,
+    /// Whether an answer has shown that the server has conditions and expiry.
+    has_seen_etag: AtomicBool,
+    /// Follows a server that has refused a signature for its time.
+    signing_clock: Clock,
+    /// Also follows the `Date` of answers. Signatures do not, because that header may be a proxy's.
+    node_clock: Clock,
+}
+
+impl K2vClient {
+    /// The underlying HTTP client, to share its connections with another [`K2vClient`].
+    #[must_use]
+    pub fn http_client(&self) -> &HttpClient {
+        &self.inner.http
+    }
+
+    /// The time that signatures, presigned URLs and temporary credentials start from. It is this machine's until a server
+    /// refuses a request because the clocks are too far apart. From then on it follows that server's clock.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        self.inner.signing_clock.now()
+    }
+
+    /// The time for request ids, which servers check more strictly than that of signatures.
+    pub(crate) fn node_time(&self) -> SystemTime {
+        self.inner.node_clock.now()
+    }
+
+    fn adopt_server_time(&self, server_time: u64) {
+        self.inner.signing_clock.adopt(server_time);
+        self.inner.node_clock.adopt(server_time);
+    }
+
+    fn observe_date(&self, headers: &HeaderMap) {
+        let date = headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        if let Some(date) = date.map(unix_seconds)
+            && date.abs_diff(unix_seconds(self.node_time())) > limits::CLOCK_DIFFERENCE_MAX.as_secs()
+        {
+            self.inner.node_clock.adopt(date);
+        }
+    }
+
+    pub(crate) fn retry_policy(&self) -> &RetryPolicy {
+        &self.inner.retry
+    }
+
+    pub(crate) fn response_bytes_max(&self) -> usize {
+        self.inner.response_bytes_max
+    }
+
+    pub(crate) fn signer(&self) -> &Signer {
+        &self.inner.signer
+    }
+
+    pub(crate) fn has_seen_etag(&self) -> bool {
+        self.inner.has_seen_etag.load(Ordering::Relaxed)
+    }
+
+    /// A URL for the method, path and query of a call, at the currently preferred endpoint.
+    pub(crate) fn presign(&self, call: &Call, valid_for: Duration) -> Result<String, Error> {
+        let endpoint = self.inner.endpoints.preferred();
+        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &[] };
+        let query = self.inner.signer.presign(&to_sign, &endpoint.host, self.now(), valid_for)?;
+        Ok(endpoint.uri(&call.path, &query)?.to_string())
+    }
+
+    /// Signs a call with the [current time](Self::now), for the currently preferred endpoint. Servers accept a signature for at
+    /// least 15 minutes.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the address gets too long for a URL, or if the access key cannot be sent
+    /// in a header.
+    pub fn signed_request(&self, call: &Call) -> Result<Request<Full<Bytes>>, Error> {
+        self.signed_request_at(call, self.now())
+    }
+
+    /// Signs a call with the given time.
+    ///
+    /// # Errors
+    /// As [`signed_request`](Self::signed_request).
+    pub fn signed_request_at(&self, call: &Call, now: SystemTime) -> Result<Request<Full<Bytes>>, Error> {
+        self.signed_for(self.inner.endpoints.preferred(), call, now)
+    }
+
+    fn signed_for(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call,
+        now: SystemTime,
+    ) -> Result<Request<Full<Bytes>>, Error> {
+        let inner = &self.inner;
+        let mut headers = HeaderMap::new();
+        headers.insert(HOST, endpoint.host.clone());
+        // This copy lets a server name both hosts if a proxy replaces the `Host` header.
+        headers.insert("x-signed-host", endpoint.host.clone());
+        headers.insert(USER_AGENT, inner.user_agent.clone());
+        for (name, value) in
+            [(ACCEPT, &call.accept), (CONTENT_TYPE, &call.content_type), (CAUSALITY_TOKEN, &call.token)]
+        {
+            if let Some(value) = value {
+                headers.insert(name, value.clone());
+            }
+        }
+        let to_sign = ToSign { method: &call.method, path: &call.path, query: &call.query, body: &call.body };
+        inner.signer.sign(&to_sign, &mut headers, now)?;
+        if let Some(trace) = &inner.trace {
+            trace.add_to(&mut headers);
+        }
+
+        let mut request = Request::new(Full::new(call.body.clone()));
+        *request.method_mut() = call.method.clone();
+        *request.uri_mut() = endpoint.uri(&call.path, &call.query)?;
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+}
+
+/// The last day that the date of a signature can name, in Unix seconds: 9999-12-31.
+const TIME_MAX: u64 = 253_402_214_400;
+
+#[derive(Debug, Default)]
+struct Clock {
+    /// How far the server's clock was ahead when it was adopted.
+    offset_s: AtomicI64,
+}
+
+impl Clock {
+    fn now(&self) -> SystemTime {
+        let now = SystemTime::now();
+        let offset_s = self.offset_s.load(Ordering::Relaxed);
+        let offset = Duration::from_secs(offset_s.unsigned_abs());
+        if offset_s < 0 { now.checked_sub(offset) } else { now.checked_add(offset) }.unwrap_or(now)
+    }
+
+    /// Follows a server whose time is now `server_time`, in Unix seconds.
+    fn adopt(&self, server_time: u64) {
+        let offset_s = server_time.min(TIME_MAX).checked_signed_diff(unix_seconds(SystemTime::now()));
+        self.offset_s.store(offset_s.unwrap_or(0), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,188 @@
+//! Sends a write with a request id. The cluster applies it once, so copies are sent until one brings its outcome.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use crate::call::Call;
+use crate::client::{CallResponse, K2vClient};
+use crate::error::{Error, InvalidResponse};
+use crate::limits;
+use crate::nonce::nonce;
+use crate::retry::RetryPolicy;
+use crate::seconds::Seconds;
+use crate::throttle::Throttle;
+
+impl K2vClient {
+    pub(super) async fn send_once<T>(
+        &self,
+        call: &Call,
+        parse: impl Fn(CallResponse) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let policy = &self.inner.retry;
+        let wait = call.held.unwrap_or_default();
+        let allowed = policy.deadline.saturating_add(wait).min(limits::DEADLINE_MAX);
+        let per_copy =
+            self.inner.request_timeout.min(allowed.saturating_sub(wait) / limits::COPIES_MIN) + wait;
+        let started = Instant::now();
+        let mut throttle = Throttle::of_call(policy).at_most(call.patience);
+        let time_left = || allowed.saturating_sub(started.elapsed());
+        let mut copy = call.with_id(&self.request_id());
+        let mut copies = Copies::default();
+        loop {
+            let chosen = self.endpoint_for(&copy).await?;
+            let answer =
+                self.attempt(chosen, &copy, per_copy.min(time_left()), policy.attempts_max > 1).await;
+            let error = match answer.and_then(&parse) {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            if matches!(error, Error::Server(_) | Error::InvalidResponse(..)) {
+                self.inner.endpoints.failed(&chosen, &error);
+            }
+            let elsewhere = self.inner.endpoints.has_other(&chosen);
+            copies.knows_cluster = self.inner.was_answered.load(Ordering::Relaxed);
+            match copies.failed(&error, policy, elsewhere, time_left(), rand::random()) {
+                Next::RepeatAfter(pause) => tokio::time::sleep(pause).await,
+                Next::NewId => copy = call.with_id(&self.request_id()),
+                Next::Fail => return Err(error),
+                Next::Unknown => return Err(Error::OutcomeUnknown(Box::new(error))),
+            }
+        }
+    }
+
+    fn request_id(&self) -> String {
+        format!("{}-{}", Seconds::from(self.node_time()).millis(), nonce())
+    }
+}
+
+/// What is known about the failed copies of a request.
+#[derive(Default)]
+struct Copies {
+    count: u32,
+    /// Whether the client has ever had an answer. Then a refused connection is an outage, and not a wrong address.
+    knows_cluster: bool,
+    was_any_sent: bool,
+    may_be_applied: bool,
+    has_new_id: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Next {
+    RepeatAfter(Duration),
+    /// The node refused the id's time, and its answer has corrected the clock. Only if no copy can have been applied.
+    NewId,
+    /// The last error is the outcome.
+    Fail,
+    Unknown,
+}
+
+impl Copies {
+    /// `elsewhere` is whether another endpoint is believed to be up. `jitter` is drawn from 0…1.
+    fn failed(
+        &mut self,
+        error: &Error,
+        policy: &RetryPolicy,
+        elsewhere: bool,
+        time_left: Duration,
+        jitter: f64,
+    ) -> Next {
+        self.count += 1;
+        self.may_be_applied |= error.leaves_outcome_open();
+        match error.remote().map(|remote| (remote.status.as_u16(), remote.code.as_str())) {
+            // The refusals that the cluster records. A proxy's 413 has no code.
+            Some((412, _) | (_, "QuotaExceeded" | "TooManyConcurrentValues")) => return Next::Fail,
+            Some((413, code)) if !code.is_empty() => return Next::Fail,
+            Some((_, "RequestIdTooNew" | "RequestIdExpired")) if !self.was_any_sent && !self.has_new_id => {
+                self.has_new_id = true;
+                return Next::NewId;
+            }
+            _ => {}
+        }
+        let is_repeatable = match error {
+            Error::Server(remote) => remote.status.is_server_error(),
+            Error::Tls { .. } => elsewhere || self.was_any_sent,
+            // A proxy may have cut or replaced the body.
+            Error::InvalidResponse(InvalidResponse::Json(_), _) => true,
+            // The throttle has given up.
+            Error::SlowDown(_) => false,
+            error => error.is_transient(),
+        };
+        if !is_repeatable {
+            return if self.may_be_applied { Next::Unknown } else { Next::Fail };
+        }
+        self.was_any_sent |= !matches!(error, Error::Connect { .. } | Error::Tls { .. });
+        let has_attempts = self.count < policy.attempts_max;
+        let pause = if elsewhere && has_attempts { Duration::ZERO } else { policy.pause(self.count, jitter) };
+        let persists = (self.was_any_sent || self.knows_cluster) && policy.attempts_max > 1;
+        if pause < time_left && (has_attempts || persists) {
+            Next::RepeatAfter(pause)
+        } else if self.was_any_sent {
+            Next::Unknown
+        } else {
+            Next::Fail
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::RemoteError;
+
+    const NOT_SENT: (u16, &str) = (0, "");
+    const LOST: (u16, &str) = (502, "");
+
+    /// What follows the last of these failures.
+    fn after(failures: &[(u16, &str)], seconds_left: u64) -> Next {
+        let mut copies = Copies::default();
+        let mut next = Next::Fail;
+        for &(status, code) in failures {
+            let error = match status.try_into() {
+                Ok(status) => RemoteError { status, code: code.into(), ..RemoteError::default() }.into(),
+                Err(_) => Error::Connect { endpoint: String::new(), source: "refused".into() },
+            };
+            next =
+                copies.failed(&error, &RetryPolicy::default(), true, Duration::from_secs(seconds_left), 1.0);
+        }
+        next
+    }
+
+    #[test]
+    fn a_request_that_was_sent_is_repeated_with_pauses_until_the_deadline() {
+        let failures = [&[(500, "InternalError")][..], &[NOT_SENT; 20]].concat();
+        assert_eq!(after(&failures[..1], 60), Next::RepeatAfter(Duration::ZERO));
+        assert_eq!(after(&failures, 60), Next::RepeatAfter(limits::BACKOFF_MAX));
+        assert_eq!(after(&failures, 0), Next::Unknown);
+        assert_eq!(after(&[NOT_SENT; 5], 60), Next::Fail);
+    }
+
+    #[test]
+    fn a_cluster_that_has_answered_before_is_awaited_until_the_deadline() {
+        let mut copies = Copies { count: 20, knows_cluster: true, ..Copies::default() };
+        let refused = Error::Connect { endpoint: String::new(), source: "refused".into() };
+        let next = [limits::DEADLINE, Duration::ZERO]
+            .map(|left| copies.failed(&refused, &RetryPolicy::default(), false, left, 1.0));
+        assert_eq!(next, [Next::RepeatAfter(limits::BACKOFF_MAX), Next::Fail]);
+    }
+
+    #[test]
+    fn only_a_recorded_outcome_settles_a_lost_answer() {
+        for recorded in
+            [(412, ""), (403, "QuotaExceeded"), (409, "TooManyConcurrentValues"), (413, "EntityTooLarge")]
+        {
+            assert_eq!(after(&[LOST, recorded], 60), Next::Fail, "{recorded:?}");
+        }
+        for other in [(403, "AccessDenied"), (429, "SlowDown"), (507, ""), (413, ""), (404, "NoSuchBucket")] {
+            assert_eq!([after(&[other], 60), after(&[LOST, other], 60)], [Next::Fail, Next::Unknown]);
+        }
+    }
+
+    #[test]
+    fn only_the_first_copy_that_is_sent_gets_a_new_id() {
+        for refusal in [(400, "RequestIdTooNew"), (409, "RequestIdExpired")] {
+            let next = [NOT_SENT, refusal, LOST].map(|first| after(&[first, refusal], 60));
+            assert_eq!(next, [Next::NewId, Next::Fail, Next::Unknown]);
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Sends a call: signs it, sends it, reads the response and retries according to the policy.
+
+use crate::call::{CAUSALITY_TOKEN, Call};
+use crate::client::K2vClient;
+use crate::endpoint_pool::{ChosenEndpoint, Endpoint};
+use crate::error::{Error, FailedCondition, InvalidResponse, RemoteError};
+use crate::http_client::HttpClient;
+use crate::item::{Item, Value, parse_values};
+use crate::retry::{Attempts, Safety, Verdict};
+use crate::throttle::{Throttle, retry_after};
+use crate::token::{CausalityToken, ETag};
+use crate::trace::request_id;
+use crate::write::Written;
+use crate::{expiry, limits};
+use bytes::{Bytes, BytesMut};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderName, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::{Body, Incoming};
+use hyper_util::client::legacy;
+use serde::Deserialize;
+use std::error::Error as StdError;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// A copy of `ETag`, which proxies change when they compress, and may add to any answer.
+const ETAG: HeaderName = HeaderName::from_static("x-troupe-etag");
+const EXPIRES: HeaderName = HeaderName::from_static("x-troupe-expires");
+const APPLIED: HeaderName = HeaderName::from_static("x-troupe-applied");
+
+/// A successful response.
+pub(crate) struct CallResponse {
+    status: StatusCode,
+    headers: HeaderMap,
+    body: Bytes,
+}
+
+impl K2vClient {
+    /// Sends a write and parses its answer. An answer that cannot be parsed leaves the outcome unknown.
+    pub(crate) async fn write<T>(
+        &self,
+        call: &Call,
+        parse: impl Fn(CallResponse) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if call.safety == Safety::ConditionalWrite {
+            return self.send_once(call, parse).await;
+        }
+        parse(self.send(call).await?).map_err(|error| Error::OutcomeUnknown(Box::new(error)))
+    }
+
+    /// Sends a read or a plain write, with retries according to the policy.
+    pub(crate) async fn send(&self, call: &Call) -> Result<CallResponse, Error> {
+        let policy = &self.inner.retry;
+        let timeout =
+            call.held.map_or(self.inner.request_timeout, |held| held.saturating_add(limits::POLL_SLACK));
+        let mut attempts = Attempts { made: 0, elsewhere: false };
+        // A later attempt that fails does not undo an earlier one.
+        let mut may_be_applied = false;
+        let started = Instant::now();
+        let mut throttle = Throttle::of_call(policy);
+        loop {
+            let may_fail_over = attempts.made + 1 < policy.attempts_max;
+            let (error, failure) = match self.endpoint_for(call).await {
+                Ok(chosen) => match self.attempt(chosen, call, timeout, may_fail_over).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(error) => {
+                        attempts.elsewhere = self.inner.endpoints.has_other(&chosen);
+                        may_be_applied |= call.safety != Safety::Read && error.leaves_outcome_open();
+                        let failure = error.failure();
+                        (error, failure)
+                    }
+                },
+                Err(error) => {
+                    attempts.elsewhere = false;
+                    let failure = error.failure().before_sending();
+                    (error, failure)
+                }
+            };
+            let Err(error) = throttle.wait_out(error, started.elapsed()).await else { continue };
+            attempts.made += 1;
+            match policy.verdict(attempts, call.safety, failure, rand::random()) {
+                Verdict::RepeatAfter(pause) => tokio::time::sleep(pause).await,
+                Verdict::GiveUp if may_be_applied => return Err(Error::OutcomeUnknown(Box::new(error))),
+                Verdict::GiveUp => return Err(error),
+            }
+        }
+    }
+
+    /// Makes one attempt to open a stream of events, at an endpoint that responds.
+    pub(crate) async fn open_events(
+        &self,
+        http: &HttpClient,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
+        let chosen = self.answering_endpoint(call).await?;
+        let after = self.inner.request_timeout;
+        let opened = tokio::time::timeout(after, self.open(http, chosen, call)).await;
+        let opened = opened.unwrap_or(Err(Error::Timeout { after }));
+        self.record_health(chosen, opened.as_ref().err());
+        let response = opened?;
+        match content_type(response.headers()) {
+            Some("text/event-stream") => Ok(response),
+            Some(_) | None => Err(Error::Unsupported),
+        }
+    }
+
+    /// Sends a call once, and records the outcome in the endpoint's health. A call that may fail over gives up on a
+    /// silent endpoint.
+    pub(super) async fn attempt(
+        &self,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+        after: Duration,
+        may_fail_over: bool,
+    ) -> Result<CallResponse, Error> {
+        let endpoints = &self.inner.endpoints;
+        let exchange = async {
+            let exchanged = tokio::time::timeout(after, self.exchange(chosen, call)).await;
+            exchanged.unwrap_or(Err(Error::Timeout { after }))
+        };
+        let answer = if may_fail_over && call.safety.is_idempotent() && endpoints.are_several() {
+            tokio::select! {
+                answer = exchange => answer,
+                () = self.until_silent(chosen, call) => Err(Error::Disconnected("the server has fallen silent".into(), None)),
+            }
+        } else {
+            exchange.await
+        };
+        self.record_health(chosen, answer.as_ref().err());
+        answer
+    }
+
+    fn record_health(&self, chosen: ChosenEndpoint<'_>, error: Option<&Error>) {
+        match error {
+            // Nothing was sent, so this says nothing about the endpoint.
+            Some(Error::InvalidArgument(_)) => {}
+            Some(error) if error.is_endpoint_failure() => self.inner.endpoints.failed(&chosen, error),
+            Some(_) | None => self.inner.endpoints.answered(&chosen),
+        }
+    }
+
+    /// Sends a call once, without a timeout. Each attempt is signed again, so that a late retry has a fresh date.
+    pub(crate) async fn exchange(
+        &self,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+    ) -> Result<CallResponse, Error> {
+        let waiting = call.held.map(|_| self.inner.http.for_waiting_call());
+        let (head, body) =
+            self.open(waiting.as_ref().unwrap_or(&self.inner.http), chosen, call).await?.into_parts();
+        let record_activity = || self.inner.endpoints.record_activity(&chosen);
+        let body = read_body(body, self.inner.response_bytes_max, record_activity).await;
+        let body = body.map_err(|error| error.in_answer(request_id(&head.headers)))?;
+        Ok(CallResponse { status: head.status, headers: head.headers, body })
+    }
+
+    /// Sends a call, and returns a successful response before its body is read. A call that is refused for its time has
+    /// had no effect, so it is signed with the server's time and sent once more, whatever the retry policy is.
+    async fn open(
+        &self,
+        http: &HttpClient,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
+        match self.open_once(http, chosen, call).await {
+            Err(Error::ClockSkew(remote)) => {
+                let Some(server_time) = remote.server_time else { return Err(Error::ClockSkew(remote)) };
+                self.adopt_server_time(server_time);
+            }
+            opened => return opened,
+        }
+        self.open_once(http, chosen, call).await
+    }
+
+    async fn open_once(
+        &self,
+        http: &HttpClient,
+        chosen: ChosenEndpoint<'_>,
+        call: &Call,
+    ) -> Result<Response<Incoming>, Error> {
+        let request = self.signed_for(chosen.endpoint, call, self.now())?;
+        let response = http.send(request).await;
+        let response = response.map_err(|error| transport_error(chosen.endpoint, error))?;
+        let record_activity = || self.inner.endpoints.record_activity(&chosen);
+        record_activity();
+        self.inner.was_answered.store(true, Ordering::Relaxed);
+        self.observe_date(response.headers());
+        if response.headers().contains_key(ETAG) {
+            self.inner.has_seen_etag.store(true, Ordering::Relaxed);
+        }
+        let bytes_max = match response.status() {
+            status if status.is_success() || status == StatusCode::NOT_MODIFIED => return Ok(response),
+            StatusCode::PRECONDITION_FAILED => self.inner.response_bytes_max,
+            _ => limits::ERROR_BODY_BYTES_MAX,
+        };
+        let (head, body) = response.into_parts();
+        let body = match read_body(body, bytes_max, record_activity).await {
+            // Callers act on the list of failed items, and a repetition gets the same list.
+            Err(error) if head.status == StatusCode::PRECONDITION_FAILED => {
+                return Err(error.in_answer(request_id(&head.headers)));
+            }
+            // A proxy's error page may be of any length, or break off. The status is enough.
+            body => body.unwrap_or_default(),
+        };
+        Err(remote_error(head.status, &head.headers, &body).into())
+    }
+}
+
+fn transport_error(endpoint: &Endpoint, error: legacy::Error) -> Error {
+    let endpoint = endpoint.as_str().to_owned();
+    if !error.is_connect() {
+        Error::Disconnected(error.into(), None)
+    } else if is_caused_by_tls(&error) {
+        Error::Tls { endpoint, source: error.into() }
+    } else {
+        Error::Connect { endpoint, source: error.into() }
+    }
+}
+
+impl CallResponse {
+    /// Expects the empty response of a write.
+    pub(crate) fn nothing(self) -> Result<(), Error> {
+        match self.status {
+            StatusCode::NO_CONTENT | StatusCode::OK => Ok(()),
+            status => Err(self.invalid(InvalidResponse::Status(status))),
+        }
+    }
+
+    /// Expects the token and the ETag of a write.
+    pub(crate) fn written(self) -> Result<Written, Error> {
+        let etag = etag_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoETag));
+        let token = token_of(&self.headers).ok_or_else(|| self.invalid(InvalidResponse::NoToken));
+        self.nothing()?;
+        let etag = etag?;
+        Ok(Written { token: token?, etag })
+    }
+
+    /// Parses a JSON response with `parse`.
+    pub(crate) fn json<T>(self, parse: impl FnOnce(&[u8]) -> Result<T, InvalidResponse>) -> Result<T, Error> {
+        match self.status {
+            StatusCode::OK => parse(&self.body).map_err(|cause| self.invalid(cause)),
+            status => Err(self.invalid(InvalidResponse::Status(status))),
+        }
+    }
+
+    /// Parses an item in any of its three formats.
+    pub(crate) fn item(self) -> Result<Item, Error> {
+        self.parse_item().map_err(|cause| self.invalid(cause))
+    }
+
+    /// `None` if a poll timed out without changes.
+    pub(crate) fn unless_unchanged(self) -> Option<Self> {
+        (self.status != StatusCode::NOT_MODIFIED).then_some(self)
+    }
+
+    fn invalid(&self, cause: InvalidResponse) -> Error {
+        Error::InvalidResponse(cause, request_id(&self.headers))
+    }
+
+    fn parse_item(&self) -> Result<Item, InvalidResponse> {
+        let values = match self.status {
+            StatusCode::NO_CONTENT => vec![Value::Tombstone],
+            StatusCode::OK => match content_type(&self.headers) {
+                Some("application/octet-stream") => vec![Value::Data(self.body.clone())],
+                Some("application/json") => parse_values(&self.body)?,
+                Some(_) | None => return Err(InvalidResponse::ContentType),
+            },
+            status => return Err(InvalidResponse::Status(status)),
+        };
+        if values.is_empty() {
+            return Err(InvalidResponse::NoValues);
+        }
+        let token = token_of(&self.headers).ok_or(InvalidResponse::NoToken)?;
+        let seconds = self.headers.get(EXPIRES).map(|header| expiry::parse_header(header.as_bytes()));
+        let expires = expiry::times(&seconds.transpose()?.unwrap_or_default(), values.len())?;
+        Ok(Item { token, values, etag: etag_of(&self.headers), expires })
+    }
+}
+
+/// The content type without parameters, which a proxy may have added.
+fn content_type(headers: &HeaderMap) -> Option<&str> {
+    headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').next().map(str::trim)
+}
+
+fn token_of(headers: &HeaderMap) -> Option<CausalityToken> {
+    Some(headers.get(CAUSALITY_TOKEN)?.to_str().ok()?.into())
+}
+
+fn etag_of(headers: &HeaderMap) -> Option<ETag> {
+    Some(headers.get(ETAG)?.to_str().ok()?.into())
+}
+
+/// Reads a response body to its end, calling `record_activity` for each chunk.
+async fn read_body(mut body: Incoming, bytes_max: usize, record_activity: impl Fn()) -> Result<Bytes, Error> {
+    let too_large = || Error::ResponseTooLarge { bytes_max };
+    let announced = usize::try_from(body.size_hint().lower()).map_err(|_| too_large())?;
+    if announced > bytes_max {
+        return Err(too_large());
+    }
+    let mut whole = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Error::Disconnected(error.into(), None))?;
+        record_activity();
+        let Ok(data) = frame.into_data() else { continue };
+        if data.len() > bytes_max - whole.len() {
+            return Err(too_large());
+        }
+        if whole.is_empty() && data.len() == announced {
+            return Ok(data);
+        }
+        whole.extend_from_slice(&data);
+    }
+    Ok(whole.freeze())
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct WireError {
+    code: String,
+    message: String,
+    path: String,
+    failed: Vec<FailedCondition>,
+    server_time: Option<u64>,
+}
+
+/// Parses an error response. A proxy's response is not JSON and yields only a status.
+fn remote_error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> RemoteError {
+    let WireError { code, message, path, failed, server_time } =
+        serde_json::from_slice(body).unwrap_or_default();
+    let is_unapplied =
+        status == StatusCode::REQUEST_TIMEOUT || headers.get(APPLIED).is_some_and(|applied| applied == "no");
+    RemoteError {
+        status,
+        code,
+        message,
+        path,
+        token: token_of(headers),
+        etag: etag_of(headers),
+        failed,
+        is_unapplied,
+        server_time,
+        request_id: request_id(headers),
+        retry_after: retry_after(headers),
+    }
+}
+
+/// Whether TLS refused the peer. An I/O error exposes its inner error only through `get_ref`.
+fn is_caused_by_tls(error: &legacy::Error) -> bool {
+    let mut cause: Option<&(dyn StdError + 'static)> = error.source();
+    while let Some(error) = cause {
+        if error.is::<rustls::Error>() {
+            return true;
+        }
+        cause = match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+            Some(wrapped) => Some(wrapped),
+            None => error.source(),
+        };
+    }
+    false
+}

@@ -1,0 +1,294 @@
+//! Follows several partitions, or a whole bucket, on one connection of server-sent events.
+
+use crate::bucket::Bucket;
+use crate::call::{Call, PROBE_KEY, WireWatch};
+use crate::error::{Error, InvalidResponse};
+use crate::http_client::HttpClient;
+use crate::item::{Entry, WireEntry};
+use crate::throttle::Throttle;
+use crate::{limits, trace};
+use bytes::BytesMut;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// What [`Bucket::watch_partitions`] and its variants report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// An item as it is now. It may be a tombstone, and may be reported twice.
+    Item {
+        /// The partition key.
+        partition_key: String,
+        /// The item with its sort key.
+        entry: Entry,
+    },
+    /// Drop your copy of a partition: its present items follow. Every watch starts with this.
+    Reset {
+        /// The partition key, or `None` for all watched partitions.
+        partition_key: Option<String>,
+    },
+    /// The events so far add up to the present content.
+    Ready,
+}
+
+impl Bucket {
+    /// Watches these partitions on one connection: first their content, then every change. It needs a Troupe server.
+    ///
+    /// The stream resumes after lost connections, also through another node, and misses no change. It ends only on a
+    /// permanent error, or if the first connection cannot be made.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use futures_util::TryStreamExt;
+    /// use k2v_client::Event;
+    /// let mut events = bucket.watch_partitions(["notes", "tags"]);
+    /// while let Some(event) = events.try_next().await? {
+    ///     if let Event::Item { partition_key, entry } = event {
+    ///         println!("{partition_key} / {} is now {:?}", entry.sort_key, entry.item.values);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_partitions(
+        &self,
+        partition_keys: impl IntoIterator<Item = impl Into<String>>,
+    ) -> BoxStream<'static, Result<Event, Error>> {
+        let partitions = Some(partition_keys.into_iter().map(Into::into).collect());
+        self.events(WireWatch { partitions, ..WireWatch::default() })
+    }
+
+    /// Like [`watch_partitions`](Self::watch_partitions), for all partitions whose keys begin with `prefix`. The stream
+    /// fails with [`Error::InvalidArgument`] if that is empty.
+    pub fn watch_prefix(&self, prefix: impl Into<String>) -> BoxStream<'static, Result<Event, Error>> {
+        self.events(WireWatch { prefix: Some(prefix.into()), ..WireWatch::default() })
+    }
+
+    /// Like [`watch_partitions`](Self::watch_partitions), for the whole bucket.
+    pub fn watch_all_partitions(&self) -> BoxStream<'static, Result<Event, Error>> {
+        self.events(WireWatch::default())
+    }
+
+    fn events(&self, request: WireWatch) -> BoxStream<'static, Result<Event, Error>> {
+        let follower = Follower {
+            bucket: self.clone(),
+            request,
+            connection: None,
+            is_established: false,
+            failures_in_a_row: 0,
+        };
+        let next = |mut follower: Follower| async move { Ok(Some((follower.next().await?, follower))) };
+        stream::try_unfold(follower, next).boxed()
+    }
+}
+
+/// A stream of events across its connections.
+struct Follower {
+    bucket: Bucket,
+    request: WireWatch,
+    connection: Option<EventConnection>,
+    /// Whether any event has arrived. Before that, a failure may mean a wrong address, and attempts are limited.
+    is_established: bool,
+    failures_in_a_row: u32,
+}
+
+/// An open stream of events.
+struct EventConnection {
+    request_id: Option<String>,
+    body: Incoming,
+    parser: EventParser,
+    /// Keeps the stream counted in its pool.
+    _pool: HttpClient,
+}
+
+impl EventConnection {
+    async fn open(bucket: &Bucket, request: &WireWatch) -> Result<Self, Error> {
+        let pool = bucket.client.http_client().for_waiting_call();
+        match bucket.client.open_events(&pool, &Call::watch(&bucket.name, request)?).await {
+            Ok(response) => Ok(Self {
+                request_id: trace::request_id(response.headers()),
+                body: response.into_body(),
+                parser: EventParser::default(),
+                _pool: pool,
+            }),
+            // A server without events takes the request for a malformed InsertBatch.
+            Err(refusal @ Error::InvalidRequest(_)) => match bucket.get(PROBE_KEY, PROBE_KEY).await {
+                Err(Error::Unsupported) => Err(Error::Unsupported),
+                Ok(_) | Err(_) => Err(refusal),
+            },
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl Follower {
+    async fn next(&mut self) -> Result<Event, Error> {
+        let mut throttle = Throttle::within(Duration::MAX);
+        loop {
+            let error = match self.receive().await {
+                Ok(Some(event)) => return Ok(event),
+                Ok(None) => continue,
+                Err(error) => error,
+            };
+            let error = error.in_answer(self.connection.take().and_then(|lost| lost.request_id));
+            let Err(error) = throttle.wait_out(error, Duration::ZERO).await else { continue };
+            self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+            let policy = self.bucket.client.retry_policy();
+            if !error.is_transient()
+                || (!self.is_established && self.failures_in_a_row >= policy.attempts_max)
+            {
+                return Err(error);
+            }
+            sleep(policy.pause(self.failures_in_a_row, rand::random())).await;
+        }
+    }
+
+    /// Does one step: connects, reads a chunk, or parses an event.
+    async fn receive(&mut self) -> Result<Option<Event>, Error> {
+        let client = &self.bucket.client;
+        let Some(EventConnection { body, parser, .. }) = &mut self.connection else {
+            self.connection = Some(EventConnection::open(&self.bucket, &self.request).await?);
+            return Ok(None);
+        };
+        if let Some(raw) = parser.pop() {
+            return self.on_event(raw);
+        }
+        let bytes_max = client.response_bytes_max();
+        if parser.held_bytes() > bytes_max {
+            return Err(Error::ResponseTooLarge { bytes_max });
+        }
+        let after = limits::EVENTS_SILENCE_MAX;
+        let frame = timeout(after, body.frame()).await.map_err(|_| Error::Timeout { after })?;
+        let frame =
+            frame.ok_or_else(|| Error::Disconnected("the server has ended the stream".into(), None))?;
+        if let Some(chunk) = frame.map_err(|error| Error::Disconnected(error.into(), None))?.data_ref() {
+            parser.push(chunk);
+        }
+        Ok(None)
+    }
+
+    fn on_event(&mut self, raw: RawEvent) -> Result<Option<Event>, Error> {
+        // The event has no status. If its cause is permanent, the next connection is refused with one.
+        if raw.name == "error" {
+            return Err(Error::Disconnected(String::from_utf8_lossy(&raw.data).trim().into(), None));
+        }
+        let event = parse(&raw)?;
+        self.is_established = true;
+        if event == Some(Event::Ready) {
+            self.failures_in_a_row = 0;
+        }
+        if let Some(id) = raw.id {
+            self.request.last_event_id = Some(id).filter(|id| !id.is_empty());
+        }
+        Ok(event)
+    }
+}
+
+#[derive(Deserialize)]
+struct WireItem {
+    pk: String,
+    #[serde(flatten)]
+    entry: WireEntry,
+}
+
+#[derive(Deserialize)]
+struct WireReset {
+    pk: Option<String>,
+}
+
+/// `None` for an event that only carries an id, and for one that a later server adds.
+fn parse(raw: &RawEvent) -> Result<Option<Event>, InvalidResponse> {
+    Ok(match raw.name.as_str() {
+        "item" => {
+            let WireItem { pk, entry } = serde_json::from_slice(&raw.data)?;
+            Some(Event::Item { partition_key: pk, entry: entry.try_into()? })
+        }
+        "reset" => Some(Event::Reset { partition_key: serde_json::from_slice::<WireReset>(&raw.data)?.pk }),
+        "ready" => Some(Event::Ready),
+        _ => None,
+    })
+}
+
+/// One event. A server may send an id without any data.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct RawEvent {
+    name: String,
+    data: Vec<u8>,
+    id: Option<String>,
+}
+
+/// Takes chunks of any size, and returns complete events. Lines end in LF or CR LF.
+#[derive(Debug, Default)]
+struct EventParser {
+    unparsed: BytesMut,
+    /// How many bytes of `unparsed` are known to hold no line feed.
+    searched: usize,
+    event: RawEvent,
+}
+
+impl EventParser {
+    fn push(&mut self, chunk: &[u8]) {
+        self.unparsed.extend_from_slice(chunk);
+    }
+
+    /// The bytes held for events that were not returned yet.
+    fn held_bytes(&self) -> usize {
+        self.unparsed.len() + self.event.data.len()
+    }
+
+    /// The next complete event, if there is one.
+    fn pop(&mut self) -> Option<RawEvent> {
+        while let Some(found) = self.unparsed[self.searched..].iter().position(|&byte| byte == b'\n') {
+            let line = self.unparsed.split_to(std::mem::take(&mut self.searched) + found + 1);
+            let line = &line[..line.len() - 1];
+            match line.strip_suffix(b"\r").unwrap_or(line) {
+                [] => return Some(std::mem::take(&mut self.event)),
+                line => self.on_field(line),
+            }
+        }
+        self.searched = self.unparsed.len();
+        None
+    }
+
+    fn on_field(&mut self, line: &[u8]) {
+        let mut parts = line.splitn(2, |&byte| byte == b':');
+        let field = parts.next().unwrap_or_default();
+        let value = parts.next().unwrap_or_default();
+        let value = value.strip_prefix(b" ").unwrap_or(value);
+        match field {
+            b"event" => self.event.name = String::from_utf8_lossy(value).into_owned(),
+            b"id" => self.event.id = Some(String::from_utf8_lossy(value).into_owned()),
+            b"data" => {
+                self.event.data.extend_from_slice(value);
+                self.event.data.push(b'\n');
+            }
+            // A comment, or a field without a meaning here.
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_the_same_in_chunks_of_any_size() {
+        let stream =
+            b": hello\nevent: item\r\ndata: {\r\ndata:}\r\nid: a:1\r\n\r\nid:2\n\nevent: cut\ndata: x\n";
+        for size in 1..=stream.len() {
+            let mut parser = EventParser::default();
+            let mut events = Vec::new();
+            for chunk in stream.chunks(size) {
+                parser.push(chunk);
+                events.extend(std::iter::from_fn(|| parser.pop()));
+            }
+            let item = RawEvent { name: "item".into(), data: b"{\n}\n".into(), id: Some("a:1".into()) };
+            assert_eq!(events, [item, RawEvent { id: Some("2".into()), ..RawEvent::default() }]);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The underlying HTTP client: hyper and rustls by default, or one that the caller provides.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, Uri};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{Connect, HttpConnector};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use tower_service::Service;
+
+use crate::error::{InvalidArgument, Source};
+use crate::limits;
+
+/// An HTTP client with its pool of connections. Clones share the pool; so do all
+/// [`K2vClient`](crate::K2vClient)s that are built on clones of one `HttpClient`.
+#[derive(Clone)]
+pub struct HttpClient {
+    transport: Arc<dyn Transport>,
+    /// `None` if the caller has provided the hyper client.
+    waiting: Option<Arc<WaitingPools>>,
+}
+
+/// The pools for polls and watches. A hyper client opens one HTTP/2 connection to a server, and queues the calls that
+/// exceed the server's limit of streams. So calls that wait have other pools than the rest, and as many as they need.
+struct WaitingPools {
+    builder: legacy::Builder,
+    connector: TimeoutConnector,
+    /// Each call holds a reference to its pool, so the count of references is the pool's load.
+    pools: Mutex<Vec<Arc<dyn Transport>>>,
+}
+
+impl WaitingPools {
+    fn one_with_room(&self) -> Arc<dyn Transport> {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_room = |pool: &&Arc<dyn Transport>| {
+            Arc::strong_count(pool) <= usize::from(limits::WAITING_CALLS_PER_POOL)
+        };
+        if let Some(pool) = pools.iter().find(has_room) {
+            return Arc::clone(pool);
+        }
+        let pool: Arc<dyn Transport> = Arc::new(self.builder.build::<_, Full<Bytes>>(self.connector.clone()));
+        pools.push(Arc::clone(&pool));
+        pool
+    }
+}
+
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Incoming>, legacy::Error>> + Send>>;
+
+/// An HTTP client with its connector type erased.
+trait Transport: Send + Sync {
+    fn send(&self, request: Request<Full<Bytes>>) -> ResponseFuture;
+}
+
+impl<C> Transport for legacy::Client<C, Full<Bytes>>
+where
+    C: Connect + Clone + Send + Sync + 'static,
+{
+    fn send(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
+        Box::pin(self.request(request))
+    }
+}
+
+impl HttpClient {
+    /// Uses a hyper client, over whichever connector it has. All calls then share its pool. With HTTP/2, that is one
+    /// connection to each server, and a hundred polls or watches make every other call wait.
+    pub fn from_hyper<C>(client: legacy::Client<C, Full<Bytes>>) -> Self
+    where
+        C: Connect + Clone + Send + Sync + 'static,
+    {
+        Self { transport: Arc::new(client), waiting: None }
+    }
+
+    /// A client for one poll or watch. Keep it until the response has ended.
+    pub(crate) fn for_waiting_call(&self) -> Self {
+        let pool = self.waiting.as_deref().map(WaitingPools::one_with_room);
+        pool.map_or_else(|| self.clone(), |transport| Self { transport, waiting: None })
+    }
+
+    /// Sends a request as it is: no retry, no timeout, nothing signed.
+    ///
+    /// # Errors
+    /// No connection can be made, or it breaks before the head of the response arrives.
+    pub fn send(
+        &self,
+        request: Request<Full<Bytes>>,
+    ) -> impl Future<Output = Result<Response<Incoming>, legacy::Error>> + Send + use<> {
+        self.transport.send(request)
+    }
+}
+
+impl fmt::Debug for HttpClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpClient").finish_non_exhaustive()
+    }
+}
+
+/// How connections are made.
+#[derive(Debug)]
+pub(crate) struct Connecting {
+    pub(crate) roots: Roots,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) http2_only: bool,
+}
+
+/// Which certificate authorities are trusted.
+#[derive(Clone, Debug)]
+pub(crate) enum Roots {
+    /// Those of the system.
+    System,
+    /// Those of this PEM text, and no others.
+    Pem(Vec<u8>),
+}
+
+impl Connecting {
+    /// A client for `http` and, if `is_tls`, `https`: only then are root certificates loaded.
+    pub(crate) fn client(&self, is_tls: bool) -> Result<HttpClient, InvalidArgument> {
+        let roots = if is_tls { self.roots.load()? } else { RootCertStore::empty() };
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        builder
+            .pool_timer(TokioTimer::new())
+            .timer(TokioTimer::new())
+            .pool_idle_timeout(limits::POOL_IDLE_TIMEOUT)
+            .http2_keep_alive_interval(limits::HTTP2_PING_INTERVAL)
+            .http2_keep_alive_timeout(limits::HTTP2_PING_TIMEOUT)
+            .http2_only(self.http2_only);
+        let connector = self.connector(roots)?;
+        let transport = Arc::new(builder.build::<_, Full<Bytes>>(connector.clone()));
+        // Each stream has its own share of the connection's window, so a watch that is not read stops no other.
+        builder
+            .http2_initial_stream_window_size(limits::WAITING_WINDOW_BYTES)
+            .http2_initial_connection_window_size(
+                limits::WAITING_WINDOW_BYTES * u32::from(limits::WAITING_CALLS_PER_POOL),
+            );
+        let waiting = WaitingPools { builder, connector, pools: Mutex::default() };
+        Ok(HttpClient { transport, waiting: Some(Arc::new(waiting)) })
+    }
+
+    fn connector(&self, roots: RootCertStore) -> Result<TimeoutConnector, InvalidArgument> {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(self.connect_timeout));
+        tcp.set_keepalive(Some(limits::TCP_KEEPALIVE));
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(InvalidArgument::TlsVersions)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let builder = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http();
+        let connector = if self.http2_only {
+            builder.enable_http2().wrap_connector(tcp)
+        } else {
+            builder.enable_all_versions().wrap_connector(tcp)
+        };
+        Ok(TimeoutConnector { connector, timeout: self.connect_timeout })
+    }
+}
+
+/// A connector with a timeout for the whole connection setup. A hanging server still accepts TCP connections but never
+/// completes the TLS handshake.
+#[derive(Clone)]
+struct TimeoutConnector {
+    connector: HttpsConnector<HttpConnector>,
+    timeout: Duration,
+}
+
+type Connected = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
+
+impl Service<Uri> for TimeoutConnector {
+    type Response = Connected;
+    type Error = Source;
+    type Future = Pin<Box<dyn Future<Output = Result<Connected, Source>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Source>> {
+        self.connector.poll_ready(cx)
+    }
+
+    fn call(&mut self, server: Uri) -> Self::Future {
+        let connecting = self.connector.call(server);
+        let timeout = self.timeout;
+        Box::pin(async move {
+            let silent = || Source::from(format!("no connection within {timeout:?}"));
+            tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(silent()))
+        })
+    }
+}
+
+impl Roots {
+    fn load(&self) -> Result<RootCertStore, InvalidArgument> {
+        let (certificates, none) = match self {
+            Self::System => {
+                let mut loaded = rustls_native_certs::load_native_certs();
+                (loaded.certs, InvalidArgument::NoSystemRoots(loaded.errors.pop()))
+            }
+            Self::Pem(pem) => {
+                let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+                (certificates.map_err(InvalidArgument::Pem)?, InvalidArgument::NoCertificate)
+            }
+        };
+        let mut roots = RootCertStore::empty();
+        let (added, _ignored) = roots.add_parsable_certificates(certificates);
+        if added == 0 { Err(none) } else { Ok(roots) }
+    }
+}

@@ -1,0 +1,185 @@
+//! A client for K2V servers: Troupe, Garage and any other implementation of the protocol.
+//!
+//! A [`Partition`] has the calls that most applications need. Each of these writes is one request, is applied exactly
+//! once, and needs Troupe. [`Lock`], [`Queue`] and [`RateLimit`] are built on them.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), k2v_client::Error> {
+//! use std::time::Duration;
+//! use k2v_client::{Bucket, Expiry, Op};
+//! let ann = Bucket::from_env()?.partition("ann");
+//! ann.set("session", "secret").expires_in(Duration::from_secs(60)).await?;
+//! ann.touch("session", Expiry::In(Duration::from_secs(3600))).await?;
+//! let logins = ann.incr("logins", 1).await?;
+//! ann.transact(&[Op::incr("credit", -5).min(0), Op::set("plan", "gold")]).await?;
+//! println!("{:?}", ann.get("plan").await?.value()?);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # The calls of K2V
+//!
+//! [`K2vClient`] and [`Bucket`] have the nine calls of the protocol, which work with every server.
+//!
+//! ```no_run
+//! use k2v_client::K2vClient;
+//!
+//! #[tokio::main]
+//! async fn main() {
+//!     let client = K2vClient::new(
+//!         "garage",
+//!         "http://localhost:3902",
+//!         "access_key",
+//!         "secret_key",
+//!     ).unwrap();
+//!
+//!     // Insert a value
+//!     client.insert_item(
+//!         "my-bucket",
+//!         "partition1",
+//!         "sort-key1",
+//!         b"value data",
+//!         None,
+//!     ).await.unwrap();
+//!
+//!     // Read a value
+//!     let value = client.read_item(
+//!         "my-bucket",
+//!         "partition1",
+//!         "sort-key1",
+//!     ).await.unwrap();
+//!
+//!     println!("Value: {:?}", value);
+//! }
+//! ```
+//!
+//! # Items, values and tokens
+//!
+//! A bucket holds items, each under a partition key and a sort key. An [`Item`] usually holds one [`Value`], and
+//! several after concurrent plain writes. Nothing is lost then: the next writer reads all values and decides how to merge
+//! them. Every read returns a [`CausalityToken`], and a write that carries it replaces exactly the values that were
+//! read.
+//!
+//! ```no_run
+//! # async fn example(client: k2v_client::K2vClient) -> Result<(), k2v_client::Error> {
+//! let users = client.bucket("users");
+//! let item = users.read_item("ann", "email").await?;
+//! users.insert_item("ann", "email", "ann@example.org", Some(&item.token)).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Many items
+//! [`Bucket::items`] and [`Bucket::partitions`] are streams that fetch page by page; [`Bucket::watch`] is a
+//! stream of what changes, and [`Bucket::watch_partitions`] follows many partitions on one connection.
+//! [`Bucket::insert_batch`], [`Bucket::read_batch`] and [`Bucket::delete_batch`] do
+//! many things in one request.
+//!
+//! ```no_run
+//! # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+//! use futures_util::TryStreamExt;
+//! let mut recent = bucket.items("log").prefix("2026-").reverse().limit(10);
+//! while let Some(entry) = recent.try_next().await? {
+//!     println!("{}: {:?}", entry.sort_key, entry.item.value()?);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # When things go wrong
+//!
+//! [`Error`] distinguishes a missing item ([`Error::NoSuchKey`]) from a missing bucket ([`Error::NoSuchBucket`]), and a
+//! refusal from an unavailable server; [`Error::class`] groups the errors. A failed write was not applied, unless the
+//! error is [`Error::OutcomeUnknown`].
+//!
+//! Transactions, takes and conditional writes carry a request id, so the cluster applies them once. They are repeated
+//! until their [deadline](RetryPolicy::deadline).
+//!
+//! Reads are retried, after pauses with jitter, when the server returns 503 or the connection fails. So are writes with
+//! a token: at worst a retry stores the same value twice, readers see it once, and the next write replaces both. Other
+//! writes are retried only if they certainly had no effect. [`RetryPolicy`] and [`RepeatWrites`] change this.
+//!
+//! Beyond the rate that its credentials allow, every call waits as the server asks, within its deadline, and otherwise
+//! fails with [`Error::SlowDown`]. [`Error::request_id`] and [`ClientBuilder::traceparent`] find a call in the servers'
+//! logs.
+//!
+//! A client can have several nodes of one cluster ([`ClientBuilder::also_at`]). It uses the first healthy one, and
+//! calls that may be retried fail over to the next one at once.
+//!
+//! Every attempt has a timeout, and every response a size limit ([`limits`]). [`ClientBuilder`] changes both.
+//!
+//! # Keys
+//! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so that nothing
+//! on the way changes them.
+
+mod batch;
+mod bucket;
+mod call;
+mod client;
+pub mod compat;
+mod delegation;
+mod endpoint_pool;
+mod environment;
+mod error;
+mod events;
+mod expiry;
+mod http_client;
+mod item;
+pub mod limits;
+mod lock;
+mod nonce;
+mod op;
+mod pages;
+mod partition;
+mod poll;
+mod queue;
+mod range;
+mod rate_limit;
+mod retry;
+mod seconds;
+#[cfg(feature = "tower-sessions")]
+mod session_store;
+mod setting;
+mod sign;
+mod throttle;
+mod token;
+mod trace;
+mod transact;
+mod update;
+mod watch;
+mod write;
+
+pub use batch::{BatchDelete, BatchInsert, BatchRead, PartitionCounts};
+pub use bucket::Bucket;
+pub use call::Call;
+pub use client::{ClientBuilder, K2vClient};
+pub use delegation::{Delegation, Scope, TemporaryCredentials};
+pub use error::{
+    Error, ErrorClass, FailedCondition, FailureReason, InvalidArgument, InvalidResponse, RemoteError, Source,
+};
+pub use events::Event;
+pub use expiry::Expiry;
+pub use http_client::HttpClient;
+pub use item::{Entry, IntoData, Item, Value};
+pub use lock::{HeldLock, Lock};
+pub use op::{Condition, Op, OpResult, Taken};
+pub use pages::{Items, Partitions};
+pub use partition::Partition;
+pub use poll::{Changes, PollRange};
+pub use queue::{Job, Queue};
+pub use range::{KeyRange, Page};
+pub use rate_limit::{Hit, ItemLimits, RateLimit};
+pub use retry::{RepeatWrites, RetryPolicy};
+pub use seconds::Seconds;
+#[cfg(feature = "tower-sessions")]
+pub use session_store::TroupeStore;
+pub use token::{CausalityToken, ETag, SeenMarker};
+pub use transact::Write;
+pub use update::{LastBy, Resolve, Resolver, Union, Update, to_json};
+pub use watch::Watch;
+pub use write::{Insert, Written};
+
+/// Compiles the examples in this package's README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Guide;

@@ -1,0 +1,419 @@
+//! Listings as streams: page after page, one in memory at a time.
+
+use crate::batch::{BatchRead, PartitionCounts, parse_keys};
+use crate::bucket::Bucket;
+use crate::call::Call;
+use crate::error::{Error, InvalidResponse};
+use crate::item::Entry;
+use crate::limits;
+use crate::range::{KeyRange, Page};
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use futures_util::stream::{BoxStream, Stream};
+use std::collections::VecDeque;
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+type FetchPage<T> = Box<dyn Fn(KeyRange) -> BoxFuture<'static, Result<Page<T>, Error>> + Send>;
+
+/// A running listing.
+struct Pages<T> {
+    cursor: Cursor,
+    fetch: FetchPage<T>,
+    ready: VecDeque<T>,
+    fetching: Option<BoxFuture<'static, Result<Page<T>, Error>>>,
+}
+
+impl<T> Pages<T> {
+    fn new(range: KeyRange, page_size: u64, fetch: FetchPage<T>) -> Self {
+        Self { cursor: Cursor::new(range, page_size), fetch, ready: VecDeque::new(), fetching: None }
+    }
+
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
+        loop {
+            if let Some(item) = self.ready.pop_front() {
+                return Poll::Ready(Some(Ok(item)));
+            }
+            if self.fetching.is_none() {
+                let Some(range) = self.cursor.next_page() else { return Poll::Ready(None) };
+                self.fetching = Some((self.fetch)(range));
+            }
+            let Some(fetching) = &mut self.fetching else { continue };
+            let page = ready!(fetching.as_mut().poll(cx));
+            self.fetching = None;
+            if let Err(error) = self.take_page(page) {
+                self.cursor.stop();
+                return Poll::Ready(Some(Err(error)));
+            }
+        }
+    }
+
+    fn take_page(&mut self, page: Result<Page<T>, Error>) -> Result<(), Error> {
+        match page {
+            Ok(page) => {
+                let advanced = self.cursor.advance(page.items.len(), page.next_start);
+                self.ready = page.items.into();
+                advanced.map_err(Error::from)
+            }
+            Err(Error::ResponseTooLarge { .. }) if self.cursor.shrink() => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Pages<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pages").field("cursor", &self.cursor).finish_non_exhaustive()
+    }
+}
+
+macro_rules! range_methods {
+    ($range:ident $(. $field:ident)*) => {
+        /// Only keys that begin with `prefix`.
+        pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
+            self.$range$(.$field)*.prefix = Some(prefix.into());
+            self
+        }
+
+        /// Starts at this key, included.
+        pub fn start(mut self, start: impl Into<String>) -> Self {
+            self.$range$(.$field)*.start = Some(start.into());
+            self
+        }
+
+        /// Stops before this key.
+        pub fn end(mut self, end: impl Into<String>) -> Self {
+            self.$range$(.$field)*.end = Some(end.into());
+            self
+        }
+
+        /// The maximum total number of results.
+        pub fn limit(mut self, limit: u64) -> Self {
+            self.$range$(.$field)*.limit = Some(limit);
+            self
+        }
+
+        /// From the highest key down.
+        pub fn reverse(mut self) -> Self {
+            self.$range$(.$field)*.reverse = true;
+            self
+        }
+
+        /// Takes prefix, start, end, limit and direction from a range.
+        pub fn range(mut self, range: KeyRange) -> Self {
+            self.$range$(.$field)* = range;
+            self
+        }
+
+        /// The number of results per request (default 1,000). If a page exceeds
+        /// [`response_bytes_max`](crate::ClientBuilder::response_bytes_max), the size is halved until it fits.
+        pub fn page_size(mut self, page_size: u64) -> Self {
+            self.page_size = page_size;
+            self
+        }
+    };
+}
+
+/// The items of a partition, as a stream; made by [`Bucket::items`].
+///
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
+#[derive(Debug)]
+#[must_use = "a stream does nothing until it is polled"]
+pub struct Items {
+    bucket: Bucket,
+    query: BatchRead,
+    page_size: u64,
+    pages: Option<Pages<Entry>>,
+}
+
+impl Items {
+    range_methods!(query.range);
+
+    /// Only items with several concurrent values.
+    pub fn conflicts_only(mut self) -> Self {
+        self.query.conflicts_only = true;
+        self
+    }
+
+    /// Includes items that hold only tombstones.
+    pub fn tombstones(mut self) -> Self {
+        self.query.tombstones = true;
+        self
+    }
+
+    /// Includes the ETag of each item.
+    pub fn etags(mut self) -> Self {
+        self.query.etags = true;
+        self
+    }
+
+    /// Only the sort keys, from the start of the range. Troupe then sends no values.
+    pub fn keys(self) -> BoxStream<'static, Result<String, Error>> {
+        let range = self.query.range.clone();
+        let Self { bucket, query, page_size, .. } = self;
+        let fetch: FetchPage<String> = Box::new(move |range| {
+            let call = Call::read_keys(&bucket.name, &BatchRead { range, ..query.clone() });
+            let client = bucket.client.clone();
+            Box::pin(async move { client.send(&call?).await?.json(parse_keys) })
+        });
+        let mut pages = Pages::new(range, page_size, fetch);
+        Box::pin(stream::poll_fn(move |cx| pages.poll_item(cx)))
+    }
+
+    fn begin(&self) -> Pages<Entry> {
+        let bucket = self.bucket.clone();
+        let query = self.query.clone();
+        let fetch: FetchPage<Entry> = Box::new(move |range| {
+            let bucket = bucket.clone();
+            let query = BatchRead { range, ..query.clone() };
+            Box::pin(async move {
+                let pages = bucket.read_batch(&[query]).await?;
+                let received = pages.len();
+                let mut pages = pages.into_iter();
+                pages.next().ok_or(Error::from(InvalidResponse::ResultCount { sent: 1, received }))
+            })
+        });
+        Pages::new(self.query.range.clone(), self.page_size, fetch)
+    }
+}
+
+impl Stream for Items {
+    type Item = Result<Entry, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let pages = self.pages.take();
+        let mut pages = pages.unwrap_or_else(|| self.begin());
+        let polled = pages.poll_item(cx);
+        self.pages = Some(pages);
+        polled
+    }
+}
+
+/// The partitions of a bucket, as a stream; made by [`Bucket::partitions`].
+///
+/// Set the range first: it is fixed when the stream is first polled. The stream ends after an error.
+#[derive(Debug)]
+#[must_use = "a stream does nothing until it is polled"]
+pub struct Partitions {
+    bucket: Bucket,
+    range: KeyRange,
+    page_size: u64,
+    pages: Option<Pages<PartitionCounts>>,
+}
+
+impl Partitions {
+    range_methods!(range);
+
+    fn begin(&self) -> Pages<PartitionCounts> {
+        let bucket = self.bucket.clone();
+        let fetch: FetchPage<PartitionCounts> = Box::new(move |range| {
+            let bucket = bucket.clone();
+            Box::pin(async move { bucket.read_index(&range).await })
+        });
+        Pages::new(self.range.clone(), self.page_size, fetch)
+    }
+}
+
+impl Stream for Partitions {
+    type Item = Result<PartitionCounts, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let pages = self.pages.take();
+        let mut pages = pages.unwrap_or_else(|| self.begin());
+        let polled = pages.poll_item(cx);
+        self.pages = Some(pages);
+        polled
+    }
+}
+
+impl Bucket {
+    /// The items of a partition, in key order, fetched page by page.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use futures_util::TryStreamExt;
+    /// let mut items = bucket.items("log").prefix("2026-");
+    /// while let Some(entry) = items.try_next().await? {
+    ///     println!("{}: {:?}", entry.sort_key, entry.item.values);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn items(&self, pk: impl Into<String>) -> Items {
+        Items {
+            bucket: self.clone(),
+            query: BatchRead::range(pk, KeyRange::all()),
+            page_size: limits::PAGE_SIZE,
+            pages: None,
+        }
+    }
+
+    /// The partitions of the bucket that hold at least one value, in key order, fetched page by page.
+    ///
+    /// ```no_run
+    /// # async fn example(bucket: k2v_client::Bucket) -> Result<(), k2v_client::Error> {
+    /// use futures_util::TryStreamExt;
+    /// let bytes = bucket
+    ///     .partitions()
+    ///     .try_fold(0, |sum, partition| async move { Ok(sum + partition.bytes) })
+    ///     .await?;
+    /// println!("the bucket holds {bytes} bytes");
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn partitions(&self) -> Partitions {
+        Partitions { bucket: self.clone(), range: KeyRange::all(), page_size: limits::PAGE_SIZE, pages: None }
+    }
+}
+
+/// The position of a listing, which determines its next page.
+///
+/// The range advances with each page: `start` is the next key, and `limit` the number of results still wanted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Cursor {
+    rest: KeyRange,
+    page_size: u64,
+    is_at_end: bool,
+}
+
+impl Cursor {
+    fn new(range: KeyRange, page_size: u64) -> Self {
+        let is_at_end = range.limit == Some(0);
+        Self { rest: range, page_size: page_size.max(1), is_at_end }
+    }
+
+    /// The range of the next page; `None` at the end.
+    fn next_page(&self) -> Option<KeyRange> {
+        if self.is_at_end {
+            return None;
+        }
+        let limit = self.rest.limit.map_or(self.page_size, |wanted| wanted.min(self.page_size));
+        Some(KeyRange { limit: Some(limit), ..self.rest.clone() })
+    }
+
+    /// Advances past a page. Fails if the next page does not start beyond it, because the listing would never end.
+    fn advance(&mut self, received: usize, next_start: Option<String>) -> Result<(), InvalidResponse> {
+        if let (Some(start), Some(next)) = (&self.rest.start, &next_start) {
+            let moves_on = if self.rest.reverse { next < start } else { next > start };
+            if !moves_on {
+                return Err(InvalidResponse::NoProgress);
+            }
+        }
+        let received = u64::try_from(received).unwrap_or(u64::MAX);
+        self.rest.limit = self.rest.limit.map(|wanted| wanted.saturating_sub(received));
+        self.is_at_end = next_start.is_none() || self.rest.limit == Some(0);
+        self.rest.start = next_start.or_else(|| self.rest.start.take());
+        Ok(())
+    }
+
+    /// Halves the page size after a page was too large. Returns false if the size is already 1.
+    fn shrink(&mut self) -> bool {
+        let can_shrink = self.page_size > 1;
+        self.page_size = (self.page_size / 2).max(1);
+        can_shrink
+    }
+
+    /// Ends the listing.
+    fn stop(&mut self) {
+        self.is_at_end = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn pages_follow_each_other_until_the_limit() {
+        let mut cursor = Cursor::new(KeyRange::all().prefix("p").limit(25), 10);
+        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").limit(10)));
+        cursor.advance(10, Some("p1".into())).unwrap();
+        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").start("p1").limit(10)));
+        cursor.advance(10, Some("p2".into())).unwrap();
+        assert_eq!(cursor.next_page(), Some(KeyRange::all().prefix("p").start("p2").limit(5)));
+        cursor.advance(5, Some("p3".into())).unwrap();
+        assert_eq!(cursor.next_page(), None);
+    }
+
+    #[test]
+    fn the_last_page_ends_the_listing() {
+        let mut cursor = Cursor::new(KeyRange::all(), 10);
+        cursor.advance(3, None).unwrap();
+        assert_eq!(cursor.next_page(), None);
+    }
+
+    #[test]
+    fn a_limit_of_zero_asks_for_nothing() {
+        assert_eq!(Cursor::new(KeyRange::all().limit(0), 10).next_page(), None);
+    }
+
+    #[test]
+    fn pages_that_are_too_large_are_halved_down_to_one_item() {
+        let mut cursor = Cursor::new(KeyRange::all(), 3);
+        assert!(cursor.shrink());
+        assert_eq!(cursor.next_page(), Some(KeyRange::all().limit(1)));
+        assert!(!cursor.shrink());
+    }
+
+    #[test]
+    fn a_server_that_does_not_advance_is_an_error() {
+        let from_b = KeyRange::all().start("b");
+        for (range, next_start) in [
+            (from_b.clone(), "b"),
+            (from_b.clone(), "a"),
+            (from_b.clone().reverse(), "b"),
+            (from_b.reverse(), "c"),
+        ] {
+            let advanced = Cursor::new(range, 10).advance(1, Some(next_start.into()));
+            assert!(matches!(advanced, Err(InvalidResponse::NoProgress)), "{next_start}");
+        }
+    }
+
+    /// Lists `keys` as a server would.
+    fn serve(keys: &BTreeSet<String>, range: &KeyRange) -> (Vec<String>, Option<String>) {
+        let (low, high) = if range.reverse { (&range.end, &range.start) } else { (&range.start, &range.end) };
+        let is_held = |key: &&String| {
+            let above = low.as_ref().is_none_or(|low| if range.reverse { *key > low } else { *key >= low });
+            let below =
+                high.as_ref().is_none_or(|high| if range.reverse { *key <= high } else { *key < high });
+            above && below
+        };
+        let mut listed: Vec<String> = keys.iter().filter(is_held).cloned().collect();
+        if range.reverse {
+            listed.reverse();
+        }
+        let limit = range.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap());
+        let rest = listed.split_off(limit.min(listed.len()));
+        (listed, rest.into_iter().next())
+    }
+
+    fn key() -> impl Strategy<Value = String> {
+        "[a-c]{1,3}"
+    }
+
+    proptest! {
+        #[test]
+        fn pages_of_any_size_add_up_to_the_whole(
+            keys in prop::collection::btree_set(key(), 0..20),
+            start in prop::option::of(key()),
+            end in prop::option::of(key()),
+            limit in prop::option::of(0_u64..20),
+            reverse in any::<bool>(),
+            page_size in 0_u64..8,
+        ) {
+            let range = KeyRange { prefix: None, start, end, limit, reverse };
+            let (whole, _) = serve(&keys, &range);
+            let mut cursor = Cursor::new(range, page_size);
+            let mut collected = Vec::new();
+            while let Some(page) = cursor.next_page() {
+                let (items, next_start) = serve(&keys, &page);
+                cursor.advance(items.len(), next_start).unwrap();
+                collected.extend(items);
+            }
+            prop_assert_eq!(collected, whole);
+        }
+    }
+}

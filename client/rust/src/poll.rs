@@ -1,0 +1,92 @@
+//! Waiting for changes of a range.
+
+use crate::range::bound_methods;
+use serde::{Deserialize, Serialize};
+
+use crate::error::InvalidResponse;
+use crate::item::{Entry, WireEntry};
+use crate::token::SeenMarker;
+
+/// Which sort keys to watch: those with a prefix, from a start (inclusive) to an end (exclusive).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct PollRange {
+    /// Only sort keys that begin with this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// The first sort key, included.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start: Option<String>,
+    /// The end of the range, excluded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end: Option<String>,
+    /// Include the ETag of each item.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etags: bool,
+}
+
+impl PollRange {
+    /// Every sort key.
+    #[must_use]
+    pub fn all() -> Self {
+        Self::default()
+    }
+
+    bound_methods!();
+}
+
+/// Items that changed, and the marker that covers them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// The items as they are now, tombstones included.
+    pub items: Vec<Entry>,
+    /// Pass it to the next poll to get only later changes.
+    pub marker: SeenMarker,
+    /// Whether `items` is the complete content of the range instead of its changes. Any item that is not listed then no
+    /// longer exists. This is true at the start of a watch without a marker, and when a marker has expired because the
+    /// server collected tombstones.
+    pub is_whole: bool,
+}
+
+/// The body of a PollRange request.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WireQuery<'a> {
+    #[serde(flatten)]
+    pub(crate) range: &'a PollRange,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) seen_marker: Option<&'a SeenMarker>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct WireChanges {
+    seen_marker: SeenMarker,
+    items: Vec<WireEntry>,
+}
+
+/// Parses the response to a poll. A poll without a marker returns the whole range.
+pub(crate) fn parse(body: &[u8], is_whole: bool) -> Result<Changes, InvalidResponse> {
+    let changes: WireChanges = serde_json::from_slice(body)?;
+    let items = changes.items.into_iter().map(Entry::try_from).collect::<Result<_, _>>()?;
+    Ok(Changes { items, marker: changes.seen_marker, is_whole })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_names_only_what_is_asked_for() {
+        let json = |query: &WireQuery<'_>| serde_json::to_string(query).unwrap();
+        let all = PollRange::all();
+        assert_eq!(json(&WireQuery { range: &all, timeout: None, seen_marker: None }), "{}");
+        let some = PollRange::all().prefix("p");
+        let marker = SeenMarker::from("m");
+        assert_eq!(
+            json(&WireQuery { range: &some, timeout: Some(5), seen_marker: Some(&marker) }),
+            r#"{"prefix":"p","timeout":5,"seenMarker":"m"}"#
+        );
+    }
+}

@@ -1,0 +1,117 @@
+//! A rate limit with fixed windows.
+
+use crate::call::Call;
+use crate::client::K2vClient;
+use crate::error::{Error, FailureReason, InvalidArgument};
+use crate::partition::Partition;
+use crate::seconds::Seconds;
+use serde::Deserialize;
+use std::time::Duration;
+
+/// Allows each key `limit` hits in a window, which begins with the key's first hit. Around the end of a window, up to
+/// twice the limit can pass in a short time.
+///
+/// ```no_run
+/// # async fn example(logins: k2v_client::Partition) -> Result<(), k2v_client::Error> {
+/// let limit = k2v_client::RateLimit::new(&logins, 5, std::time::Duration::from_secs(60));
+/// let hit = limit.hit("ann", 1).await?;
+/// if !hit.allowed {
+///     println!("try again in {:?}", hit.retry_after);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct RateLimit {
+    partition: Partition,
+    limit: u32,
+    window: Duration,
+}
+
+/// The verdict of a [`RateLimit`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct Hit {
+    /// Whether the hit is within the limit. A refused hit is not counted.
+    pub allowed: bool,
+    /// What is left of the limit in this window; 0 after a refusal.
+    pub remaining: u32,
+    /// After a refusal, the time until the window ends; otherwise zero.
+    pub retry_after: Duration,
+}
+
+impl RateLimit {
+    /// A limit whose counters are the items `KEY/LIMIT/WINDOW_MS` of a partition. Nothing is sent yet.
+    pub fn new(partition: &Partition, limit: u32, window: Duration) -> Self {
+        Self { partition: partition.clone(), limit, window }
+    }
+
+    /// Counts `cost` hits for a key, unless that would exceed the limit.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the key is empty, the window is zero, or the cost is not from 1 to the limit.
+    pub async fn hit(&self, key: impl Into<String>, cost: u32) -> Result<Hit, Error> {
+        let counter = self.counter(&key.into())?;
+        if !(1..=self.limit).contains(&cost) {
+            return Err(InvalidArgument::Cost { limit: self.limit }.into());
+        }
+        match self.partition.incr(counter, cost.into()).max(self.limit.into()).expires_in(self.window).await {
+            Ok(sum) => {
+                let remaining = self.limit.saturating_sub(sum.try_into().unwrap_or(0));
+                Ok(Hit { allowed: true, remaining, retry_after: Duration::ZERO })
+            }
+            Err(Error::PreconditionFailed(refusal)) if matches!(&refusal.failed[..], [only] if only.reason == FailureReason::AboveMax) =>
+            {
+                let now = self.partition.bucket.client.node_time();
+                let left =
+                    refusal.failed[0].expires_at().map(|end| end.duration_since(now).unwrap_or_default());
+                let retry_after = left.map_or(self.window, |left| left.min(self.window));
+                Ok(Hit { allowed: false, remaining: 0, retry_after })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Forgets the hits of a key. Its next hit begins a new window.
+    pub async fn reset(&self, key: impl Into<String>) -> Result<(), Error> {
+        self.partition.delete(self.counter(&key.into())?).await.map(drop)
+    }
+
+    /// Different limits on one key must not share a counter.
+    fn counter(&self, key: &str) -> Result<String, InvalidArgument> {
+        match Seconds::from(self.window).millis() {
+            0 => Err(InvalidArgument::ZeroDuration { name: "window" }),
+            _ if key.is_empty() => Err(InvalidArgument::EmptySortKey),
+            window_ms => Ok(format!("{key}/{}/{window_ms}", self.limit)),
+        }
+    }
+}
+
+/// The largest item that a server accepts. The last three fields have the names of the server's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ItemLimits {
+    /// The longest partition key.
+    pub partition_key_bytes_max: usize,
+    /// The longest sort key.
+    pub sort_key_bytes_max: usize,
+    /// The longest value.
+    pub value_bytes_max: usize,
+    /// The most siblings.
+    pub concurrent_values_max: usize,
+    /// The most bytes of several siblings together.
+    pub item_bytes_max: usize,
+}
+
+impl K2vClient {
+    /// The limits of the node that answers. `None` if the server lacks Troupe's extensions of K2V. It needs no permission.
+    pub async fn item_limits(&self) -> Result<Option<ItemLimits>, Error> {
+        match self.send(&Call::item_limits()).await {
+            Ok(answer) => answer.json(|body| Ok(Some(serde_json::from_slice(body)?))),
+            Err(error @ Error::SlowDown(_)) => Err(error),
+            Err(error) if error.remote().is_some_and(|remote| remote.status.is_client_error()) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

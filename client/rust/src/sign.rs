@@ -1,0 +1,426 @@
+//! AWS Signature Version 4, in a header or in a presigned URL, for service `k2v`.
+//!
+//! The signature covers `host`, every `x-amz-*` and `x-garage-*` header, and the digest of the payload. The canonical
+//! URI is the path as sent, percent-encoded once more and never normalised.
+
+use crate::error::InvalidArgument;
+use crate::expiry::{unix_seconds, whole_seconds};
+use crate::limits;
+use hmac::{Hmac, KeyInit, Mac};
+use http::header::{AUTHORIZATION, HOST};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use sha2::{Digest, Sha256};
+use std::fmt;
+use std::time::{Duration, SystemTime};
+
+const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const SERVICE: &str = "k2v";
+const X_AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");
+const X_AMZ_CONTENT_SHA256: HeaderName = HeaderName::from_static("x-amz-content-sha256");
+const X_AMZ_SECURITY_TOKEN: HeaderName = HeaderName::from_static("x-amz-security-token");
+
+/// The parts of a request that a signature covers. `path` is encoded; `query` is encoded, sorted, and has a
+/// `=` in every pair.
+pub(crate) struct ToSign<'a> {
+    pub(crate) method: &'a Method,
+    pub(crate) path: &'a str,
+    pub(crate) query: &'a str,
+    pub(crate) body: &'a [u8],
+}
+
+/// An access key and the region it signs for.
+pub(crate) struct Signer {
+    region: String,
+    key_id: String,
+    secret: String,
+    pub(crate) session_token: Option<String>,
+}
+
+impl Signer {
+    pub(crate) fn new(region: &str, key_id: &str, secret: &str) -> Self {
+        Self {
+            region: region.to_owned(),
+            key_id: key_id.to_owned(),
+            secret: secret.to_owned(),
+            session_token: None,
+        }
+    }
+
+    /// Rejects credentials that no server could accept, which a server would report only as a wrong signature.
+    pub(crate) fn check(&self) -> Result<(), InvalidArgument> {
+        for (what, text) in [
+            ("region", &self.region),
+            ("id of the access key", &self.key_id),
+            ("secret of the access key", &self.secret),
+        ] {
+            if text.is_empty() {
+                return Err(InvalidArgument::EmptySetting { what });
+            }
+            if text.contains(char::is_control) {
+                return Err(InvalidArgument::SeveralLines { what });
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds date, digest and authorization to `headers`, which must already hold `host` and everything
+    /// else that is to be signed.
+    pub(crate) fn sign(
+        &self,
+        request: &ToSign<'_>,
+        headers: &mut HeaderMap,
+        now: SystemTime,
+    ) -> Result<(), InvalidArgument> {
+        let date_time = Timestamp::new(now).to_string();
+        let payload_hash = hex::encode(Sha256::digest(request.body));
+        headers.insert(X_AMZ_DATE, header_value(&date_time)?);
+        headers.insert(X_AMZ_CONTENT_SHA256, header_value(&payload_hash)?);
+        if let Some(token) = &self.session_token {
+            headers.insert(X_AMZ_SECURITY_TOKEN, header_value(token)?);
+        }
+        let (signature, signed_names) = self.signature(request, headers, &payload_hash, &date_time);
+        let authorization = format!(
+            "{ALGORITHM} Credential={}/{}, SignedHeaders={signed_names}, Signature={signature}",
+            self.key_id,
+            self.scope(&date_time),
+        );
+        headers.insert(AUTHORIZATION, header_value(&authorization)?);
+        Ok(())
+    }
+
+    /// The query of a presigned URL, which allows any body. The names in `request.query` must be in lower case, so
+    /// that they sort after those of the signature.
+    pub(crate) fn presign(
+        &self,
+        request: &ToSign<'_>,
+        host: &HeaderValue,
+        now: SystemTime,
+        valid_for: Duration,
+    ) -> Result<String, InvalidArgument> {
+        if valid_for > limits::PRESIGNED_VALIDITY_MAX {
+            return Err(InvalidArgument::PresignedValidity);
+        }
+        let date_time = Timestamp::new(now).to_string();
+        let mut query = format!("X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential=");
+        encode_into(&mut query, &format!("{}/{}", self.key_id, self.scope(&date_time)));
+        query.push_str(&format!("&X-Amz-Date={date_time}&X-Amz-Expires={}", whole_seconds(valid_for)));
+        if let Some(token) = &self.session_token {
+            query.push_str("&X-Amz-Security-Token=");
+            encode_into(&mut query, token);
+        }
+        query.push_str(&format!("&X-Amz-SignedHeaders=host&{}", request.query));
+        let headers = HeaderMap::from_iter([(HOST, host.clone())]);
+        let request = ToSign { query: &query, ..*request };
+        let (signature, _) = self.signature(&request, &headers, "UNSIGNED-PAYLOAD", &date_time);
+        Ok(format!("{query}&X-Amz-Signature={signature}"))
+    }
+
+    pub(crate) fn key_id(&self) -> &str {
+        &self.key_id
+    }
+
+    /// The secret of temporary credentials: the HMAC of `message` under this key's secret.
+    pub(crate) fn derive_secret(&self, message: &str) -> Result<String, InvalidArgument> {
+        if self.session_token.is_some() {
+            return Err(InvalidArgument::AlreadyDelegated);
+        }
+        Ok(hex::encode(hmac(self.secret.as_bytes(), message.as_bytes())))
+    }
+
+    /// The signature in hex, and the list of the headers that it covers.
+    fn signature(
+        &self,
+        request: &ToSign<'_>,
+        headers: &HeaderMap,
+        payload_hash: &str,
+        date_time: &str,
+    ) -> (String, String) {
+        let (canonical_headers, signed_names) = canonical_headers(headers);
+        let canonical_request = format!(
+            "{}\n{}\n{}\n{canonical_headers}\n{signed_names}\n{payload_hash}",
+            request.method,
+            encode_path_again(request.path),
+            request.query,
+        );
+        let request_hash = hex::encode(Sha256::digest(canonical_request.as_bytes()));
+        let string_to_sign = format!("{ALGORITHM}\n{date_time}\n{}\n{request_hash}", self.scope(date_time));
+        (hex::encode(hmac(&self.signing_key(&date_time[..8]), string_to_sign.as_bytes())), signed_names)
+    }
+
+    fn scope(&self, date_time: &str) -> String {
+        format!("{}/{}/{SERVICE}/aws4_request", &date_time[..8], self.region)
+    }
+
+    fn signing_key(&self, date: &str) -> [u8; 32] {
+        let secret = format!("AWS4{}", self.secret);
+        let date_key = hmac(secret.as_bytes(), date.as_bytes());
+        let region_key = hmac(&date_key, self.region.as_bytes());
+        let service_key = hmac(&region_key, SERVICE.as_bytes());
+        hmac(&service_key, b"aws4_request")
+    }
+}
+
+/// Omits the secret.
+impl fmt::Debug for Signer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Signer")
+            .field("region", &self.region)
+            .field("key_id", &self.key_id)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The block of canonical headers, each line ended, and the list of their names.
+fn canonical_headers(headers: &HeaderMap) -> (String, String) {
+    let mut names: Vec<&HeaderName> = headers.keys().filter(|name| must_be_signed(name)).collect();
+    names.sort_unstable_by_key(|name| name.as_str());
+    let mut block = String::new();
+    let mut list = String::new();
+    for name in names {
+        if !list.is_empty() {
+            list.push(';');
+        }
+        list.push_str(name.as_str());
+        block.push_str(name.as_str());
+        for (index, value) in headers.get_all(name).iter().enumerate() {
+            block.push(if index == 0 { ':' } else { ',' });
+            push_collapsed(&mut block, value);
+        }
+        block.push('\n');
+    }
+    (block, list)
+}
+
+fn must_be_signed(name: &HeaderName) -> bool {
+    name == HOST || name.as_str().starts_with("x-amz-") || name.as_str().starts_with("x-garage-")
+}
+
+/// Appends a header value, trimmed and with runs of spaces collapsed.
+fn push_collapsed(out: &mut String, value: &HeaderValue) {
+    let text = String::from_utf8_lossy(value.as_bytes());
+    for (index, word) in text.split([' ', '\t']).filter(|word| !word.is_empty()).enumerate() {
+        if index > 0 {
+            out.push(' ');
+        }
+        out.push_str(word);
+    }
+}
+
+fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
+    // RFC 2104: a key is padded to one block, and a longer one is hashed first. Doing that here makes the constructor
+    // infallible.
+    let mut block_key = [0; 64];
+    if key.len() <= block_key.len() {
+        block_key[..key.len()].copy_from_slice(key);
+    } else {
+        block_key[..32].copy_from_slice(&Sha256::digest(key));
+    }
+    let mut mac = Hmac::<Sha256>::new(&block_key.into());
+    mac.update(message);
+    mac.finalize().into_bytes().into()
+}
+
+fn header_value(text: &str) -> Result<HeaderValue, InvalidArgument> {
+    HeaderValue::from_str(text).map_err(InvalidArgument::Credentials)
+}
+
+/// A moment in UTC, in SigV4's format: `20150830T123600Z`.
+struct Timestamp {
+    seconds: u64,
+}
+
+impl Timestamp {
+    fn new(now: SystemTime) -> Self {
+        Self { seconds: unix_seconds(now) }
+    }
+}
+
+impl fmt::Display for Timestamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let days = self.seconds / 86_400;
+        let second_of_day = self.seconds % 86_400;
+        let (year, month, day) = civil_from_days(days);
+        let hour = second_of_day / 3_600;
+        let minute = second_of_day / 60 % 60;
+        let second = second_of_day % 60;
+        write!(f, "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    }
+}
+
+/// Year, month and day of a count of days since 1970-01-01.
+///
+/// The calendar repeats every 400 years (146,097 days). Counting years from March puts the leap day last, so
+/// the months before any month have (153 m + 2) / 5 days.
+fn civil_from_days(days_since_1970: u64) -> (u64, u64, u64) {
+    const DAYS_0000_03_01_TO_1970: u64 = 719_468;
+    let days = days_since_1970 + DAYS_0000_03_01_TO_1970;
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let month_from_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+    let year = era * 400 + year_of_era + u64::from(month <= 2);
+    (year, month, day)
+}
+
+// Percent-encoding of keys, so that every key survives every hop.
+//
+// Every byte outside RFC 3986's unreserved set is encoded, including `/`. A partition key is therefore always one path
+// segment, and proxies find nothing in it to normalise.
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED_AGAIN: &AsciiSet = &ESCAPED.remove(b'/');
+
+/// Appends `text` to `out`, every byte but the unreserved ones as `%XX`.
+pub(crate) fn encode_into(out: &mut String, text: &str) {
+    out.extend(utf8_percent_encode(text, ESCAPED));
+}
+
+/// Appends one path segment. A key of one or two dots would be a *dot segment*, which proxies remove
+/// from a path, so there the dots are encoded as well.
+pub(crate) fn encode_segment_into(out: &mut String, segment: &str) {
+    let escaped = if segment == "." || segment == ".." { NON_ALPHANUMERIC } else { ESCAPED };
+    out.extend(utf8_percent_encode(segment, escaped));
+}
+
+/// Encodes a path that is already encoded once more, as SigV4's canonical URI asks: `/` stays, `%` becomes
+/// `%25`.
+fn encode_path_again(path: &str) -> String {
+    utf8_percent_encode(path, ESCAPED_AGAIN).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::time::UNIX_EPOCH;
+
+    fn check_date(seconds: u64, expected: &str) {
+        let now = UNIX_EPOCH + Duration::from_secs(seconds);
+        assert_eq!(Timestamp::new(now).to_string(), expected);
+    }
+
+    #[test]
+    fn dates_are_those_of_the_calendar() {
+        check_date(0, "19700101T000000Z");
+        check_date(951_782_399, "20000228T235959Z");
+        check_date(951_782_400, "20000229T000000Z");
+        check_date(951_868_800, "20000301T000000Z");
+        check_date(1_440_938_160, "20150830T123600Z");
+        check_date(4_107_542_400, "21000301T000000Z");
+    }
+
+    #[test]
+    fn headers_are_sorted_trimmed_and_joined() {
+        let mut headers = HeaderMap::new();
+        headers.append("x-garage-causality-token", HeaderValue::from_static("  a   b "));
+        headers.append("x-amz-two", HeaderValue::from_static("1"));
+        headers.append("x-amz-two", HeaderValue::from_static("2"));
+        headers.append("host", HeaderValue::from_static("localhost:3902"));
+        headers.append("accept", HeaderValue::from_static("*/*"));
+        let (block, names) = canonical_headers(&headers);
+        assert_eq!(block, "host:localhost:3902\nx-amz-two:1,2\nx-garage-causality-token:a b\n");
+        assert_eq!(names, "host;x-amz-two;x-garage-causality-token");
+    }
+
+    #[test]
+    fn the_hmac_is_that_of_rfc_4231() {
+        assert_eq!(
+            hex::encode(hmac(b"Jefe", b"what do ya want for nothing?")),
+            "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
+        );
+        assert_eq!(
+            hex::encode(hmac(&[0xaa; 131], b"Test Using Larger Than Block-Size Key - Hash Key First")),
+            "60e431591ee0b67f0d8a26aacbf5b77f8e0bc6213728c5140546040f0ee37f54"
+        );
+    }
+
+    #[test]
+    fn the_secret_is_not_shown() {
+        let signer = Signer::new("garage", "GK1", "hush");
+        assert!(!format!("{signer:?}").contains("hush"));
+    }
+
+    #[test]
+    fn malformed_credentials_are_reported_before_sending() {
+        let check = |region, key, secret| Signer::new(region, key, secret).check();
+        assert!(check("garage", "GK1", "hush").is_ok());
+        assert!(matches!(check("garage", "", "hush"), Err(InvalidArgument::EmptySetting { .. })));
+        let refused = check("garage", "GK1", "GK1\nhush").unwrap_err().to_string();
+        assert!(refused.starts_with("the secret of the access key holds") && !refused.contains("hush"));
+    }
+
+    proptest! {
+        #[test]
+        fn a_day_later_is_the_next_calendar_day(days in 0_u64..200_000) {
+            let (year, month, day) = civil_from_days(days);
+            let next = civil_from_days(days + 1);
+            let is_next_day = next == (year, month, day + 1)
+                || (day >= 28 && next == (year, month + 1, 1))
+                || (month == 12 && day == 31 && next == (year + 1, 1, 1));
+            prop_assert!(is_next_day, "{:?} then {:?}", (year, month, day), next);
+        }
+    }
+
+    /// A literal RFC 3986 decoder for the tests.
+    fn decode(text: &str) -> String {
+        let mut bytes = Vec::new();
+        let mut rest = text.as_bytes();
+        while let [first, tail @ ..] = rest {
+            if *first == b'%' {
+                let digits = std::str::from_utf8(&tail[..2]).unwrap();
+                bytes.push(u8::from_str_radix(digits, 16).unwrap());
+                rest = &tail[2..];
+            } else {
+                bytes.push(*first);
+                rest = tail;
+            }
+        }
+        String::from_utf8(bytes).unwrap()
+    }
+
+    fn check_segment(key: &str, expected: &str) {
+        let mut out = String::new();
+        encode_segment_into(&mut out, key);
+        assert_eq!(out, expected);
+        assert_eq!(decode(&out), key);
+    }
+
+    #[test]
+    fn awkward_keys_become_one_plain_segment() {
+        check_segment("a//b", "a%2F%2Fb");
+        check_segment("a/../b", "a%2F..%2Fb");
+        check_segment("/x", "%2Fx");
+        check_segment("%2F", "%252F");
+        check_segment("..", "%2E%2E");
+        check_segment(".", "%2E");
+        check_segment("...", "...");
+        check_segment("\"'\n", "%22%27%0A");
+        check_segment("é🦀", "%C3%A9%F0%9F%A6%80");
+        check_segment("a b+c", "a%20b%2Bc");
+    }
+
+    #[test]
+    fn the_canonical_path_is_encoded_a_second_time() {
+        assert_eq!(encode_path_again("/b/a%2Fb"), "/b/a%252Fb");
+    }
+
+    proptest! {
+        #[test]
+        fn every_key_survives_a_round_trip(key in any::<String>()) {
+            let mut out = String::new();
+            encode_segment_into(&mut out, &key);
+            prop_assert_eq!(decode(&out), key);
+        }
+
+        #[test]
+        fn an_encoded_key_holds_only_unreserved_bytes_and_escapes(key in any::<String>()) {
+            let mut out = String::new();
+            encode_into(&mut out, &key);
+            prop_assert!(out.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte)));
+        }
+    }
+}

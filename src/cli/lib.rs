@@ -1,0 +1,404 @@
+//! The command line, with Garage's commands, flags and argument order.
+//!
+//! `server` and `dev` run a node. The other commands call a running node, through the admin socket that the
+//! configuration file leads to or through `--endpoint`. Each returns a `report`, which is printed as text, as JSON or
+//! in a short form for scripts.
+
+mod admin_token;
+mod backup;
+mod bucket;
+mod client;
+mod console;
+mod dev;
+mod each_node;
+mod error;
+mod expiration;
+mod garage;
+mod json_api;
+mod key;
+mod layout;
+mod layout_nodes;
+mod limits;
+mod logging;
+mod meta;
+mod node;
+mod owner;
+mod provision;
+mod remote;
+mod repair;
+mod replace;
+mod report;
+mod search;
+mod server;
+mod status;
+mod top;
+mod upgrade;
+mod worker;
+
+use clap::{Arg, ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, value_parser};
+use clap_complete::Shell;
+use client::Client;
+use error::CliError;
+use remote::{RemoteArgs, RemoteError};
+use report::{Format, Report};
+use rustix::fs::Mode;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use troupe_admin::Program;
+use troupe_config::{Config, cleaned};
+use troupe_gateway::edge::check_descriptors;
+use troupe_node::NodeError;
+
+/// A K2V store: a cluster of actors behind Garage's K2V API.
+#[derive(Debug, Parser)]
+#[command(name = "troupe", version, arg_required_else_help = true)]
+pub struct Cli {
+    /// The configuration file [default: /etc/troupe.toml, or else /etc/garage.toml]
+    #[arg(short, long, env = "TROUPE_CONFIG_FILE", value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The output format
+    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table")]
+    output: Format,
+    /// Print only the id or the secret of the object that is created or shown
+    #[arg(short, long, global = true)]
+    quiet: bool,
+    #[command(flatten)]
+    remote: RemoteArgs,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a node
+    Server(server::ServerArgs),
+    /// Run a single node in a folder, and print how to reach it
+    Dev(dev::DevArgs),
+    /// Print a link that opens the web console in a browser; it works once
+    Console(console::ConsoleArgs),
+    /// Show the nodes and their roles
+    Status,
+    /// List what needs attention on any node; fails if there is a warning or worse
+    Alarms,
+    /// Count requests for some seconds, and show the busiest partitions, buckets, access keys and users
+    Top(top::TopArgs),
+    /// Show the traffic of the last hour, and the last refused and slow requests with their reasons
+    Activity,
+    /// Show the statistics of the cluster and its nodes
+    Stats(status::StatsArgs),
+    /// Show how many nodes are up and how many shards are served; fails if the cluster is unavailable
+    Health,
+    /// Succeed if the node runs and its cluster serves requests; for container engines
+    Healthcheck(node::HealthcheckArgs),
+    /// Show this node's id, or connect it to other nodes
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    /// Show background workers and change their rate limits
+    #[command(subcommand)]
+    Worker(worker::WorkerCommand),
+    /// Back up the cluster to a folder or an S3 store, and restore from there
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Move in from a Garage, or follow its keys and buckets
+    #[command(subcommand)]
+    Garage(garage::GarageCommand),
+    /// Take snapshots, or create a new cluster from one
+    #[command(subcommand)]
+    Meta(meta::MetaCommand),
+    /// Check and repair a node's data, or accept a data loss
+    Repair(repair::RepairArgs),
+    /// Manage the layout, which assigns shards to nodes
+    #[command(subcommand)]
+    Layout(layout::LayoutCommand),
+    /// Show how far an upgrade is, or finalise it
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Manage buckets, their aliases and their permissions
+    #[command(subcommand)]
+    Bucket(bucket::BucketCommand),
+    /// Manage access keys
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    /// Manage tokens of the admin API
+    #[command(subcommand)]
+    AdminToken(admin_token::AdminTokenCommand),
+    /// Make any call of the admin API, with JSON
+    JsonApi(json_api::JsonApiArgs),
+    /// Print the completions of a shell: `troupe completions bash > ~/.local/share/bash-completion/completions/troupe`
+    Completions(CompletionsArgs),
+    /// Write the man pages into a folder: `troupe man ~/.local/share/man/man1`
+    Man(ManArgs),
+}
+
+/// The definitions of all arguments. The configuration file can also be given after any command, with `-c` where that
+/// flag is free.
+fn definitions() -> clap::Command {
+    fn with_config(command: clap::Command) -> clap::Command {
+        let config =
+            Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf));
+        let config = config.help("The configuration file").hide(true);
+        let is_taken = command.get_arguments().any(|arg| arg.get_short() == Some('c'));
+        command.arg(if is_taken { config } else { config.short('c') }).mut_subcommands(with_config)
+    }
+    Cli::command().mut_subcommands(with_config)
+}
+
+/// The configuration file that was named last.
+fn config_after(command: &ArgMatches) -> Option<PathBuf> {
+    let (_, command) = command.subcommand()?;
+    config_after(command).or_else(|| command.get_one("config").cloned())
+}
+
+impl Cli {
+    fn read(arguments: &ArgMatches) -> Result<Cli, clap::Error> {
+        let cli = Cli::from_arg_matches(arguments)?;
+        Ok(Cli { config: config_after(arguments).or(cli.config), ..cli })
+    }
+}
+
+/// Runs the command that the arguments of this process name.
+pub fn main(program: Program) -> ExitCode {
+    let command = definitions().version(&*program.version().leak());
+    let cli = Cli::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
+    let is_node = matches!(
+        cli.command,
+        Command::Dev(_) | Command::Server(_) | Command::Meta(meta::MetaCommand::NewCluster { .. })
+    );
+    // Files that this process creates are private to its user.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    if is_node {
+        // Before the first thread starts and before any file is opened.
+        troupe_node::end_with_vital_threads();
+    }
+    let ready = if is_node { check_descriptors().map_err(NodeError::Descriptors) } else { Ok(()) };
+    let result = match ready {
+        Ok(()) => actix_web::rt::System::new().block_on(run(cli, program)),
+        Err(error) => Err(error.into()),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::from(error.exit_code())
+        }
+    }
+}
+
+async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
+    let from_garage = || std::env::var_os("GARAGE_CONFIG_FILE").map(PathBuf::from);
+    let clean = |file: PathBuf| file.to_str().map(|text| cleaned(text).into()).unwrap_or(file);
+    let file = cli.config.or_else(from_garage).map(clean).filter(|file| !file.as_os_str().is_empty());
+    let remote = cli.remote.resolve()?;
+    let load = || match remote {
+        None => Ok(Config::load(file.as_deref())?),
+        Some(_) => Err(CliError::from(RemoteError::LocalCommand)),
+    };
+    let load_as_owner = || load().and_then(|config| owner::assume(&config.metadata_dir).map(|()| config));
+    let client = || match &remote {
+        None => load().map(|config| Client::Socket(config.admin_socket())),
+        Some(remote) => Ok(Client::Port(Box::new(remote.clone()))),
+    };
+    let report = match cli.command {
+        Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),
+        Command::Dev(args) => return dev::run(args, program).await,
+        Command::Server(args) => return server::run(load_as_owner()?, args, program).await,
+        Command::Node(node::NodeCommand::Id) if remote.is_none() => node::id_from_files(&load()?),
+        Command::Node(command) => node::run(&client()?, &command).await,
+        Command::Alarms => status::run(&client()?).await,
+        Command::Console(args) => console::run(&client()?, args).await,
+        Command::Activity => top::activity(&client()?).await,
+        Command::Top(args) => top::run(&client()?, &args).await,
+        Command::Status => status::status(&client()?).await,
+        Command::Health => node::show(&client()?).await,
+        Command::Healthcheck(args) => node::healthcheck(&client()?, &args).await,
+        Command::Stats(args) => status::stats(&client()?, &args).await,
+        Command::Worker(command) => worker::run(&client()?, command).await,
+        Command::Meta(meta::MetaCommand::Snapshot(args)) => meta::snapshot(&client()?, &args).await,
+        Command::Meta(meta::MetaCommand::NewCluster { yes }) => {
+            meta::new_cluster(&load_as_owner()?, yes).await
+        }
+        Command::Backup(command) => backup::run(&client, command, cli.quiet).await,
+        Command::Garage(command) => garage::run(&client()?, command, cli.quiet).await,
+        Command::Repair(args) => repair::run(&client()?, &args).await,
+        Command::Layout(command) => layout::run(&client()?, command).await,
+        Command::Upgrade(command) => upgrade::run(&client()?, command).await,
+        Command::Bucket(command) => bucket::run(&client()?, command).await,
+        Command::Key(command) => key::run(&client()?, command).await,
+        Command::AdminToken(command) => admin_token::run(&client()?, command).await,
+        Command::JsonApi(args) => json_api::run(&client()?, args).await,
+        Command::Completions(args) => Ok(completions(&args, definitions())),
+        Command::Man(args) => man(&args, definitions()),
+    };
+    report?.print(cli.output, cli.quiet)
+}
+
+// Shell completions and man pages, generated from the same definitions as `--help`.
+
+#[derive(Debug, Args)]
+struct CompletionsArgs {
+    /// The shell
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+/// Generates the completion script for a shell.
+fn completions(args: &CompletionsArgs, mut command: clap::Command) -> Report {
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut command, "troupe", &mut script);
+    Report::done(String::from_utf8_lossy(&script).into_owned())
+}
+
+#[derive(Debug, Args)]
+struct ManArgs {
+    /// The folder; created if it does not exist
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+}
+
+/// Writes a page for each command.
+fn man(args: &ManArgs, command: clap::Command) -> Result<Report, CliError> {
+    let written =
+        std::fs::create_dir_all(&args.folder).and_then(|()| clap_mangen::generate_to(command, &args.folder));
+    written.map_err(|source| CliError::WriteFile { path: args.folder.clone(), source })?;
+    Ok(Report::done(format!("The pages are in {}: `man troupe`.", args.folder.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    mod documentation;
+
+    use super::*;
+
+    fn parse(line: &str) -> Result<Cli, clap::Error> {
+        let words = std::iter::once("troupe").chain(line.split(' '));
+        definitions().try_get_matches_from(words).and_then(|arguments| Cli::read(&arguments))
+    }
+
+    #[test]
+    fn the_argument_definitions_are_consistent() {
+        definitions().debug_assert();
+    }
+
+    #[test]
+    fn the_configuration_file_is_named_before_or_after_the_command() {
+        for line in [
+            "-c f status",
+            "status -c f",
+            "bucket -c f list",
+            "bucket list -c f",
+            "bucket info photos --config f",
+            "layout assign 563e -z a -c 1G --config f",
+            "-c other bucket list -c f",
+        ] {
+            let cli = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+            assert_eq!(cli.config, Some(PathBuf::from("f")), "{line}");
+        }
+    }
+
+    #[test]
+    fn scripts_for_garage_parse() {
+        for line in [
+            "server --single-node --default-bucket photos --default-key GK0:0",
+            "server --single-node --default-bucket",
+            "dev --dir d --k2v-addr 127.0.0.1:0 --admin-addr 127.0.0.1:0 --rpc-addr [::1]:0",
+            "-c f node id -q",
+            "node connect node1:3901",
+            "node connect 563e1ac825ee3323aa441e72c26d1030d6d4414aeb3dd25287c531e7fc2bc95d@[::1]:3901",
+            "layout assign 563e -z dc1 -c 1G -t a -t b",
+            "layout assign -z dc1 -g 563e 77aa",
+            "layout assign 563e -z dc1 -c 1G --replace 77aa",
+            "layout apply --version 1",
+            "layout apply --version 1 --allow-down-nodes",
+            "layout replace 77aa 563e",
+            "layout replace 77aa 563e -z dc1 -c 1G -t a --yes --no-wait --allow-down-nodes",
+            "layout revert --yes",
+            "repair --yes lost-data",
+            "repair lost-data --yes",
+            "repair scrub",
+            "repair --yes -a scrub pause",
+            "repair recount start",
+            "repair compact",
+            "repair tables",
+            "repair -a rebalance",
+            "repair clear-resync-queue",
+            "layout config -r 2",
+            "layout config --replication-factor 3 --consistency-mode degraded --yes",
+            "healthcheck",
+            "healthcheck --wait 5m",
+            "worker list",
+            "stats -a",
+            "worker list --busy -e",
+            "worker info 3",
+            "worker get -a",
+            "worker get anti-entropy-bytes-per-second",
+            "worker set -a anti-entropy-bytes-per-second 1MiB",
+            "meta snapshot",
+            "meta snapshot --all",
+            "meta new-cluster --yes",
+            "bucket delete --yes photos",
+            "bucket alias --local GK0 photos mine",
+            "bucket unalias --local GK0 mine",
+            "bucket allow --read --write photos --key app",
+            "bucket allow photos --read --write --owner --key app",
+            "bucket deny --owner photos --key app",
+            "bucket cors photos --set rules.json",
+            "bucket set-quotas --max-size 10GiB --max-objects 1000 photos",
+            "bucket set-quotas --max-size none photos",
+            "key create app",
+            "key info app --show-secret",
+            "key import GK0 0 -n NAME --yes",
+            "key import -n NAME --yes GK0 0",
+            "key rename app new",
+            "key delete --yes app",
+            "key set app --expires-at 2030-01-01T00:00:00Z",
+            "key set app --never-expires",
+            "key delete-expired --yes",
+            "admin-token delete-expired",
+            "key create app --expires-in 30d",
+            "admin-token set ci --scope ListBuckets",
+            "admin-token create ci --expires-in 12h -q",
+            "bucket list -o json",
+            "-o json bucket list",
+            "json-api GetClusterHealth",
+            "json-api CreateKey -",
+            "key allow --create-bucket app",
+            "admin-token create ci --scope ListBuckets,GetKeyInfo",
+        ] {
+            if let Err(error) = parse(line) {
+                panic!("{line}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_incomplete_command_is_a_usage_error() {
+        for line in [
+            "bucket allow photos --read",
+            "bucket cors photos",
+            "repair scrub hard",
+            "meta snapshot --all --file copy.tar",
+            "meta snapshot --file -",
+            "top --seconds 0",
+            "bucket cors photos --get --clear",
+            "bucket set-quotas photos",
+            "bucket set-quotas --max-size much photos",
+            "key import GK0",
+            "key set app",
+            "key create app --expires-in soon",
+            "bucket list -o yaml",
+            "layout assign -z a -c 1X 563e",
+            "layout assign -z a -c 1G -g 563e",
+            "layout apply",
+            "layout config",
+            "layout config --yes",
+            "layout config --consistency-mode eventual",
+            "layout replace 77aa",
+            "healthcheck --wait long",
+            "node connect",
+            "node connect node1",
+            "node connect 563e@node1:3901",
+        ] {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! Logging to standard error, at `info` unless `RUST_LOG` or `TROUPE_LOG` sets another level.
+//!
+//! ```text
+//! text            [2030-03-31T12:00:00Z WARN  troupe::http] slow request call=InsertItem status=204
+//! journald        <4>troupe::http: slow request call=InsertItem status=204
+//! JSON            {"time":"2030-03-31T12:00:00.000Z","level":"warn","target":"troupe::http","message":"slow request","call":"InsertItem","status":204}
+//! ```
+//!
+//! Under journald a line carries its priority instead of a time, which journald notes itself. `TROUPE_LOG_FORMAT=json` asks for
+//! the last form, there as well. A line that is written on behalf of a request gets the fields `request` and `traceparent`.
+
+use env_logger::{Builder, Env, Logger, Target, WriteStyle};
+use log::kv::{Error, Key, Source, Value, VisitSource};
+use log::{Level, LevelFilter, Log, Metadata, Record};
+use serde_json::{Map, json};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, IsTerminal, Write, stderr};
+use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use troupe_audit::{AUDIT_TARGET, DETAILS_FIELD};
+use troupe_base::account::Account;
+use troupe_base::clock::wall_now;
+use troupe_base::request_context::{RequestContext, current_account};
+use troupe_config::variable;
+
+/// The default filter: this program's lines and the HTTP server's warnings. Malformed HTTP is not logged, because any
+/// client could fill the log with it.
+const FILTER_DEFAULT: &str = "info,actix_server=warn,actix_http=off";
+
+/// Starts logging, once. Needs a runtime, which ends the windows of the rate limit.
+pub(crate) fn start() {
+    let filter = variable("RUST_LOG").or_else(|| variable("TROUPE_LOG"));
+    let filter = filter.unwrap_or_else(|| FILTER_DEFAULT.to_owned());
+    let format = variable("TROUPE_LOG_FORMAT").unwrap_or_default();
+    let mut builder = Builder::from_env(Env::default());
+    let dropped = Arc::new(AtomicU64::new(0));
+    // Without another thread, each thread writes its own lines.
+    let writer = LogWriter::start(stderr(), Arc::clone(&dropped));
+    builder.filter_module(AUDIT_TARGET, LevelFilter::Info);
+    builder.parse_filters(&filter).target(writer.map_or(Target::Stderr, |to| Target::Pipe(Box::new(to))));
+    if stderr().is_terminal() && variable("NO_COLOR").is_none() {
+        builder.write_style(WriteStyle::Always);
+    }
+    if format == "json" {
+        builder.format(|out, record| writeln!(out, "{}", json_line(record)));
+    } else if journal_reads_stderr() {
+        builder.format(|out, record| {
+            let priority = priority(record.level());
+            let target = record.target();
+            // journald would take the text after a line break for a line of its own.
+            let text = format!("{}{}", record.args(), Fields::of(record).text).replace(['\n', '\0'], " ");
+            writeln!(out, "<{priority}>{target}: {text}")
+        });
+    }
+    let output = builder.build();
+    log::set_max_level(output.filter());
+    if log::set_boxed_logger(Box::new(LimitedLogger { output, limiter: Mutex::default(), dropped })).is_ok() {
+        actix_rt::spawn(troupe_base::job::every(WINDOW, async || log::logger().flush()));
+    }
+    if !["", "text", "json"].contains(&format.as_str()) {
+        log::warn!("TROUPE_LOG_FORMAT is `{format}`: it can be `text` or `json`");
+    }
+    if cfg!(debug_assertions) {
+        log::warn!("this build is not optimised: for speed, use `cargo run --release`");
+    }
+}
+
+/// Limits the lines at `info` and above. An operator who asks for `debug` gets all of those.
+struct LimitedLogger {
+    output: Logger,
+    limiter: Mutex<Limiter>,
+    /// Lines that standard error did not take in time, and that were not reported yet.
+    dropped: Arc<AtomicU64>,
+}
+
+impl LimitedLogger {
+    fn limiter(&self) -> MutexGuard<'_, Limiter> {
+        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn admit(&self, record: &Record<'_>) -> bool {
+        let module = record.module_path_static().unwrap_or_default();
+        let level = record.level();
+        if level > Level::Info || module == AUDIT_TARGET {
+            return true;
+        }
+        let text = format!("{}{}", record.args(), Fields::of(record).text);
+        let user = current_account().filter(|account| account.is_user());
+        self.limiter().admit(Site { module, line: record.line().unwrap_or(0), level }, user, text)
+    }
+}
+
+impl Log for LimitedLogger {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.output.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        // The limit looks at a line without the request's id, with which no two lines would be equal.
+        if !self.output.matches(record) || !self.admit(record) {
+            return;
+        }
+        match RequestContext::current().filter(|context| !context.ids().is_empty()) {
+            Some(context) => {
+                let fields = WithRequest { fields: record.key_values(), context };
+                self.output.log(&record.to_builder().key_values(&fields).build());
+            }
+            None => self.output.log(record),
+        }
+    }
+
+    /// Ends the window, and writes how many lines it left out.
+    fn flush(&self) {
+        let suppressed = self.limiter().end_window();
+        for (site, Suppressed { count, last }) in suppressed {
+            let message = format_args!("{count} similar lines were left out, the last one: {last}");
+            self.output.log(&Record::builder().level(site.level).target(site.module).args(message).build());
+        }
+        let dropped = self.dropped.load(Ordering::Relaxed);
+        if dropped > 0 {
+            let message = format_args!("{dropped} lines were lost, because standard error was blocked");
+            self.output
+                .log(&Record::builder().level(Level::Warn).target(module_path!()).args(message).build());
+            // If this line was dropped too, the count stays for the next window.
+            let _ = self.dropped.compare_exchange(dropped, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The fields of a line, after those of the request that it was written for.
+struct WithRequest<'f> {
+    fields: &'f dyn Source,
+    context: RequestContext,
+}
+
+impl Source for WithRequest<'_> {
+    fn visit<'kvs>(&'kvs self, visitor: &mut dyn VisitSource<'kvs>) -> Result<(), Error> {
+        visitor.visit_pair("request".into(), Value::from_display(self.context.ids()))?;
+        if let Some(traceparent) = self.context.traceparent() {
+            visitor.visit_pair("traceparent".into(), traceparent.into())?;
+        }
+        self.fields.visit(visitor)
+    }
+}
+
+/// The priorities of syslog, which journald reads at the beginning of a line (sd-daemon(3)).
+fn priority(level: Level) -> u8 {
+    match level {
+        Level::Error => 3,
+        Level::Warn => 4,
+        Level::Info => 6,
+        Level::Debug | Level::Trace => 7,
+    }
+}
+
+/// Whether standard error is the very stream that systemd has named in `JOURNAL_STREAM`, and not redirected since.
+fn journal_reads_stderr() -> bool {
+    let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
+    let Ok(status) = rustix::fs::fstat(stderr().as_fd()) else { return false };
+    named == format!("{}:{}", status.st_dev, status.st_ino)
+}
+
+fn json_line(record: &Record<'_>) -> serde_json::Value {
+    let now_ms = i64::try_from(wall_now().0).unwrap_or(i64::MAX);
+    let time = jiff::Timestamp::from_millisecond(now_ms).unwrap_or(jiff::Timestamp::MAX);
+    let mut line = json!({
+        "time": format!("{time:.3}"),
+        "level": record.level().as_str().to_ascii_lowercase(),
+        "target": record.target(),
+        "message": record.args().to_string(),
+    });
+    if let Some(line) = line.as_object_mut() {
+        line.extend(Fields::of(record).json);
+    }
+    line
+}
+
+/// The key-value fields of a log line.
+#[derive(Default)]
+struct Fields {
+    text: String,
+    json: Map<String, serde_json::Value>,
+}
+
+impl Fields {
+    fn of(record: &Record<'_>) -> Fields {
+        let mut fields = Fields::default();
+        // It fails only if the visitor does.
+        let _ = record.key_values().visit(&mut fields);
+        fields
+    }
+}
+
+impl<'kvs> VisitSource<'kvs> for Fields {
+    fn visit_pair(&mut self, key: Key<'kvs>, value: Value<'kvs>) -> Result<(), Error> {
+        // Writing into a string cannot fail.
+        let _ = write!(self.text, " {key}={value}");
+        let value = match value.to_u64() {
+            Some(number) => json!(number),
+            None if key.as_str() == DETAILS_FIELD => value.to_string().parse().unwrap_or_default(),
+            None => json!(value.to_string()),
+        };
+        self.json.insert(key.to_string(), value);
+        Ok(())
+    }
+}
+
+/// A log statement.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Site {
+    module: &'static str,
+    line: u32,
+    level: Level,
+}
+
+/// The lines of one statement that were left out in a window.
+#[derive(Default, PartialEq, Eq, Debug)]
+struct Suppressed {
+    count: u64,
+    last: String,
+}
+
+/// The lines of the current window.
+#[derive(Default)]
+struct Limiter {
+    hasher: RandomState,
+    /// Hashes of the lines that were written, and their users.
+    written: BTreeMap<Site, Vec<(u64, Option<Account>)>>,
+    suppressed: BTreeMap<Site, Suppressed>,
+}
+
+impl Limiter {
+    /// Counts a line, and returns whether to write it.
+    fn admit(&mut self, site: Site, user: Option<Account>, text: String) -> bool {
+        let hash = self.hasher.hash_one(&text);
+        let written = self.written.entry(site).or_default();
+        let equal = written.iter().filter(|(earlier, _)| *earlier == hash);
+        let of_user = written.iter().filter(|(_, earlier)| user.is_some() && *earlier == user).count();
+        let lines_max = if user.is_some() && of_user == 0 { FIRST_LINES_MAX } else { SITE_LINES_MAX };
+        if written.len() < lines_max && equal.count() < EQUAL_LINES_MAX && of_user < USER_LINES_MAX {
+            written.push((hash, user));
+            return true;
+        }
+        let suppressed = self.suppressed.entry(site).or_default();
+        *suppressed = Suppressed { count: suppressed.count + 1, last: text };
+        false
+    }
+
+    /// Begins the next window, and returns the lines that this one suppressed.
+    fn end_window(&mut self) -> BTreeMap<Site, Suppressed> {
+        std::mem::take(self).suppressed
+    }
+}
+
+/// Takes one line with each write. While the output keeps up, a write returns when its line is out, so that a crash
+/// loses no line. Otherwise lines are queued, and then dropped.
+struct LogWriter {
+    lines: Sender<Vec<u8>>,
+    /// Receives a message for each line that is out.
+    written: Receiver<()>,
+    queued: usize,
+    dropped: Arc<AtomicU64>,
+}
+
+impl LogWriter {
+    /// Starts the thread. `dropped` counts the lines that found the queue full.
+    fn start(mut output: impl Write + Send + 'static, dropped: Arc<AtomicU64>) -> io::Result<LogWriter> {
+        let (lines, queue) = channel::<Vec<u8>>();
+        let (confirm, written) = channel();
+        std::thread::Builder::new().name("log".to_owned()).spawn(move || {
+            for line in queue {
+                // There is no other place to report either error.
+                let _ = output.write_all(&line);
+                let _ = confirm.send(());
+            }
+        })?;
+        Ok(LogWriter { lines, written, queued: 0, dropped })
+    }
+}
+
+impl Write for LogWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.queued -= self.written.try_iter().count();
+        if self.queued >= QUEUED_LINES_MAX {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            return Ok(line.len());
+        }
+        self.lines.send(line.to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        let is_out = self.queued == 0 && self.written.recv_timeout(WRITE_PATIENCE).is_ok();
+        self.queued += usize::from(!is_out);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The period to which the limits below apply.
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// Lines of one log statement: enough for one about each node of a large cluster.
+const SITE_LINES_MAX: usize = 100;
+
+/// Equal lines among them: enough to show that something recurs, and few enough to hide no other cause.
+const EQUAL_LINES_MAX: usize = 5;
+
+/// Lines among them on behalf of one prefix of temporary credentials, so that one user cannot hide the others.
+const USER_LINES_MAX: usize = 10;
+
+/// Lines of one log statement up to which the first line of each prefix is still written, so that a few users cannot either.
+const FIRST_LINES_MAX: usize = 1000;
+
+/// How long a thread waits until its line is written. After that no thread waits until the log has caught up.
+const WRITE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Lines that wait for a log that takes none: more than the limits above let a node write in most minutes.
+const QUEUED_LINES_MAX: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+
+    #[test]
+    fn a_line_for_programs_is_one_object_with_a_field_for_each_part() {
+        let fields = [("call", Value::from("Read\"Item")), ("status", Value::from(503_u64))];
+        let mut builder = Record::builder();
+        let builder = builder.level(Level::Warn).target("troupe::http").key_values(&fields);
+        let line = json_line(&builder.args(format_args!("two\nlines")).build());
+        assert!(!line.to_string().contains('\n'));
+        let time = line["time"].as_str().unwrap();
+        assert!(time.parse::<jiff::Timestamp>().is_ok(), "{time}");
+        let said = [&line["level"], &line["target"], &line["message"], &line["call"], &line["status"]];
+        assert_eq!(json!(said), json!(["warn", "troupe::http", "two\nlines", "Read\"Item", 503]));
+    }
+
+    const SITE: Site = Site { module: "troupe", line: 1, level: Level::Error };
+
+    #[test]
+    fn a_repeated_line_is_counted_and_hides_no_other() {
+        let mut limiter = Limiter::default();
+        assert_eq!((0..500).filter(|_| limiter.admit(SITE, None, "same".into())).count(), EQUAL_LINES_MAX);
+        assert!(limiter.admit(SITE, None, "other".into()));
+        let suppressed = Suppressed { count: 500 - EQUAL_LINES_MAX as u64, last: "same".into() };
+        assert_eq!(limiter.end_window(), BTreeMap::from([(SITE, suppressed)]));
+        assert!(limiter.admit(SITE, None, "same".into()));
+        assert!(limiter.end_window().is_empty());
+    }
+
+    #[test]
+    fn the_lines_of_one_user_leave_room_for_another() {
+        let mut limiter = Limiter::default();
+        let [eve, ann] = ["eve", "ann"].map(|prefix| Some(Account::of_key([1; 12]).user("app", prefix)));
+        assert_eq!((0..500).filter(|n| limiter.admit(SITE, eve, n.to_string())).count(), USER_LINES_MAX);
+        assert!(limiter.admit(SITE, ann, "0".into()));
+    }
+
+    #[test]
+    fn decoys_that_use_up_a_statement_do_not_hide_the_first_line_of_another_user() {
+        let mut limiter = Limiter::default();
+        let mut admit = |n: usize| {
+            limiter.admit(SITE, Some(Account::of_key([1; 12]).user("app", &n.to_string())), n.to_string())
+        };
+        assert_eq!((0..200).filter(|n| admit(n % 40)).count(), SITE_LINES_MAX);
+        assert_eq!([40, 40].map(&mut admit), [true, false]);
+        assert_eq!((41..2000).filter(|n| admit(*n)).count(), FIRST_LINES_MAX - SITE_LINES_MAX - 1);
+    }
+
+    #[test]
+    fn lines_that_differ_are_limited_for_their_statement_alone() {
+        let mut limiter = Limiter::default();
+        assert_eq!((0..500).filter(|n| limiter.admit(SITE, None, n.to_string())).count(), SITE_LINES_MAX);
+        assert!(limiter.admit(Site { line: 2, ..SITE }, None, "0".into()));
+    }
+
+    #[test]
+    fn an_output_that_hangs_holds_up_no_writer_and_later_gets_the_lines_that_were_not_counted_as_dropped() {
+        const LINES: usize = 3 * QUEUED_LINES_MAX;
+        let (mut reader, pipe) = io::pipe().unwrap();
+        let dropped = Arc::new(AtomicU64::new(0));
+        let mut writer = LogWriter::start(pipe, Arc::clone(&dropped)).unwrap();
+        (0..LINES).for_each(|number| writer.write_all(format!("{number:0999}\n").as_bytes()).unwrap());
+        drop(writer);
+        let mut text = String::new();
+        reader.read_to_string(&mut text).unwrap();
+        let numbers: Vec<usize> = text.lines().map(|line| line.parse().unwrap()).collect();
+        assert!(numbers.is_sorted() && (QUEUED_LINES_MAX..LINES).contains(&numbers.len()));
+        assert_eq!(numbers.len() as u64 + dropped.load(Ordering::Relaxed), LINES as u64);
+    }
+}
