@@ -36,11 +36,9 @@ use troupe_transport::{Link, PeerService, Peers, Refusal, Subsystem};
 
 /// What the anti-entropy actor depends on.
 pub struct AntiEntropyParts {
-    /// This node.
     pub node: NodeId,
     /// Distinguishes this run of the process from others.
     pub boot: u64,
-    /// Its shards.
     pub shards: Shards,
     /// The transport to the other nodes.
     pub peers: Peers,
@@ -111,7 +109,6 @@ impl AntiEntropy {
     }
 }
 
-/// The result of a background task.
 enum TaskResult {
     /// A peer responded, a merge finished, or a shard was removed.
     Event(Box<Event>),
@@ -479,7 +476,6 @@ impl AntiEntropy {
         }
     }
 
-    /// The rate limit.
     pub fn rate(&self) -> Rate {
         **self.rate.load()
     }
@@ -632,8 +628,8 @@ fn slice_of(items: &[ItemState]) -> (usize, usize) {
         if turns + own > ANTI_ENTROPY_SLICE_ITEMS {
             break;
         }
-        length = length + 1;
-        turns = turns + own;
+        length += 1;
+        turns += own;
     }
     (length, turns)
 }

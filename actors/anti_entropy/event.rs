@@ -20,7 +20,6 @@ pub struct IncomingId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct MergeId(pub u64);
 
-/// The outcome of a local merge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MergeOutcome {
     /// The states are durable.
@@ -50,14 +49,12 @@ pub enum Event {
     Layout(AntiEntropyView),
     /// A link went up or down.
     Link {
-        /// The peer.
         peer: NodeId,
         /// The link's new state.
         is_up: bool,
     },
     /// The result of [`Effect::Ask`].
     Answered {
-        /// The id of the request.
         ask: AskId,
         /// The response; `None` if the request failed.
         answer: Option<AntiEntropyResponse>,
@@ -68,27 +65,17 @@ pub enum Event {
     Asked {
         /// Returned in [`Effect::Reply`].
         request: IncomingId,
-        /// The sender.
         from: NodeId,
-        /// The request.
         question: AntiEntropyRequest,
     },
     /// The result of [`Effect::Merge`].
-    Merged {
-        /// The id of the merge.
-        merge: MergeId,
-        /// Its outcome.
-        outcome: MergeOutcome,
-    },
+    Merged { merge: MergeId, outcome: MergeOutcome },
     /// The result of [`Effect::Remove`]: the shard's rows and clock are gone.
     Removed(ShardIndex),
     /// At least one shard has published a new [`troupe_shard::ReplicaStatus`].
     StatusChanged,
     /// A peer has voided the acknowledgements from before this node's data loss. Comparisons with it count from now on.
-    Voided {
-        /// The peer.
-        peer: NodeId,
-    },
+    Voided { peer: NodeId },
     /// An operator changed the rate limit.
     Rate(Rate),
     /// An operator requested comparisons ahead of schedule.
@@ -103,16 +90,13 @@ pub enum Effect {
         /// Must be returned in [`Event::Answered`] within [`crate::AntiEntropyLimits::ask_ms`], even on
         /// failure.
         ask: AskId,
-        /// The recipient.
         peer: NodeId,
-        /// The request.
         question: AntiEntropyRequest,
     },
     /// Respond to a peer.
     Reply {
         /// The id from [`Event::Asked`].
         request: IncomingId,
-        /// The response.
         answer: AntiEntropyResponse,
     },
     /// Respond to a peer with the result of [`crate::respond`], at any later time. It waits for the disk,
@@ -120,41 +104,33 @@ pub enum Effect {
     Read {
         /// The id from [`Event::Asked`].
         request: IncomingId,
-        /// The request.
         question: AntiEntropyRequest,
     },
     /// Merge states through the shard, in one transaction or several, then report [`Event::Merged`].
     Merge {
         /// Returned in [`Event::Merged`].
         merge: MergeId,
-        /// The shard.
         shard: ShardIndex,
         /// The peer that sent the states.
         from: NodeId,
-        /// The states.
         states: States,
     },
     /// Notify the shard that all differences from a peer are stored here. The shard raises its clock to what the peer
     /// had committed when the comparison began, and may close writer ids that have ended.
     RoundStored {
-        /// The shard.
         shard: ShardIndex,
         /// What the comparison proves.
         end: RoundEnd,
     },
     /// Request a transition from the shard, after all earlier [`Effect::RoundStored`] and transitions for it.
     Transition {
-        /// The shard.
         shard: ShardIndex,
         /// The request, which the shard may refuse.
         transition: Transition,
     },
     /// Remove every row of the shard in bounded batches, its clock last, then report [`Event::Removed`]. Only emitted
     /// once no live layout version assigns the shard to this node.
-    Remove {
-        /// The shard.
-        shard: ShardIndex,
-    },
+    Remove { shard: ShardIndex },
 }
 
 /// Which shards to compare ahead of schedule.

@@ -15,7 +15,7 @@
 //!
 //! | module | part |
 //! |---|---|
-//! | `actor`, `handle` | the actix actor, and what the rest of the node holds of it |
+//! | `actor` | the actix actor, and what the rest of the node holds of it |
 //! | `core`, `schedule` | schedules and compares digests, and starts a round for each lasting difference |
 //! | `round` | repairs one shard with one peer |
 //! | `catch_up` | tracks the comparisons that a replica needs after a layout change or data loss |

@@ -1,4 +1,4 @@
-//! Concurrency and timing limits of anti-entropy.
+//! Concurrency, timing and rate limits of anti-entropy.
 
 use crate::round::ResponseLimits;
 use troupe_base::limits::{

@@ -79,9 +79,7 @@ pub enum AntiEntropyRequest {
     Push(ShardIndex, States),
     /// All differences are merged and durable on both sides.
     Finish {
-        /// The shard.
         shard: ShardIndex,
-        /// When the round began.
         began: RoundStart,
         /// The initiator's side at the start of the round.
         asker: ComparisonSide,
@@ -90,7 +88,6 @@ pub enum AntiEntropyRequest {
     },
     /// The states of all items in these spans, which ascend by segment.
     Copy(ShardIndex, Vec<Span>),
-    /// The outcomes of requests in this span.
     Outcomes(ShardIndex, OutcomeSpan),
 }
 
@@ -138,13 +135,11 @@ pub struct CopiedPage {
 /// The contents of a span, or of a prefix of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SpanListing {
-    /// The items.
     pub rows: ListedRows,
     /// The last key covered; `None` if the whole span is.
     pub through: Option<ItemKey>,
 }
 
-/// The items of a listing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ListedRows {
     /// Each item with its digest, ascending.
@@ -167,15 +162,11 @@ impl ListedRows {
 pub struct MalformedAntiEntropyMessage;
 
 impl AntiEntropyRequest {
-    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
     /// Reads what [`AntiEntropyRequest::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MalformedAntiEntropyMessage`].
     pub fn decode(body: &[u8]) -> Result<AntiEntropyRequest, MalformedAntiEntropyMessage> {
         let (question, rest) =
             postcard::take_from_bytes::<AntiEntropyRequest>(body).map_err(|_| MalformedAntiEntropyMessage)?;
@@ -241,15 +232,11 @@ impl AntiEntropyRequest {
 }
 
 impl AntiEntropyResponse {
-    /// Encodes the response.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows")
     }
 
     /// Reads what [`AntiEntropyResponse::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MalformedAntiEntropyMessage`].
     pub fn decode(body: &[u8]) -> Result<AntiEntropyResponse, MalformedAntiEntropyMessage> {
         let (answer, rest) = postcard::take_from_bytes::<AntiEntropyResponse>(body)
             .map_err(|_| MalformedAntiEntropyMessage)?;

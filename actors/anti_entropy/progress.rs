@@ -25,7 +25,6 @@ pub struct AntiEntropyProgress {
     pub bytes: u64,
     /// Shards that differ from a replica and wait for their round.
     pub waiting: usize,
-    /// Rounds that are running.
     pub running: usize,
     /// Milliseconds until the rate limit allows the next request.
     pub throttled_ms: u64,
@@ -85,7 +84,6 @@ impl FillProgress {
 /// An aborted round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RoundFailure {
-    /// The shard.
     pub shard: ShardIndex,
     /// The other replica.
     pub peer: NodeId,
@@ -96,7 +94,6 @@ pub struct RoundFailure {
 /// The comparisons with one other node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PeerProgress {
-    /// Whether the link is up.
     pub is_up: bool,
     /// Shards that both hold.
     pub shards: usize,

@@ -13,7 +13,6 @@ use troupe_store::segments::Segment;
 /// A shard's commit position and digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardSummary {
-    /// Its current writer id.
     pub writer: WriterId,
     /// Every dot of `writer` up to this time is in the snapshot or was overwritten: what was committed before the
     /// snapshot was taken, not what was minted.
@@ -48,15 +47,9 @@ pub trait LocalReplica {
     fn register(&self, shard: ShardIndex) -> Register;
 
     /// See [`troupe_store::outcomes::newest_ms`].
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn newest_outcome_ms(&self, shard: ShardIndex) -> Result<Option<u64>, StoreError>;
 
     /// See [`troupe_store::outcomes::page`].
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn outcomes(
         &self,
         shard: ShardIndex,
@@ -66,25 +59,16 @@ pub trait LocalReplica {
     ) -> Result<(Outcomes, bool), StoreError>;
 
     /// A shard's summary. The commit position is read before the digest.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn summary(&self, shard: ShardIndex) -> Result<ShardSummary, StoreError>;
 
     /// The number of items that a shard stores, including deleted ones. Reads no rows.
     fn items(&self, shard: ShardIndex) -> u64;
 
     /// The digests of a shard's segments, [`troupe_base::limits::SHARD_SEGMENTS`] of them.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn segments(&self, shard: ShardIndex) -> Result<Vec<u64>, StoreError>;
 
     /// Visits the key and digest of each item in the span that holds a value or a tombstone, ascending, until `visit`
     /// breaks.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn scan(
         &self,
         shard: ShardIndex,
@@ -93,15 +77,9 @@ pub trait LocalReplica {
     ) -> Result<(), StoreError>;
 
     /// The digest of each item; `None` for one that holds neither a value nor a tombstone.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn digests(&self, shard: ShardIndex, keys: &[ItemKey]) -> Result<Vec<Option<u64>>, StoreError>;
 
     /// The states of the first of these items: as many as fit into `bytes_max`, at least one.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn states(
         &self,
         shard: ShardIndex,
@@ -125,7 +103,6 @@ pub trait LocalReplica {
 /// Items of one segment, ascending by partition hash and sort key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Span {
-    /// Which segment of the shard.
     pub segment: u8,
     /// The exclusive lower bound.
     pub after: Option<ItemKey>,

@@ -55,10 +55,8 @@ impl ComparisonStart {
     }
 }
 
-/// What a round waits for.
 #[derive(Debug)]
 pub(super) enum RoundWait {
-    /// A response.
     Response(AskId),
     /// The rate limit, before it sends this request.
     Throttled(Box<AntiEntropyRequest>),
@@ -67,13 +65,11 @@ pub(super) enum RoundWait {
         /// When it ends.
         until_ms: u64,
     },
-    /// A merge.
     Merge(MergeId),
     /// The merges of copied pages, before it sends this request.
     Pages(Box<AntiEntropyRequest>),
 }
 
-/// A running round.
 pub(super) struct RunningRound {
     pub(super) start: ComparisonStart,
     pub(super) round: Round,
@@ -102,19 +98,15 @@ pub(super) struct SentComparison {
     pub(super) moment: u64,
 }
 
-/// The purpose of an outstanding request.
 #[derive(Debug)]
 pub(super) enum RequestPurpose {
-    /// A comparison of digests.
     Compare(SentComparison),
-    /// A round.
     Round(ReplicaPair),
     /// The last message of a round. Its response is ignored.
     Finish,
 }
 
 impl Rounds {
-    /// Queues a round.
     pub(super) fn wait(&mut self, urgency: Urgency, start: ComparisonStart) {
         self.enqueue(urgency, start.own_moment, start);
     }

@@ -154,7 +154,6 @@ impl Schedule {
         }
     }
 
-    /// Schedules a retry.
     pub(super) fn failed(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
         self.postpone(pair, now_ms.saturating_add(limits.retry_ms));
     }

@@ -14,7 +14,6 @@ use troupe_store::{ScannedItem, Snapshot, StoreError, outcomes};
 
 /// The [`LocalReplica`] of a node with real stores.
 pub struct StoredReplica<S> {
-    /// Its shards.
     pub shards: S,
 }
 

@@ -14,15 +14,11 @@ pub enum BlockingError {
     /// The job was not started.
     #[error("the system refuses a thread, nothing was done, try again: {0}")]
     NoThread(#[from] io::Error),
-    /// The job panicked.
     #[error("a background job panicked: see the log")]
     Panicked,
 }
 
 /// Runs `work` on a thread of its own.
-///
-/// # Errors
-/// [`BlockingError`].
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, BlockingError> {
     let (done, result) = oneshot::channel();
     // The caller may have stopped waiting.

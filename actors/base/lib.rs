@@ -9,7 +9,7 @@
 //! | [`clock`] | the only reader of this machine's clocks |
 //! | [`cluster_time`] | the time that the nodes agree on, by which values expire |
 //! | [`mutation`], [`coverage`] | known bugs that tests switch on, and rare situations that they must reach |
-//! | [`request_context`], [`correlation`] | the request that a task works for: its id, its account and its waits |
+//! | [`request_context`] | the request that a task works for: its id, its account and its waits |
 //! | [`job`] | the loop, pacing, progress and cancellation of background jobs |
 //! | [`machine`] | the memory that the process may use |
 //! | [`blocking`], [`wake`], [`whole_file`] | threads and files, for shells |

@@ -96,7 +96,6 @@ pub struct TimedPeerRequest {
 }
 
 impl RequestOrigin {
-    /// That of the current request.
     pub fn current() -> RequestOrigin {
         let ids = CURRENT_REQUEST.try_with(|context| context.ids().clone()).unwrap_or_default();
         RequestOrigin { account: current_account(), ids }

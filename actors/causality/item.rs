@@ -77,7 +77,6 @@ impl<'a> Value<'a> {
 pub struct Sibling<'a> {
     /// The dot's time; its writer id is the branch's.
     pub time: u64,
-    /// The value.
     #[serde(borrow)]
     pub value: Value<'a>,
 }

@@ -1,4 +1,4 @@
-//! The hash by which two replicas compare their states of an item.
+//! The hashes of an item: the one by which two replicas compare their states, and the tag that clients see.
 
 use super::Dot;
 use super::item::{Item, Value};
@@ -87,9 +87,6 @@ impl ETag {
     pub const UNMATCHED: ETag = ETag(u64::MAX);
 
     /// Parses the digits without their quotes.
-    ///
-    /// # Errors
-    /// [`MalformedETag`].
     pub fn from_digits(digits: &str) -> Result<ETag, MalformedETag> {
         let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if digits.len() != 16 || !digits.bytes().all(is_digit) {

@@ -74,9 +74,6 @@ pub struct Control {
 impl Control {
     /// Starts the actor on the current arbiter. `rows` are the stored control rows. `lane` commits to the same store,
     /// in the same transactions as the shards' batches.
-    ///
-    /// # Errors
-    /// [`StartError`].
     pub async fn start(
         rows: &[Row],
         lane: LaneHandle,
@@ -403,7 +400,6 @@ impl PublishedLayouts {
         is_new
     }
 
-    /// The published layout.
     pub fn newest(&self) -> Option<&LayoutUse> {
         self.layouts.last()
     }
@@ -423,7 +419,6 @@ impl PublishedLayouts {
 /// The node that the control plane runs on.
 #[derive(Clone, Copy)]
 pub struct ControlOptions {
-    /// This node.
     pub node: NodeId,
     /// The secret key to its id, which signs the layout versions that are applied here.
     pub node_key: [u8; 32],
@@ -431,7 +426,6 @@ pub struct ControlOptions {
     pub first_parameters: LayoutParameters,
     /// A new random key, which becomes the cluster's token key if there is none yet.
     pub token_key: [u8; 32],
-    /// The node's incarnation.
     pub incarnation: Incarnation,
     /// Whether a new node must ask peers before it may assume that there is no cluster yet.
     pub has_peers: bool,
@@ -443,7 +437,6 @@ pub enum StartError {
     /// A row cannot be decoded.
     #[error(transparent)]
     Row(#[from] RowError),
-    /// The cluster's secret could not be made durable.
     #[error("the cluster's secret could not be made durable: {0}")]
     Persist(#[from] PersistError),
     /// The system is stopping.

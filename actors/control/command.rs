@@ -22,14 +22,11 @@ pub enum Command {
     CreateBucket {
         /// A new random id.
         id: BucketId,
-        /// A global alias.
         global_alias: Option<Alias>,
-        /// An alias for one key, and that key's permissions.
         local_alias: Option<(KeyId, Alias, Permissions)>,
     },
     /// Deletes a bucket with its aliases and permissions. The caller has checked that it is empty.
     DeleteBucket {
-        /// The bucket.
         id: BucketId,
         /// The stamp of the close that preceded the caller's check. If the bucket was reopened since, it is not
         /// deleted.
@@ -37,7 +34,6 @@ pub enum Command {
     },
     /// Brings back a bucket within a day of its deletion, with its permissions, quotas, CORS rules and aliases.
     UndeleteBucket {
-        /// The bucket.
         id: BucketId,
         /// A new global alias. Without it, an old alias that another bucket has taken is an error; with it, it is left out.
         alias: Option<Alias>,
@@ -45,12 +41,10 @@ pub enum Command {
     /// Closes a bucket to writes, so that an empty bucket stays empty. Answered once every reachable node holds the
     /// change.
     CloseBucket {
-        /// The bucket.
         id: BucketId,
     },
     /// Reopens a closed bucket for writes.
     ReopenBucket {
-        /// The bucket.
         id: BucketId,
         /// The stamp of the close to undo. If the bucket was closed again since, it stays closed.
         closed: Stamp,
@@ -72,110 +66,79 @@ pub enum Command {
     },
     /// Replaces a bucket's CORS rules.
     SetCorsRules {
-        /// The bucket.
         id: BucketId,
-        /// The new rules.
         rules: Vec<CorsRule>,
     },
     /// Replaces a bucket's quotas.
     SetQuotas {
-        /// The bucket.
         id: BucketId,
-        /// Both new quotas.
         quotas: Quotas,
     },
-    /// Adds a global alias to a bucket.
     AddGlobalAlias {
-        /// The bucket.
         id: BucketId,
-        /// The name.
         alias: Alias,
     },
-    /// Removes a global alias.
     RemoveGlobalAlias {
-        /// The bucket.
         id: BucketId,
-        /// The name.
         alias: Alias,
     },
     /// Adds an alias that is valid for one key.
     AddLocalAlias {
-        /// The bucket.
         id: BucketId,
-        /// The access key.
         key: KeyId,
-        /// The name.
         alias: Alias,
     },
     /// Removes an alias that is valid for one key.
     RemoveLocalAlias {
-        /// The bucket.
         id: BucketId,
-        /// The access key.
         key: KeyId,
-        /// The name.
         alias: Alias,
     },
     /// Grants a key the permissions that are set in `permissions`, and lifts no restriction. A permission that the key
     /// holds stays as it is. Another gets the prefix that it had last, or else the prefix of the other permission.
     Allow {
-        /// The access key.
         key: KeyId,
-        /// The bucket.
         id: BucketId,
         /// The permissions to grant. The others are unchanged.
         permissions: Permissions,
     },
     /// Revokes the permissions of a key that are set in `permissions`.
     Deny {
-        /// The access key.
         key: KeyId,
-        /// The bucket.
         id: BucketId,
         /// The permissions to revoke. The others are unchanged.
         permissions: Permissions,
     },
     /// Creates or imports an access key.
     CreateKey {
-        /// The key's public id.
         id: KeyId,
-        /// The key's secret.
         secret: SecretKey,
         /// The display name.
         name: FreeText,
         /// The expiration time, in milliseconds since 1970.
         expires_ms: Option<u64>,
-        /// Whether it may create buckets.
         may_create_buckets: bool,
-        /// Its limits.
         limits: Limits,
     },
     /// Updates the fields that are `Some`.
     UpdateKey {
-        /// The access key.
         id: KeyId,
-        /// A new name.
         name: Option<FreeText>,
         /// A new expiration; `Some(None)` for never.
         expires_ms: Option<Option<u64>>,
-        /// Whether it may create buckets.
         may_create_buckets: Option<bool>,
-        /// The limits that change.
         limits: LimitChanges,
     },
     /// Revokes temporary credentials. No command undoes it.
     Revoke {
         /// The access key that they were derived from.
         key: KeyId,
-        /// Which of them.
         revocations: Vec<Revocation>,
     },
     /// Deletes an access key; its id cannot be used again.
     DeleteKey {
-        /// The access key.
         id: KeyId,
     },
-    /// Creates an admin API token.
     CreateAdminToken {
         /// The part before the dot: a new random id.
         id: AdminTokenId,
@@ -190,18 +153,14 @@ pub enum Command {
     },
     /// Updates the fields that are `Some`.
     UpdateAdminToken {
-        /// The token.
         id: AdminTokenId,
-        /// A new name.
         name: Option<FreeText>,
         /// A new expiration; `Some(None)` for never.
         expires_ms: Option<Option<u64>>,
-        /// A new scope.
         scope: Option<Vec<String>>,
     },
     /// Deletes a token of the admin API; its id cannot be used again.
     DeleteAdminToken {
-        /// The token.
         id: AdminTokenId,
         /// Also deletes the tokens that it created, directly or through others.
         with_descendants: bool,
@@ -232,7 +191,6 @@ pub enum Command {
     /// Like [`Command::WithdrawLayout`] without dead nodes, and records the version for an alarm. Nodes issue it
     /// themselves when writes wait for new nodes that are absent.
     WithdrawStalledLayout {
-        /// The newest version.
         version: u64,
         /// The version that is read.
         back_to: u64,
@@ -251,7 +209,6 @@ pub enum Command {
     /// Makes the storage nodes of this layout version the voters. Nodes issue it themselves once every older version
     /// has retired.
     MoveElectorate {
-        /// The version's number.
         version: u64,
     },
     /// Has every node raise its store, after which the cluster uses the new format version. No command undoes it.
@@ -261,7 +218,6 @@ pub enum Command {
     },
     /// Makes the finalised format version the active one. Nodes issue it themselves.
     ActivateFormat {
-        /// The version.
         version: FormatVersion,
         /// The nodes whose stores have it.
         raised: BTreeSet<NodeId>,
@@ -273,14 +229,11 @@ pub enum Command {
         token: AdminTokenId,
         /// The endpoint that its scope must cover.
         endpoint: &'static str,
-        /// The change.
         command: Box<Command>,
     },
     /// Grants a key the permissions that are set in `permissions`, and replaces their prefix.
     AllowWithin {
-        /// The access key.
         key: KeyId,
-        /// The bucket.
         id: BucketId,
         /// The permissions to grant. The others are unchanged. `owner` takes no prefix.
         permissions: Permissions,
@@ -299,13 +252,10 @@ impl Command {
 /// Why a command failed. Nothing was changed unless the variant states otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ControlError {
-    /// No bucket has this id.
     #[error("there is no bucket {0}")]
     NoSuchBucket(BucketId),
-    /// No access key has this id.
     #[error("there is no access key {0}")]
     NoSuchKey(Box<KeyId>),
-    /// No admin token has this id.
     #[error("there is no admin token {0}")]
     NoSuchAdminToken(AdminTokenId),
     /// The caller's admin token was revoked while the command waited.
@@ -314,7 +264,6 @@ pub enum ControlError {
     /// The command creates, changes or deletes an admin token that is stronger than the caller's.
     #[error("an admin token manages only tokens within its own scope and expiration: use a stronger one")]
     StrongerToken,
-    /// The name is not one of the bucket's.
     #[error("`{0}` is not a name of this bucket")]
     NoSuchAlias(Alias),
     /// The alias belongs to another bucket.
@@ -348,10 +297,8 @@ pub enum ControlError {
         "a token may descend from at most {TOKEN_CREATORS_MAX} others: delete those that are no longer used"
     )]
     TooManyCreators,
-    /// The role is invalid.
     #[error("node {node}: {reason}")]
     Role {
-        /// The node.
         node: NodeId,
         /// The violated bound.
         reason: RoleError,
@@ -359,35 +306,25 @@ pub enum ControlError {
     /// The replication factor is out of bounds.
     #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
     ReplicationFactor,
-    /// The version number is not the next one.
     #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
     WrongLayoutVersion {
         /// The requested version.
         given: u64,
-        /// The current version.
         current: u64,
     },
     /// The format version is neither the active one nor the next.
     #[error(
         "format version {given} cannot be finalised: the cluster uses {active}, and rises by one at a time. See `troupe upgrade status`"
     )]
-    WrongFormatVersion {
-        /// The requested version.
-        given: FormatVersion,
-        /// The active version.
-        active: FormatVersion,
-    },
-    /// The version cannot be withdrawn.
+    WrongFormatVersion { given: FormatVersion, active: FormatVersion },
     #[error(
         "layout version {0} cannot be withdrawn: only the newest version can, until reads have moved to it. See `troupe layout history`"
     )]
     NotUnderWay(u64),
-    /// There is no such version.
     #[error("there is no layout version {given}: the layout is at version {current}")]
     NoSuchLayoutVersion {
         /// The requested version.
         given: u64,
-        /// The current version.
         current: u64,
     },
     /// The bucket was reopened, or closed again, while the caller checked that it was empty.
@@ -395,13 +332,11 @@ pub enum ControlError {
         "bucket {0} was reopened meanwhile, or is being deleted by another command: it was left as it is"
     )]
     NotClosed(BucketId),
-    /// The key exists with another secret.
     #[error("access key {0} exists with another secret: keys keep their secrets; give another id")]
     OtherSecret(Box<KeyId>),
     /// Another import came first, or the import would touch a key or a bucket that is not imported.
     #[error("keys or buckets have changed since the import was planned: plan it again")]
     ImportOutdated,
-    /// Nothing can be stored before the first layout.
     #[error(
         "there is no layout yet, and nothing can be stored before there is one: give nodes a role with `troupe layout assign`, \
          then `troupe layout apply`"
@@ -493,15 +428,12 @@ impl From<PersistError> for ControlError {
 pub enum ImportChange {
     /// Creates or updates a key, and marks it. A key that exists must have this secret.
     Key {
-        /// The key's public id.
         id: KeyId,
-        /// The key's secret.
         secret: SecretKey,
         /// The display name.
         name: FreeText,
         /// The expiration time, in milliseconds since 1970.
         expires_ms: Option<u64>,
-        /// Whether it may create buckets.
         may_create_buckets: bool,
     },
     /// Sets the expiration time of a key, in milliseconds since 1970.

@@ -85,7 +85,6 @@ pub struct ControlCore {
     open_since: Option<(u64, u64)>,
     linked: BTreeSet<NodeId>,
     absences: Absences,
-    /// By change number.
     unconfirmed: BTreeMap<u64, UnconfirmedChange>,
     next_change: u64,
     recovery: Option<AcceptorRecovery>,
@@ -102,7 +101,6 @@ pub struct ControlCore {
 /// Work that waits for the disk.
 #[derive(Debug)]
 enum Job {
-    /// Merge rows from a peer.
     MergeRows {
         /// The peer that expects a summary afterwards.
         sender: Option<NodeId>,
@@ -111,13 +109,23 @@ enum Job {
         cluster: Option<ClusterId>,
     },
     /// Persist a chosen decree. `sender` is a peer that waits for a confirmation, with its change number.
-    ApplyDecree { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
+    ApplyDecree {
+        decree: Box<Decree>,
+        sender: Option<(NodeId, u64)>,
+    },
     /// Record that this node has the rows of all decrees up to `decided`, which it received by gossip.
-    AdvancePosition { decided: u64 },
-    /// Join a cluster.
-    Join { cluster: ClusterId, peer: NodeId },
+    AdvancePosition {
+        decided: u64,
+    },
+    Join {
+        cluster: ClusterId,
+        peer: NodeId,
+    },
     /// Pass a proposer's request to this node's acceptor.
-    AcceptorRequest { from: NodeId, request: DecreeMessage },
+    AcceptorRequest {
+        from: NodeId,
+        request: DecreeMessage,
+    },
     /// Restore the acceptor from a finished recovery.
     RestoreAcceptor,
     /// Raise the store to the finalised format version.
@@ -144,15 +152,21 @@ enum AfterPersist {
     #[default]
     Settle,
     /// Broadcast the rows and answer the caller.
-    Answer { request: RequestId },
-    /// Broadcast the rows.
+    Answer {
+        request: RequestId,
+    },
     Broadcast,
     /// Compare digests with the peers that sent the rows.
     Compare(Vec<NodeId>),
     /// Confirm the decree to its sender and continue with the next one.
-    DecreeApplied { decree: Box<Decree>, sender: Option<(NodeId, u64)> },
-    /// Reply to a proposer.
-    Reply { to: NodeId, answer: DecreeMessage },
+    DecreeApplied {
+        decree: Box<Decree>,
+        sender: Option<(NodeId, u64)>,
+    },
+    Reply {
+        to: NodeId,
+        answer: DecreeMessage,
+    },
 }
 
 /// An update that the node makes without an operator. Its content is computed when it reaches the head of the queue.

@@ -21,7 +21,6 @@ pub struct CorsRule {
 /// Why CORS rules are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CorsError {
-    /// There are too many rules.
     #[error("a bucket has at most {CORS_RULES_MAX} CORS rules")]
     TooMany,
     /// A rule that never matches.

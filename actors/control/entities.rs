@@ -68,7 +68,6 @@ impl Merge for Secrets {
 pub struct BucketState {
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// Its CORS rules.
     pub cors_rules: Latest<Vec<CorsRule>>,
 }
 
@@ -99,7 +98,6 @@ pub struct BucketNames {
     pub local: Vec<(KeyId, Alias)>,
 }
 
-/// The quotas of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Quotas {
     /// Bytes of keys, values and overhead.
@@ -226,9 +224,7 @@ impl Merge for PermissionState {
 /// The mark of an entity that came from another server: see [`Command::Import`](crate::Command::Import).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Imported {
-    /// A bucket.
     Bucket(BucketId),
-    /// An access key.
     Key(KeyId),
 }
 

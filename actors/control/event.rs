@@ -16,7 +16,6 @@ pub struct RequestId(pub u64);
 /// An input of the control plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The node starts.
     Start {
         /// 32 random bytes, used as the token key if the cluster has none yet.
         token_key: [u8; 32],
@@ -28,23 +27,13 @@ pub enum Event {
     /// Every configured peer has turned out to be this node itself, so it has no peers to ask.
     PeersAreSelf,
     /// A caller submits a command.
-    Command {
-        /// The request to answer.
-        request: RequestId,
-        /// The command.
-        command: Command,
-    },
+    Command { request: RequestId, command: Command },
     /// The rows of the last [`Effect::Persist`] are durable.
     Persisted,
     /// The rows of the last [`Effect::Persist`] are not known to be stored.
     PersistFailed(PersistError),
     /// A message from a peer arrived.
-    Received {
-        /// The sender.
-        from: NodeId,
-        /// The message.
-        envelope: Envelope,
-    },
+    Received { from: NodeId, envelope: Envelope },
     /// A link came up or went down.
     Link {
         /// The peer at the other end.
@@ -67,7 +56,6 @@ pub enum Event {
     Synced {
         /// The [`crate::layout::Layout::sync_version`] for which they were compared.
         version: u64,
-        /// The shards.
         shards: ShardSet,
     },
 }
@@ -88,19 +76,9 @@ pub enum Effect {
     /// Use this snapshot for all later requests. Everything in it is durable.
     Publish(Arc<ControlSnapshot>),
     /// Answer the caller. `Ok` means that the change is durable and published here and on a majority of the voters.
-    Answer {
-        /// The request to answer.
-        request: RequestId,
-        /// The outcome.
-        result: Result<(), ControlError>,
-    },
+    Answer { request: RequestId, result: Result<(), ControlError> },
     /// Send a message, which may be lost. Any local rows that it describes are durable.
-    Send {
-        /// The receiver.
-        to: NodeId,
-        /// The message.
-        envelope: Envelope,
-    },
+    Send { to: NodeId, envelope: Envelope },
     /// Publish this node's status.
     Report(ControlStatus),
 }

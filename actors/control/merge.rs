@@ -24,7 +24,6 @@ impl Stamp {
     /// A stamp below all others. No node has this id and no clock this time.
     pub const ZERO: Stamp = Stamp { time_ms: 0, node: NodeId([0; 32]) };
 
-    /// A unique encoding of the stamp.
     pub fn encode(&self) -> [u8; 40] {
         let mut bytes = [0; 40];
         bytes[..8].copy_from_slice(&self.time_ms.to_be_bytes());

@@ -23,7 +23,6 @@ pub struct Envelope {
     pub decreed: u64,
     /// The sender's wall clock, milliseconds since 1970.
     pub wall_ms: u64,
-    /// The message itself.
     pub message: ControlMessage,
 }
 
@@ -44,7 +43,6 @@ pub enum ControlMessage {
         /// If a caller waits for the change: the number to return in [`ControlMessage::Held`] once the decree is
         /// durable.
         change: Option<u64>,
-        /// The decree.
         decree: Decree,
     },
     /// Confirms that the decree of a change is durable at the sender.
@@ -76,10 +74,7 @@ pub enum ControlMessage {
         digests: Vec<u64>,
     },
     /// Asks for the rows of these buckets.
-    Wanted {
-        /// Bucket numbers.
-        buckets: Vec<u8>,
-    },
+    Wanted { buckets: Vec<u8> },
     /// A Paxos message about the next decree.
     Decree(DecreeMessage),
     /// Asks for the layout, which is public. Replaces a summary if either node has no role.
@@ -102,7 +97,6 @@ pub enum ControlMessage {
 }
 
 impl ControlMessage {
-    /// The decree that the message carries.
     pub(super) fn decree(&self) -> Option<&Decree> {
         match self {
             ControlMessage::Decided { decree, .. } => Some(decree),
@@ -116,7 +110,6 @@ impl ControlMessage {
 }
 
 impl Envelope {
-    /// Encodes the envelope for the wire.
     pub fn encode(&self) -> Bytes {
         postcard::to_allocvec(self).expect("sequences know their lengths, and a vector grows").into()
     }

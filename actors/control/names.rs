@@ -19,17 +19,14 @@ pub enum NameError {
          or digit, has no two dots in a row and is not an IP address"
     )]
     Alias,
-    /// Not an access key id.
     #[error(
         "an access key id has {KEY_ID_CHARS_MIN} to {KEY_ID_CHARS_MAX} characters: ASCII letters, digits, `-`, `_` and `.`"
     )]
     KeyId,
-    /// Not a secret key.
     #[error(
         "a secret key has {SECRET_CHARS_MIN} to {SECRET_CHARS_MAX} visible ASCII characters, without spaces"
     )]
     SecretKey,
-    /// Not the id of an admin token.
     #[error("the id of an admin token is 24 lower-case hex digits")]
     AdminTokenId,
     /// Free text out of bounds.
@@ -42,7 +39,6 @@ pub enum NameError {
 pub struct Alias(String);
 
 impl Alias {
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -133,7 +129,6 @@ impl fmt::Debug for SecretKey {
 pub struct FreeText(String);
 
 impl FreeText {
-    /// The text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

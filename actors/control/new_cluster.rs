@@ -34,7 +34,6 @@ pub enum NewClusterError {
     /// The control rows cannot be read or written.
     #[error(transparent)]
     Store(#[from] StartError),
-    /// The node holds no shards.
     #[error("this node holds nothing of a cluster: there is no layout that gives it shards")]
     NothingHeld,
     /// The node's role allows no layout.
@@ -44,9 +43,6 @@ pub enum NewClusterError {
 
 impl NewCluster {
     /// Plans a cluster from the rows of node `old`, which continues under the id `node`.
-    ///
-    /// # Errors
-    /// [`NewClusterError`].
     pub fn of(rows: &[Row], old: NodeId, node: NodeId, now: WallMs) -> Result<NewCluster, NewClusterError> {
         let state = ControlState::from_rows(rows).map_err(StartError::from)?;
         let position = read_position(rows).map_err(StartError::from)?;

@@ -17,7 +17,6 @@ use troupe_base::ids::{BucketId, PartitionKey};
 pub struct Revocation {
     /// `None` for the credentials for all partitions.
     pub prefix: Option<PartitionKey>,
-    /// The bucket.
     pub bucket: BucketId,
     /// The names that it had. Credentials with one of them stay revoked if the name goes to another bucket.
     pub aliases: BTreeSet<Alias>,

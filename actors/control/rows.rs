@@ -51,21 +51,14 @@ pub type Row = (Vec<u8>, Vec<u8>);
 /// A persisted row cannot be decoded. The node must not start, as it would answer as if the entity had never existed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowError {
-    /// A newer version wrote it.
     #[error("row {key_hex} of the control plane was written by a newer version of Troupe")]
-    Newer {
-        /// The row's key.
-        key_hex: String,
-    },
+    Newer { key_hex: String },
     /// The row does not match the format above.
     #[error(
         "row {key_hex} of the control plane is corrupt: restore a snapshot of `metadata_dir`; in a cluster, empty it but for \
          `node_key`, and the node gets everything from the others"
     )]
-    Corrupt {
-        /// The row's key.
-        key_hex: String,
-    },
+    Corrupt { key_hex: String },
 }
 
 /// The format of every row's value so far.

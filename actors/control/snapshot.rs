@@ -29,7 +29,6 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// All permissions.
     pub const ALL: Permissions = Permissions { read: true, write: true, owner: true };
 
     /// Whether anything is allowed at all.
@@ -42,28 +41,22 @@ impl Permissions {
 /// covers the whole bucket, or is not granted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Prefixes {
-    /// The prefix for reading.
     pub read: Option<PartitionKey>,
-    /// The prefix for writing.
     pub write: Option<PartitionKey>,
 }
 
 /// A bucket that exists.
 #[derive(Clone, Debug)]
 pub struct Bucket {
-    /// Its identity.
     pub id: BucketId,
     /// The creation time, in milliseconds since 1970.
     pub created_ms: u64,
-    /// Global aliases of this bucket.
     pub global_aliases: Vec<Alias>,
     /// Aliases of this bucket that are valid for one key.
     pub local_aliases: Vec<(KeyId, Alias)>,
     /// The keys that have a permission on it.
     pub keys: Vec<KeyId>,
-    /// Its CORS rules.
     pub cors_rules: Vec<CorsRule>,
-    /// Its quotas.
     pub quotas: Quotas,
     /// When it was closed to writes in preparation for deletion, if it is closed.
     pub closed: Option<Stamp>,
@@ -83,10 +76,8 @@ impl Bucket {
     }
 }
 
-/// A bucket that was deleted lately.
 #[derive(Clone, Debug)]
 pub struct DeletedBucket {
-    /// Its identity.
     pub id: BucketId,
     /// The time of its deletion, in milliseconds since 1970.
     pub deleted_ms: u64,
@@ -104,7 +95,6 @@ impl DeletedBucket {
 /// An access key that exists. It may have expired.
 #[derive(Clone, Debug)]
 pub struct AccessKey {
-    /// Its public id.
     pub id: KeyId,
     /// The secret that signs its requests.
     pub secret: SecretKey,
@@ -114,7 +104,6 @@ pub struct AccessKey {
     pub created_ms: u64,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
-    /// Whether it may create buckets.
     pub may_create_buckets: bool,
     /// The limits of the key and its temporary credentials together.
     pub limits: Limits,
@@ -205,7 +194,6 @@ pub struct ControlSnapshot {
     pub voters: BTreeSet<NodeId>,
     /// The layout version whose storage nodes are the voters. Versions from this one on are still needed.
     pub electorate: u64,
-    /// The format version.
     pub format: ClusterFormat,
     /// The nodes that may read and write items and make operators' calls.
     pub trusted: Trusted,
@@ -236,7 +224,6 @@ impl ControlSnapshot {
         self.keys.get(&id.parse().ok()?)
     }
 
-    /// The key with this id.
     pub fn key_by_id(&self, id: KeyId) -> Option<&AccessKey> {
         self.keys.get(&id)
     }
@@ -253,7 +240,6 @@ impl ControlSnapshot {
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
     }
 
-    /// The bucket with this id.
     pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
         self.buckets.get(&id)
     }
@@ -272,7 +258,6 @@ impl ControlSnapshot {
         keys
     }
 
-    /// The admin token with this id.
     pub fn admin_token(&self, id: AdminTokenId) -> Option<&AdminToken> {
         self.admin_tokens.get(&id)
     }

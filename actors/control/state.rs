@@ -21,13 +21,10 @@ use troupe_base::ids::{BucketId, ClusterId, NodeId};
 pub struct ControlState {
     /// Secrets that nodes generated at their first start.
     pub secrets: Secrets,
-    /// Buckets, by id.
     pub buckets: BTreeMap<BucketId, Lifetime<BucketState>>,
     /// Buckets that are closed to writes in preparation for deletion, or deleted.
     pub closing: BTreeMap<BucketId, Latest<Closing>>,
-    /// Quotas, by bucket.
     pub quotas: BTreeMap<BucketId, Latest<Quotas>>,
-    /// Global aliases.
     pub global_aliases: BTreeMap<Alias, Latest<Option<BucketId>>>,
     /// Access keys, by id.
     pub keys: BTreeMap<KeyId, Lifetime<KeyState>>,
@@ -37,7 +34,6 @@ pub struct ControlState {
     pub revocations: BTreeMap<(KeyId, u16), Latest<Revocation>>,
     /// Aliases that are valid for one key only.
     pub local_aliases: BTreeMap<(KeyId, Alias), Latest<Option<BucketId>>>,
-    /// Permissions, by key and bucket.
     pub permissions: BTreeMap<(KeyId, BucketId), PermissionState>,
     /// Tokens of the admin API, by id.
     pub admin_tokens: BTreeMap<AdminTokenId, Lifetime<AdminTokenState>>,
@@ -65,7 +61,6 @@ pub struct ControlState {
     pub import_revision: u64,
     /// The number of the layout version whose storage nodes vote on decrees; 0 before the first one.
     pub electorate: u64,
-    /// The format version.
     pub format: ClusterFormat,
 }
 

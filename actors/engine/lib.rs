@@ -51,9 +51,7 @@ pub struct Engine {
     pub membership: Membership,
     /// Whether this node has lost data.
     pub data_loss: DataLossStatus,
-    /// Anti-entropy.
     pub entropy: AntiEntropy,
-    /// The collection of tombstones.
     pub tombstone_collector: Progress<CollectionProgress>,
     /// The deletion of expired values.
     pub expirer: Progress<ExpiryProgress>,
@@ -63,7 +61,6 @@ pub struct Engine {
 
 /// What a node has on its disk.
 pub struct EngineStores {
-    /// The store of the node.
     pub store: Arc<dyn Store>,
     /// The lane that commits to it.
     pub lane: LaneHandle,
@@ -117,9 +114,6 @@ pub enum EngineError {
 impl Engine {
     /// Starts the actors, on the current arbiter unless `settings` names a thread for them. Start the transport
     /// afterwards, with the services that this returns.
-    ///
-    /// # Errors
-    /// [`EngineError`].
     pub async fn start(
         stores: EngineStores,
         transport: EngineTransport,

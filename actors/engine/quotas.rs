@@ -38,7 +38,6 @@ struct QuotaUsage {
     bytes: u64,
 }
 
-/// The result of the last refresh.
 #[derive(Debug, Default)]
 struct LastRefresh {
     /// The cluster-wide usage of each bucket.

@@ -40,9 +40,6 @@ pub async fn remove(shards: Shards, shard: ShardIndex) {
 }
 
 /// The first [`ANTI_ENTROPY_REMOVED_ROWS`] rows of a shard, or fewer. Empty if no row is left.
-///
-/// # Errors
-/// [`StoreError`].
 pub fn rows_of(
     shards: &impl StoredShards,
     shard: ShardIndex,

@@ -9,7 +9,6 @@ use troupe_store::{Snapshot, StoreError, Write};
 /// The minimum number of bytes charged for an item, which bounds the number of small items in a step.
 const ITEM_BYTES_MIN: usize = 256;
 
-/// The result of an audit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditReport {
     /// The partition and its stored state.
@@ -32,7 +31,6 @@ pub struct PartitionAudit {
     has_changed: bool,
 }
 
-/// The result of one step of an audit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AuditStep {
     /// Bytes that were read.
@@ -42,7 +40,6 @@ pub struct AuditStep {
 }
 
 impl PartitionAudit {
-    /// Starts an audit.
     pub fn new(partition: PartitionHash) -> PartitionAudit {
         PartitionAudit { partition, range: KeyRange::all(), audit: None, has_changed: false }
     }

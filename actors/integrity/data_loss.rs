@@ -53,7 +53,6 @@ impl DataLossStatus {
         DataLossStatus { node, control, shards, incarnation }
     }
 
-    /// How many shards are recovering from data loss.
     pub fn recovering_shards(&self) -> usize {
         ShardIndex::all().filter(|shard| self.shards.status(*shard).is_recovering()).count()
     }

@@ -3,7 +3,7 @@
 //! | fault | module | when | consequence |
 //! |---|---|---|---|
 //! | a damaged snapshot | [`checksums`] | before the store is opened | The node refuses to start. |
-//! | a restored copy | [`restores`] | at the start | Followers of changes start over. |
+//! | a restored copy | [`data_loss`] | at the start | Followers of changes start over. |
 //! | a disk that was rolled back or emptied | [`data_loss`] | when peers answer | The shards recover before they vote. |
 //! | a missing row | [`row_check`] | after the start | The shard is compared with its other replicas. |
 //! | a damaged row that a reader met | [`repair`] | every second | The other replicas' state replaces it. |

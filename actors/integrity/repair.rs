@@ -42,7 +42,6 @@ const NAMED_MAX: usize = 10;
 #[derive(Clone)]
 pub struct Repairs(Arc<RepairsInner>);
 
-/// The dependencies of a repair.
 #[derive(Clone)]
 pub struct RepairParts {
     /// Where the progress is saved.
@@ -462,7 +461,6 @@ async fn keep_replacing(repairs: Repairs) {
     .await;
 }
 
-/// The kind of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairKind {
     /// Replaces damaged rows, and corrects counters and digests.
@@ -473,7 +471,6 @@ pub enum RepairKind {
     Compact,
 }
 
-/// Whether a repair is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairState {
     /// None has begun, or the last one has ended.
@@ -489,7 +486,6 @@ pub enum RepairState {
 pub struct RepairProgress {
     /// What it does.
     pub kind: RepairKind,
-    /// Whether it is running.
     pub state: RepairState,
     /// Finished shards. For a compaction, the finished fraction in units of 1/[`SHARD_COUNT`].
     pub shards: usize,

@@ -49,7 +49,6 @@ pub enum Event {
         from: NodeId,
         /// The sender's wall clock, in milliseconds since the Unix epoch.
         wall_ms: u64,
-        /// The packet.
         packet: Vec<u8>,
     },
     /// A node sent a [`Message::About`].
@@ -70,20 +69,15 @@ pub enum Event {
 pub enum Effect {
     /// Send a message, which may be lost.
     Tell {
-        /// The receiver.
         to: NodeId,
-        /// The message.
         message: Message,
     },
     /// Deliver [`Event::Tick`] at this monotonic time. Replaces the previous timer.
     WakeAt(Duration),
-    /// Publish these members.
     Changed(Arc<Members>),
     /// Log that a message was dropped.
     Dropped {
-        /// The sender.
         from: NodeId,
-        /// The reason.
         why: Dropped,
     },
 }

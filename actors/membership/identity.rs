@@ -27,9 +27,6 @@ pub struct AddrTooLong;
 
 impl AdvertisedAddr {
     /// Checks the length.
-    ///
-    /// # Errors
-    /// [`AddrTooLong`].
     pub fn new(addr: &str) -> Result<AdvertisedAddr, AddrTooLong> {
         if addr.len() > PEER_ADDR_BYTES_MAX {
             return Err(AddrTooLong);
@@ -66,7 +63,6 @@ impl fmt::Display for AdvertisedAddr {
 /// One generation of a node. Of two ids of the same node, the one with the higher [`MemberId::generation`] wins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberId {
-    /// The node.
     pub node: NodeId,
     /// Its boot number, which increases with each start unless its clock steps back.
     pub boot: u64,
@@ -124,7 +120,6 @@ impl foca::Identity for MemberId {
 /// A node's description of itself, for display only.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct About {
-    /// The program and its version.
     pub version: String,
     /// The host name of its machine.
     pub hostname: String,
@@ -140,7 +135,6 @@ impl About {
 /// A member's state as this node sees it, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum MemberState {
-    /// It answers.
     Up,
     /// It missed a probe, and has a few seconds to refute the suspicion.
     Suspected,
@@ -161,15 +155,11 @@ impl fmt::Display for MemberState {
 /// A node other than this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its state.
     pub state: MemberState,
     /// When this node learned of that state, by the monotonic clock that the core is given.
     pub since: Duration,
-    /// Its current boot number.
     pub boot: u64,
-    /// Its current generation.
     pub generation: u64,
-    /// Its advertised address.
     pub addr: Option<AdvertisedAddr>,
     /// How far its wall clock is ahead of this node's, in milliseconds, give or take the time of a message; `None`
     /// before the first message.

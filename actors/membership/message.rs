@@ -15,7 +15,6 @@ use crate::incarnation;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// One message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
     /// A packet of the membership protocol.
@@ -46,9 +45,6 @@ impl Message {
     }
 
     /// Reads a body.
-    ///
-    /// # Errors
-    /// [`MembershipDecodeError`].
     pub fn decode(body: &[u8]) -> Result<Message, MembershipDecodeError> {
         match postcard::take_from_bytes(body) {
             Ok((Message::About(about), _)) if !about.is_short() => Err(MembershipDecodeError),

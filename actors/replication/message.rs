@@ -70,24 +70,16 @@ pub enum Message<'a> {
         quota: Option<Quota>,
     },
     /// Requests an item's state hash. Answered by a [`DigestAnswer`].
-    ItemDigest {
-        /// The item's partition.
-        partition: [u8; 16],
-        /// The item's sort key.
-        sort_key: &'a str,
-    },
+    ItemDigest { partition: [u8; 16], sort_key: &'a str },
     /// Requests an item's state. Answered by a [`StateAnswer`].
     ItemState {
-        /// The item's partition.
         partition: [u8; 16],
-        /// The item's sort key.
         sort_key: &'a str,
         /// The largest state that the sender accepts, in bytes of values.
         bytes_max: u64,
     },
     /// A page for each of several queries of a partition, from one snapshot: answered by a [`PageAnswer`].
     ItemsPage {
-        /// The partition.
         partition: [u8; 16],
         /// At least one. They share the limits of one page, and are read in this order.
         #[serde(borrow)]
@@ -96,12 +88,10 @@ pub enum Message<'a> {
         bytes_max: u32,
         /// The largest item that the sender accepts as a state. The answer ends before a larger one.
         item_bytes_max: u64,
-        /// In which form.
         form: PageForm,
     },
     /// Partitions of a bucket with their counters, up to some key: answered by a [`PartitionsAnswer`].
     PartitionsPage {
-        /// The bucket.
         bucket: BucketId,
         /// Which partition keys.
         #[serde(borrow)]
@@ -130,19 +120,15 @@ pub enum Message<'a> {
     },
     /// What changed in a range since a seen marker: answered by a [`ChangesAnswer`].
     Changes {
-        /// The partition.
         partition: [u8; 16],
         /// Which sort keys.
         #[serde(borrow)]
         range: WireRange<'a>,
-        /// The marker's pairs.
         marker: Vec<(WriterId, u64)>,
     },
     /// Requests a page of the keys whose rows changed since a seen marker. Answered by a [`ChangedKeysAnswer`].
     ChangedKeys {
-        /// The partition.
         partition: [u8; 16],
-        /// Which keys.
         #[serde(borrow)]
         selection: WireSelection<'a>,
         /// The marker's pairs. Without any, all keys count as changed.
@@ -152,9 +138,7 @@ pub enum Message<'a> {
     Register {
         /// The newest layout version that the leader knows.
         version: u64,
-        /// The shard.
         shard: ShardIndex,
-        /// The request.
         request: RegisterRequest,
     },
     /// Decide a transaction as the leader of its shard. Answered by a [`crate::transact::RequestOutcome`].
@@ -165,7 +149,6 @@ pub enum Message<'a> {
         call: u64,
         /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
         waits_for_disk: bool,
-        /// The transaction.
         #[serde(borrow)]
         transaction: WireTransaction<'a>,
     },
@@ -184,7 +167,6 @@ pub enum Message<'a> {
     Settle {
         /// The newest layout version that the sender knows.
         version: u64,
-        /// The shard.
         shard: ShardIndex,
         /// A register in which the proposal is open.
         register: Box<Register>,
@@ -196,14 +178,12 @@ pub enum Message<'a> {
     },
     /// Requests the totals of buckets. Answered by a [`super::CollectedTotals`].
     BucketTotals {
-        /// The buckets.
         buckets: Vec<BucketId>,
         /// The shards to count. Each shard is counted at one node only.
         shards: Box<ShardSet>,
     },
     /// Begins or ends a hold of a bucket's batches. Answered by whether that succeeded, a `bool`.
     HoldBatches {
-        /// The bucket.
         bucket: BucketId,
         /// Names the hold: a random number.
         hold: u64,
@@ -214,7 +194,6 @@ pub enum Message<'a> {
     },
     /// Requests the totals of the first partitions of a range. Answered by a [`super::RangeTotals`].
     RangeTotals {
-        /// The bucket.
         bucket: BucketId,
         /// Which partition keys.
         #[serde(borrow)]
@@ -226,7 +205,6 @@ pub enum Message<'a> {
     },
 }
 
-/// The form of a page's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PageForm {
     /// Whole, stripped by the page's clock.
@@ -242,16 +220,11 @@ pub enum PageForm {
 /// What a subscription is about.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum WireWatched<'a> {
-    /// One item.
     Item {
-        /// The item's partition.
         partition: [u8; 16],
-        /// The item's sort key.
         sort_key: Cow<'a, str>,
     },
-    /// A range of a partition.
     Range {
-        /// The partition.
         partition: [u8; 16],
         /// Which sort keys.
         #[serde(borrow)]
@@ -259,7 +232,6 @@ pub enum WireWatched<'a> {
     },
     /// The change log of a bucket.
     Bucket {
-        /// The bucket.
         bucket: BucketId,
     },
 }
@@ -314,9 +286,6 @@ impl<'a> Message<'a> {
     }
 
     /// Reads what [`Message::encode`] wrote, and checks its bounds.
-    ///
-    /// # Errors
-    /// [`MessageError`].
     pub fn decode(body: &'a [u8]) -> Result<Message<'a>, MessageError> {
         let message: Message<'a> = decode(body)?;
         message.check()?;
@@ -489,7 +458,6 @@ impl<'a> WireRange<'a> {
     }
 }
 
-/// A [`Selection`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum WireSelection<'a> {
     /// Every key of a range.
@@ -529,7 +497,6 @@ impl<'a> WireSelection<'a> {
 /// A [`PageQuery`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WireQuery<'a> {
-    /// Which keys.
     #[serde(borrow)]
     pub selection: WireSelection<'a>,
     /// Items at most, at least one.
@@ -605,9 +572,6 @@ impl<'a> WireTransaction<'a> {
     }
 
     /// Validates the transaction.
-    ///
-    /// # Errors
-    /// [`MessageError`].
     pub fn open(self) -> Result<Transaction, MessageError> {
         let WireTransaction { bucket, partition_key, once, body, answer_bytes_max, quota } = self;
         let (items, body) = match body {

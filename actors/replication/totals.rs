@@ -27,7 +27,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`], fields in this order.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct CollectedTotals {
-    /// The totals by bucket.
     pub held: BTreeMap<BucketId, BucketTotal>,
     /// The shards that were counted. No complete replica of the others responded.
     pub shards: ShardSet,
@@ -128,7 +127,7 @@ pub(super) async fn own_page(
         {
             let charged = Growth::of(partition, PartitionState::default().to(*state));
             found.stored = found.stored.and(charged);
-            found.partitions = found.partitions + 1;
+            found.partitions += 1;
             found.largest.push((charged.bytes.unsigned_abs(), partition.key.as_str().to_owned(), *state));
         }
         found.keep_largest();
@@ -161,7 +160,7 @@ async fn count_at(
             return None;
         }
         shards = page.shards;
-        rows_left = rows_left - u64::from(rows_max);
+        rows_left -= u64::from(rows_max);
         found.add(page);
         match &found.upto {
             Some(key) if rows_left > 0 => range.pass(key),

@@ -18,24 +18,19 @@ use troupe_store::segments::SegmentSet;
 pub enum RegisterRequest {
     /// Promise the ballot, and return the register, items and outcomes. It costs no commit if the ballot is promised already.
     Prepare {
-        /// The leader's ballot.
         ballot: RegisterBallot,
         /// The newest proposal that the leader knows to be finished. A request that reads nothing stores this fact.
         finished: ProposalId,
-        /// The lineage of that proposal.
         lineage: Lineage,
         /// The items to read, each with the state hash that the leader expects, if it expects one.
         items: Vec<(ItemKey, Option<u64>)>,
         /// The requests whose outcomes are looked up.
         ids: Vec<TransactionId>,
     },
-    /// Accept a proposal.
     Accept {
         /// Its id, with the leader's ballot.
         id: ProposalId,
-        /// The proposal.
         proposal: Proposal,
-        /// Its lineage.
         lineage: Lineage,
     },
 }
@@ -65,10 +60,7 @@ pub enum RegisterReply {
     /// The replica has promised the ballot.
     Promised(Box<RegisterPromise>),
     /// The replica has accepted the proposal.
-    Accepted {
-        /// Whether the replica is complete.
-        is_complete: bool,
-    },
+    Accepted { is_complete: bool },
     /// A sole replica is a majority, so it has accepted and stored the proposal in one commit.
     Finished,
 }
@@ -76,7 +68,6 @@ pub enum RegisterReply {
 /// What a replica reports with its promise.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RegisterPromise {
-    /// Whether the replica is complete.
     pub is_complete: bool,
     /// Its register, if that has a newer proposal than the finished one that the leader named.
     pub newer: Option<Register>,
@@ -186,7 +177,6 @@ pub(super) struct ShardAcceptor {
     pending: Vec<(BatchId, Register)>,
     /// Whether `kept` has something that no stored or pending register has.
     is_dirty: bool,
-    /// The promise in the stored register.
     stored_promise: RegisterBallot,
     /// Changes whenever `kept` or `stored_promise` does.
     revision: u64,
@@ -292,7 +282,7 @@ impl ShardAcceptor {
         let (_, stored) = self.pending.remove(0);
         self.kept.join(&stored);
         self.stored_promise = stored.promised;
-        self.revision = self.revision + 1;
+        self.revision += 1;
         true
     }
 

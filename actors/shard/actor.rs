@@ -44,7 +44,6 @@ use troupe_store::schedule::{ScheduleKey, still_scheduled};
 use troupe_store::segments::SegmentSet;
 use troupe_store::{Snapshot, Store, StoreError, StoredItem, Write, outcomes};
 
-/// The actor of one shard.
 pub(super) struct ShardActor {
     shard: ShardIndex,
     core: ShardCore,
@@ -111,7 +110,6 @@ pub(super) struct ShardServices {
     pub(super) store: Arc<dyn Store>,
     /// The lane that commits to `store`.
     pub(super) lane: LaneHandle,
-    /// The number of pollers on this node.
     pub(super) poller_gauge: Arc<AtomicUsize>,
     pub(super) row_checker: Arc<RowChecker>,
     pub(super) change_logs: Arc<ChangeLogs>,
@@ -660,9 +658,6 @@ impl<'s, V: Snapshot> BatchLookup<'s, V> {
     }
 
     /// Reads an item with the position of its last change.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn row(&mut self, key: &ItemKey) -> Result<Option<StoredItem<'s>>, StoreError> {
         if let Some(gap) = self.gap.as_mut().filter(|gap| gap.holds(key)) {
             gap.has_helped = true;

@@ -22,7 +22,6 @@ pub struct LogId(pub u64);
 /// A place in a change log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// Which log.
     pub log: LogId,
     /// The number of changes before this place.
     pub offset: u64,

@@ -38,9 +38,7 @@ pub struct Moment(pub u64);
 /// What another replica reported about itself when a round with it began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PeerSide {
-    /// The replica.
     pub peer: NodeId,
-    /// Its current writer id.
     pub writer: WriterId,
     /// Every dot of `writer` up to this time was committed there.
     pub committed: u64,
@@ -83,7 +81,6 @@ impl OpenWriter {
     }
 }
 
-/// The clock of one replica of a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardClock {
     writer: WriterId,

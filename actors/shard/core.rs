@@ -321,7 +321,6 @@ impl ShardCore {
             || self.horizon.is_dirty()
     }
 
-    /// The shard clock of this replica.
     pub fn clock(&self) -> &ShardClock {
         &self.clock
     }
@@ -1151,7 +1150,6 @@ impl Overlay {
     }
 }
 
-/// The pollers of one shard.
 #[derive(Clone, Debug, Default)]
 struct Pollers {
     watched: BTreeMap<PollId, Watched>,

@@ -37,10 +37,7 @@ pub enum WriteError {
     #[error(
         "the items that this batch changes would hold more than {bytes_max} bytes together: write them in several batches"
     )]
-    BatchTooLarge {
-        /// The limit.
-        bytes_max: usize,
-    },
+    BatchTooLarge { bytes_max: usize },
     /// The bucket, the key or the user would exceed its quota.
     #[error(transparent)]
     QuotaExceeded(#[from] QuotaExceeded),
@@ -64,7 +61,6 @@ pub enum WriteError {
     /// The layout gives the shard to other nodes.
     #[error("this node holds no replica of the item any more, nothing was stored: try again")]
     NotHere,
-    /// The replica's node is stopping.
     #[error("the node is stopping, nothing was stored: try again at another one")]
     Stopping,
     /// No layout version has been applied yet.
@@ -96,7 +92,6 @@ pub enum WriteError {
         /// The bytes of its values and keys.
         bytes: usize,
     },
-    /// Another request had the same id.
     #[error(
         "another request had the same id, nothing was stored: repeat a request unchanged, or give it a new id"
     )]
@@ -127,7 +122,6 @@ pub enum WriteErrorClass {
 }
 
 impl WriteError {
-    /// The class of this error.
     pub fn class(&self) -> WriteErrorClass {
         match self {
             WriteError::TooManyConcurrentValues { .. }
@@ -213,7 +207,6 @@ pub enum PollError {
         "the seen marker is older than a restore, or than deletions that were forgotten: poll once without it, and start again"
     )]
     MarkerExpired,
-    /// The node is stopping.
     #[error("the node is stopping: try again at another one")]
     Stopping,
 }

@@ -13,7 +13,6 @@ use troupe_store::{Position, Write};
 pub enum Event {
     /// The write, merge or removal that was just staged takes effect. All of it is stored in one transaction, or none.
     Submit {
-        /// The request to answer.
         request: RequestId,
         /// The new states.
         staged: Staged,
@@ -22,25 +21,19 @@ pub enum Event {
     StoreRow,
     /// The lane has finished a batch. Batches finish in the order in which they were handed over.
     Persisted {
-        /// The batch.
         batch: BatchId,
         /// Whether it is durable here.
         outcome: Result<(), PersistError>,
     },
     /// Another replica has finished a batch.
     PeerAnswered {
-        /// The batch.
         batch: BatchId,
-        /// The replica.
         peer: NodeId,
         /// Whether it is durable there.
         durable: bool,
     },
     /// Another replica has lost data. Its acknowledgements of batches that are not answered yet no longer count.
-    PeerLostData {
-        /// The replica.
-        peer: NodeId,
-    },
+    PeerLostData { peer: NodeId },
     /// Everything that a round of anti-entropy brought is stored here.
     RoundStored(RoundEnd),
     /// A report that may change whether this replica is complete.
@@ -51,7 +44,6 @@ pub enum Event {
     /// Like [`Event::Distrusted`], for missing rows that their partitions' counters and digests still include. The
     /// request is answered once the corrections are stored. Until then the digests claim rows that are gone.
     RowsMissing {
-        /// The request to answer.
         request: RequestId,
         /// The corrections of the partitions.
         recounts: Vec<Write>,
@@ -69,16 +61,12 @@ pub enum Event {
     Tick,
     /// A poller wants to be woken by every matching commit from now on.
     Subscribe {
-        /// The poller.
         poll: PollId,
         /// The item or range that it watches.
         watched: Watched,
     },
     /// A poller has left.
-    Unsubscribe {
-        /// The poller.
-        poll: PollId,
-    },
+    Unsubscribe { poll: PollId },
 }
 
 /// The result of a round of anti-entropy: both replicas hold the values that either held when the round began, or newer
@@ -113,7 +101,6 @@ pub enum Effect {
         /// Raised whenever a batch is refused. The lane then refuses every batch with an older fence, because its items
         /// build on state that was never stored.
         fence: Fence,
-        /// The writes.
         writes: Vec<Write>,
     },
     /// Send the whole new states to the other replicas, in one message each. This may run before the batch is durable
@@ -121,24 +108,15 @@ pub enum Effect {
     SendMerge {
         /// Comes back in [`super::Event::PeerAnswered`], once for each replica.
         batch: BatchId,
-        /// The receivers.
         peers: Vec<NodeId>,
         /// The items of the batch, and the clock to fill them with.
         states: States,
     },
     /// Answer a request. Success is reported only once the quorum, this node included, is durable.
-    Answer {
-        /// The request.
-        request: RequestId,
-        /// The answer.
-        outcome: Result<(), WriteError>,
-    },
+    Answer { request: RequestId, outcome: Result<(), WriteError> },
     /// Send [`super::Event::Tick`] in [`troupe_base::limits::PEER_TICK_MS`]. At most one tick is pending, and it is scheduled
     /// only while the shard waits for another replica.
     ScheduleTick,
     /// Notify a poller that it should read again. Emitted only after the commit that the read will see.
-    Wake {
-        /// The poller.
-        poll: PollId,
-    },
+    Wake { poll: PollId },
 }

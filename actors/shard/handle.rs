@@ -85,15 +85,12 @@ struct ShardsInner {
 
 /// What the shards depend on.
 pub struct ShardParts {
-    /// This node.
     pub node: NodeId,
     /// Reaches the other replicas.
     pub peers: Peers,
     /// The cluster's time.
     pub clock: ClusterClock,
-    /// The limits of each shard.
     pub limits: ShardLimits,
-    /// The store of the node.
     pub store: Arc<dyn Store>,
     /// The lane that commits to it.
     pub lane: LaneHandle,
@@ -200,9 +197,6 @@ impl Shards {
 impl Shards {
     /// Writes items of one shard in one transaction, and returns once the plan's quorum is durable. A write that times
     /// out, or whose future is dropped, may still be stored.
-    ///
-    /// # Errors
-    /// [`WriteError`].
     pub async fn write(
         &self,
         shard: ShardIndex,
@@ -344,9 +338,6 @@ impl Shards {
     }
 
     /// Removes those of the rows that [`Removal`] allows, and returns once they are gone from the disk.
-    ///
-    /// # Errors
-    /// [`WriteError`].
     pub async fn remove(
         &self,
         shard: ShardIndex,
@@ -361,9 +352,6 @@ impl Shards {
     }
 
     /// Deletes the values that are due at `upto` in the items that `rows` name, and returns once that is durable.
-    ///
-    /// # Errors
-    /// [`WriteError`].
     pub async fn expire(
         &self,
         shard: ShardIndex,
@@ -506,9 +494,6 @@ impl Shards {
 
     /// Merges the states that this node has decided as a leader, and returns once they are durable at a majority of each
     /// live version of `layout`.
-    ///
-    /// # Errors
-    /// [`WriteError`].
     pub async fn store_decided(
         &self,
         shard: ShardIndex,
@@ -583,7 +568,6 @@ fn stored_register(store: &dyn Store, shard: ShardIndex) -> Result<Option<Regist
 
 // Reads, which never wait for a shard's actor.
 impl Shards {
-    /// The store of the node.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.inner.store
     }
@@ -809,15 +793,11 @@ impl Shards {
         &self.inner.change_logs
     }
 
-    /// The number of pollers on this node.
     pub fn poller_count(&self) -> usize {
         self.inner.pollers.load(Ordering::Relaxed)
     }
 
     /// Subscribes to an item or a range. Every commit to it after this returns notifies the subscription.
-    ///
-    /// # Errors
-    /// [`PollError`].
     pub async fn subscribe(&self, watched: Watched) -> Result<Subscription, PollError> {
         let shard = watched.shard();
         let poll = PollId(self.inner.next_poll.fetch_add(1, Ordering::Relaxed));
@@ -924,7 +904,6 @@ impl Drop for Subscription {
 
 /// A node's shards and their stores.
 pub trait StoredShards {
-    /// The store of the node.
     fn store(&self) -> &dyn Store;
 
     /// A snapshot of a shard with the clock that belongs to it.

@@ -66,7 +66,6 @@ impl InFlightBatch {
     }
 }
 
-/// All batches in flight.
 #[derive(Clone, Debug, Default)]
 pub(super) struct InFlightBatches {
     /// Ascending. Batches enter at the back and mostly leave from the front.

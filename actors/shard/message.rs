@@ -27,7 +27,6 @@ use troupe_store::outcomes::Outcomes;
 
 /// A [`MergeRequest`] as it is sent.
 #[derive(Serialize, Deserialize)]
-#[expect(missing_docs, reason = "the layout above describes the variants")]
 pub enum Message<'a> {
     Merge {
         shard: ShardIndex,
@@ -67,7 +66,6 @@ pub struct MergeRequest {
     pub omitted: Option<Omitted>,
 }
 
-/// The outcome of a merge.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MergeAnswer {
     /// The states are merged, and durable.
@@ -163,15 +161,11 @@ impl MergeRequest {
 }
 
 impl MergeAnswer {
-    /// Encodes the answer.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("a vector grows")
     }
 
     /// Decodes what [`MergeAnswer::encode`] wrote.
-    ///
-    /// # Errors
-    /// [`MalformedMerge`].
     pub fn decode(body: &[u8]) -> Result<MergeAnswer, MalformedMerge> {
         match postcard::take_from_bytes(body) {
             Ok((answer, [])) => Ok(answer),

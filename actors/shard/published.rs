@@ -44,9 +44,7 @@ struct PublishedClock {
 
 /// A consistent view of one shard: its rows, and the clock that fills them when they are sent to another node.
 pub struct View<T> {
-    /// The snapshot.
     pub snapshot: T,
-    /// The clock.
     pub clock: Context,
     /// The writer id that was minting when the snapshot was taken.
     pub writer: WriterId,

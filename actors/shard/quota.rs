@@ -19,9 +19,7 @@ pub struct Quota {
 /// One limit, and how much of it is known to be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuotaLimit {
-    /// The limit.
     pub max: u64,
-    /// The usage.
     pub used: u64,
     /// Whose they are.
     pub owner: QuotaOwner,
@@ -30,7 +28,6 @@ pub struct QuotaLimit {
 /// Whom a quota limits. The order of the variants is the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum QuotaOwner {
-    /// A bucket.
     Bucket,
     /// An access key, with its users.
     Key,

@@ -89,7 +89,6 @@ pub struct Register {
     pub accepted: ProposalId,
     /// That proposal; `None` once it is known to be *finished*: chosen, and stored at a majority of the replicas.
     pub open: Option<Proposal>,
-    /// The lineage of that proposal.
     pub lineage: Lineage,
 }
 

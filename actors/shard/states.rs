@@ -34,17 +34,14 @@ impl ItemState {
         ItemState { partition, sort_key, encoded }
     }
 
-    /// The decoded state.
     pub fn item(&self) -> Item<'_> {
         Item::decode(&self.encoded).expect("it was read before")
     }
 
-    /// The encoded state.
     pub fn encoded(&self) -> &Bytes {
         &self.encoded
     }
 
-    /// The item's key.
     pub fn key(&self) -> ItemKey {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
     }
@@ -61,7 +58,6 @@ pub struct States {
     /// The sender's shard clock. A value that it covers and the state lacks is dead. Without the clock, overwritten
     /// values would come back.
     pub clock: Context,
-    /// The states.
     pub items: Vec<ItemState>,
     /// Outcomes of requests that are stored with them.
     pub outcomes: Outcomes,

@@ -12,16 +12,13 @@ use troupe_store::partition::PartitionDelta;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
 
-/// One write to one item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemWrite {
-    /// The partition.
     pub partition: Partition,
     /// The item within the partition.
     pub sort_key: SortKey,
     /// The values that the writer has seen. The write overwrites those, and the values that have expired.
     pub context: Context,
-    /// The new value.
     pub value: Value<'static>,
 }
 
@@ -41,7 +38,6 @@ pub enum Condition {
 pub struct FailedCondition {
     /// The item within the request's partition.
     pub sort_key: SortKey,
-    /// The item's tag.
     pub etag: ETag,
     /// The context of the item's causality token.
     pub context: Context,
@@ -120,7 +116,6 @@ impl ItemWrite {
         SegmentSet::of(writes.iter().map(|write| write.partition.hash))
     }
 
-    /// The item's key.
     pub fn key(&self) -> ItemKey {
         ItemKey { partition: self.partition.hash, sort_key: self.sort_key.clone() }
     }

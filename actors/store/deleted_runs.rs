@@ -177,8 +177,8 @@ impl<'a, V: RowView> PartitionCommit<'a, V> {
                 if !is_tombstone || unrecorded == DELETED_RUN_SEARCH_ROWS_MAX {
                     return Ok(sort_key);
                 }
-                *tombstones = *tombstones + 1;
-                unrecorded = unrecorded + 1;
+                *tombstones += 1;
+                unrecorded += 1;
                 if tombstones.is_multiple_of(rows_min) {
                     from = sort_key;
                     continue 'seek;

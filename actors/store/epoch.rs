@@ -21,7 +21,6 @@ pub struct Epoch(pub u64);
 /// Identifies a data file and its last change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileIdentity {
-    /// The inode number.
     pub inode: u64,
     /// The change time, in nanoseconds since 1970.
     pub changed_ns: i128,
@@ -39,7 +38,6 @@ pub struct CloseWitness {
 /// The evidence of how an environment was closed, read before anything is changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CloseEvidence {
-    /// The stored epoch.
     pub epoch: Option<Epoch>,
     /// The nonce of a clean close.
     pub mark: Option<u64>,

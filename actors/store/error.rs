@@ -19,7 +19,6 @@ pub enum StoreError {
     /// A row does not match its keyspace's layout.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
-        /// The keyspace's name.
         keyspace: &'static str,
         /// The row's key in hex, with a sort key as text.
         key: String,
@@ -97,7 +96,6 @@ impl Eq for Failure {}
 /// Why an environment failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FailureCause {
-    /// LMDB returned an error.
     #[error("LMDB: {0}")]
     Lmdb(#[source] Box<dyn Error + Send + Sync>),
     /// A read, write or sync failed.
@@ -124,7 +122,6 @@ pub enum FailureCause {
     /// A row that the transaction depends on cannot be decoded.
     #[error("a row of keyspace `{keyspace}` is corrupt: key {key}")]
     Corrupt {
-        /// The keyspace's name.
         keyspace: &'static str,
         /// The row's key in hex, with a sort key as text.
         key: String,

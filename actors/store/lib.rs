@@ -63,7 +63,6 @@ use troupe_causality::{Context, Expiry, Item};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Position(pub u64);
 
-/// An item as it is stored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StoredItem<'s> {
     /// The position of its last change on this node.
@@ -100,7 +99,6 @@ pub struct ShardMeta {
     /// The shard clock: for each writer id, the time up to which all of its dots in this shard were stored here when this
     /// row was written.
     pub clock: Context,
-    /// The replica's state.
     pub state: ShardState,
     /// Tombstones up to this position may have been collected.
     pub collected_upto: Position,
@@ -122,7 +120,6 @@ pub enum Write {
     PutItem {
         /// The partition, with the bucket and key that the index needs.
         partition: Partition,
-        /// Which item.
         sort_key: SortKey,
         /// The new state. Its bytes are shared, and not copied before the commit.
         row: ItemRow,
@@ -137,9 +134,7 @@ pub enum Write {
     },
     /// Removes an item's row entirely, for example to collect tombstones that no replica needs any more.
     RemoveItem {
-        /// The item's partition.
         partition: Partition,
-        /// Which item.
         sort_key: SortKey,
         /// An empty state minus the old one.
         delta: PartitionDelta,
@@ -149,24 +144,16 @@ pub enum Write {
         schedule: Vec<ScheduleChange>,
     },
     /// Replaces a shard's metadata.
-    PutShardMeta {
-        /// Which shard.
-        shard: ShardIndex,
-        /// The new state.
-        meta: ShardMeta,
-    },
+    PutShardMeta { shard: ShardIndex, meta: ShardMeta },
     /// Replaces the register that orders a shard's conditional writes.
     PutRegister {
-        /// Which shard.
         shard: ShardIndex,
-        /// The encoded register.
         register: Vec<u8>,
         /// Whether it gains a proposal that adds values.
         grows: bool,
     },
     /// Adds and purges outcomes of a shard's requests.
     Outcomes {
-        /// Which shard.
         shard: ShardIndex,
         /// What is added.
         added: Outcomes,
@@ -178,7 +165,6 @@ pub enum Write {
     /// Corrects a partition's stored state that differs from its rows. Other writes change rows and state alike, so the
     /// delta stays valid until it is applied.
     Recount {
-        /// The partition.
         partition: Partition,
         /// The counted state minus the stored state.
         delta: PartitionDelta,
@@ -186,7 +172,6 @@ pub enum Write {
     /// Rebuilds the rows of a shard's partitions, its digests and its totals from its items, before the other writes of
     /// the commit. The commit reads the whole shard. Missing items leave no trace afterwards.
     Rebuild {
-        /// Which shard.
         shard: ShardIndex,
         /// Its partitions that have lost their row in the names, but not in the index.
         unnamed: Vec<Partition>,
@@ -196,7 +181,6 @@ pub enum Write {
     RaiseFormat(FormatVersion),
     /// Replaces a row of the control plane.
     PutControl {
-        /// The row's key.
         key: Vec<u8>,
         /// The row's content.
         value: Vec<u8>,
@@ -355,17 +339,11 @@ pub type ScannedItem<'s> = Result<StoredItem<'s>, StoreError>;
 /// may replace it.
 pub trait Snapshot {
     /// One item; `None` if it has no row.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn item(&self, key: &ItemKey) -> Result<Option<Item<'_>>, StoreError> {
         Ok(self.stored_item(key)?.map(|stored| stored.item))
     }
 
     /// One item with the position of its last change; `None` if it has no row.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn stored_item(&self, key: &ItemKey) -> Result<Option<StoredItem<'_>>, StoreError>;
 
     /// Visits a partition's items in `range`, in its direction, until `visit` breaks. Items borrow from the snapshot,
@@ -427,15 +405,9 @@ pub trait Snapshot {
     ) -> Result<(), StoreError>;
 
     /// The partition with this hash, if it has any row, tombstones included.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn partition(&self, hash: PartitionHash) -> Result<Option<StoredPartition>, StoreError>;
 
     /// Visits a segment's non-empty partitions after `after`, by hash, until `visit` breaks.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn scan_segment_partitions(
         &self,
         segment: Segment,
@@ -444,9 +416,6 @@ pub trait Snapshot {
     ) -> Result<(), StoreError>;
 
     /// Like [`Snapshot::scan_segment_partitions`], for a whole shard.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn scan_shard_partitions(
         &self,
         shard: ShardIndex,
@@ -455,9 +424,6 @@ pub trait Snapshot {
     ) -> Result<(), StoreError>;
 
     /// Visits a bucket's listed partitions in `range`, in its direction, until `visit` breaks.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn scan_partitions(
         &self,
         bucket: BucketId,
@@ -483,20 +449,11 @@ pub trait Snapshot {
     fn is_scheduled(&self, key: &ScheduleKey) -> Result<bool, StoreError>;
 
     /// A shard's metadata; `None` before its first write.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn shard_meta(&self, shard: ShardIndex) -> Result<Option<ShardMeta>, StoreError>;
 
     /// A shard's encoded register; `None` before its first transaction.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn register(&self, shard: ShardIndex) -> Result<Option<&[u8]>, StoreError>;
 
     /// Every row of the control plane, by key.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     fn control(&self) -> Result<ControlRows, StoreError>;
 }

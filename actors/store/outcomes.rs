@@ -30,7 +30,6 @@ pub enum KnownOutcome {
     Unseen,
     /// It may have stored one, which is purged or damaged.
     Forgotten,
-    /// The outcome.
     Recorded(ByteBuf),
 }
 
@@ -62,7 +61,6 @@ pub struct OutcomeSpan {
 pub(crate) type OutcomeChange<'w> = (ShardIndex, &'w Outcomes, &'w [TransactionId]);
 
 impl KnownOutcome {
-    /// The size of the outcome.
     pub fn bytes(&self) -> usize {
         if let KnownOutcome::Recorded(outcome) = self { outcome.len() } else { 0 }
     }

@@ -42,7 +42,6 @@ pub struct PartitionState {
 /// A change of a [`PartitionState`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartitionDelta {
-    /// Change of the counters.
     pub counters: CountersDelta,
     /// Change of `rows`.
     pub rows: i64,
@@ -64,9 +63,6 @@ impl PartitionState {
     }
 
     /// Counts the intact items of a partition.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) fn count(
         view: &impl Snapshot,
         partition: PartitionHash,
@@ -124,7 +120,6 @@ impl PartitionState {
         self.rows > 0 && !self.is_listed()
     }
 
-    /// Whether the index lists the partition.
     pub fn is_listed(&self) -> bool {
         self.counters != PartitionCounters::default()
     }
@@ -164,7 +159,6 @@ impl PartitionDelta {
 pub struct StoredPartition {
     /// Its bucket, key and hash.
     pub partition: Partition,
-    /// Its stored state.
     pub state: PartitionState,
 }
 
@@ -227,7 +221,6 @@ impl PartitionCounters {
         }
     }
 
-    /// The delta from these counters to `new`.
     pub fn to(self, new: PartitionCounters) -> CountersDelta {
         let change = |new: u64, old: u64| new.wrapping_sub(old).cast_signed();
         CountersDelta {

@@ -5,9 +5,7 @@ use std::ops::Bound;
 /// Keys between two bounds, in byte order. Bounds are bytes: the successor of a prefix need not be UTF-8.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyRange {
-    /// The low end.
     pub low: Bound<Vec<u8>>,
-    /// The high end.
     pub high: Bound<Vec<u8>>,
     /// Whether the range is read from its high end down.
     pub descending: bool,

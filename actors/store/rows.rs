@@ -8,13 +8,10 @@ use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Keyspace {
-    /// Items.
     Items = 1,
     /// Partitions and their counters.
     Partitions = 2,
-    /// Shard metadata.
     Shards = 3,
-    /// The control plane.
     Control = 4,
     /// The store's own metadata.
     Environment = 5,
@@ -59,7 +56,6 @@ impl Keyspace {
         self as usize - 1
     }
 
-    /// The keyspace with this number.
     pub fn of_number(number: u8) -> Option<Keyspace> {
         Keyspace::ALL.into_iter().find(|keyspace| *keyspace as u8 == number)
     }
@@ -68,7 +64,6 @@ impl Keyspace {
 /// The final state of one row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RowChange<'r> {
-    /// The row's keyspace.
     pub keyspace: Keyspace,
     /// Its key within the keyspace.
     pub key: &'r [u8],

@@ -17,16 +17,13 @@ use troupe_causality::{Expiry, Item, Value};
 pub struct ScheduleKey {
     /// When values of the item expire.
     pub at: Expiry,
-    /// The item.
     pub item: ItemKey,
 }
 
-/// A row of the schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScheduleRow<'s> {
     /// When values of the item expire.
     pub at: Expiry,
-    /// The item's partition.
     pub partition: PartitionHash,
     /// The item within the partition.
     pub sort_key: &'s str,
@@ -38,9 +35,6 @@ pub struct ScheduleRow<'s> {
 pub type ScheduleChange = (Expiry, Option<CountersDelta>);
 
 /// Those of `rows` that the schedule still has, each with its partition.
-///
-/// # Errors
-/// [`StoreError`].
 pub fn still_scheduled(
     snapshot: &impl Snapshot,
     rows: Vec<ScheduleKey>,
@@ -140,8 +134,8 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     let mut ending: BTreeMap<Expiry, (u64, u64)> = times.map(|at| (at, (0, 0))).collect();
     for (at, value) in item.values().into_iter().filter_map(|value| value.expiry().zip(value.bytes())) {
         let (values, bytes) = ending.entry(at.scheduled()).or_default();
-        *values = *values + 1;
-        *bytes = *bytes + value.len() as u64;
+        *values += 1;
+        *bytes += value.len() as u64;
     }
     let mut counters = PartitionCounters::of(item);
     let has_deletion = item.siblings().any(|(_, value)| *value == Value::Tombstone);
@@ -150,8 +144,8 @@ fn rows_of(item: &Item<'_>) -> BTreeMap<Expiry, CountersDelta> {
     let mut values = counters.values;
     let mut bytes = counters.bytes;
     for (from_last, (at, ended)) in (1..=ending.len()).rev().zip(ending) {
-        values = values - ended.0;
-        bytes = bytes - ended.1;
+        values -= ended.0;
+        bytes -= ended.1;
         if stored <= EXPIRY_PROMPT_ITEM_BYTES_MAX || from_last.is_power_of_two() {
             let entries = u64::from(values > 0);
             let conflicts = u64::from(values + u64::from(has_deletion) > 1);

@@ -15,7 +15,6 @@ use troupe_base::mutation::{Mutation, is_on};
 /// It is one contiguous run of rows of items and of names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Segment {
-    /// Which shard.
     pub shard: ShardIndex,
     /// Which of its slices, in the order of hashes.
     pub index: u8,
@@ -75,7 +74,6 @@ impl SegmentSet {
     /// The whole shard.
     pub const ALL: SegmentSet = SegmentSet([u64::MAX; SHARD_SEGMENTS / 64]);
 
-    /// No segment.
     pub const NONE: SegmentSet = SegmentSet([0; SHARD_SEGMENTS / 64]);
 
     /// The segments that these partitions of one shard lie in.
@@ -83,12 +81,10 @@ impl SegmentSet {
         partitions.into_iter().map(|partition| Segment::of(partition).index).collect()
     }
 
-    /// Whether it has no segment.
     pub fn is_empty(self) -> bool {
         self == SegmentSet::NONE
     }
 
-    /// The union.
     #[must_use]
     pub fn and(self, other: SegmentSet) -> SegmentSet {
         SegmentSet(std::array::from_fn(|word| self.0[word] | other.0[word]))
@@ -127,7 +123,6 @@ impl FromIterator<u8> for SegmentSet {
     }
 }
 
-/// The sum of a segment's items.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SegmentSum {
     /// Their number, modulo 2^32. An item without a live dot has a row and no digest.
@@ -205,7 +200,6 @@ impl SegmentDigests {
         shards[shard.index()].as_ref().map_or(0, |sums| sums.iter().fold(0, |all, sum| all ^ sum.digest))
     }
 
-    /// The totals of each bucket.
     pub fn buckets(&self) -> &BucketTotals {
         &self.buckets
     }

@@ -92,7 +92,6 @@ pub struct BucketTotals {
 }
 
 impl BucketTotals {
-    /// A bucket's total.
     pub fn of(&self, bucket: BucketId) -> BucketTotal {
         let stored = self.read().0.get(&bucket).map(|of_bucket| of_bucket.sum).unwrap_or_default();
         self.without_expired(bucket, stored, |_| true)

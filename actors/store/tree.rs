@@ -87,7 +87,6 @@ impl SpaceNeed {
         }
     }
 
-    /// The sum.
     pub(crate) fn and(self, other: SpaceNeed) -> SpaceNeed {
         SpaceNeed {
             shared_bytes: self.shared_bytes + other.shared_bytes,

@@ -209,7 +209,6 @@ impl<'w> WriteSet<'w> {
         &self.summary
     }
 
-    /// The rows.
     pub(crate) fn iter(&self) -> impl Iterator<Item = RowChange<'_>> {
         self.rows.iter().map(|row| RowChange {
             keyspace: row.keyspace,

@@ -21,14 +21,24 @@ use troupe_base::request_context::RequestOrigin;
 
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Effect<A> {
     /// Serve a request, then call `LinkProtocol::served` with its size. The peer waits at most `deadline`.
-    Serve { id: u64, subsystem: Subsystem, body: Bytes, deadline: Duration, origin: RequestOrigin },
+    Serve {
+        id: u64,
+        subsystem: Subsystem,
+        body: Bytes,
+        deadline: Duration,
+        origin: RequestOrigin,
+    },
     /// Deliver a one-way message.
-    Tell { subsystem: Subsystem, body: Bytes },
-    /// Deliver the outcome of a request.
-    Ended { recipient: A, outcome: Result<Bytes, RequestError> },
+    Tell {
+        subsystem: Subsystem,
+        body: Bytes,
+    },
+    Ended {
+        recipient: A,
+        outcome: Result<Bytes, RequestError>,
+    },
     /// Send this back.
     Reply(OutgoingMessage<A>),
     /// Answer the ping with the same number, compare cluster ids, and record the peer's stores.
@@ -39,9 +49,14 @@ pub enum Effect<A> {
         condition: NodeCondition,
     },
     /// The ping with this number was answered, and the round trip measured. Record the peer's count of `pings`.
-    Measured { sent_us: u64, pings: u64 },
+    Measured {
+        sent_us: u64,
+        pings: u64,
+    },
     /// The peer skipped a frame of this kind, because it runs an older version.
-    NotUnderstood { kind: u8 },
+    NotUnderstood {
+        kind: u8,
+    },
 }
 
 /// Why a link ended.
@@ -70,7 +85,6 @@ pub enum LinkError {
 /// The work that is due at a tick.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Due<A> {
-    /// A ping with this number.
     pub(crate) ping: Option<u64>,
     /// These requests have not been answered in time.
     pub(crate) expired: Vec<A>,

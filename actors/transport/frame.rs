@@ -21,20 +21,30 @@ const PREFIX_BYTES: usize = 5;
 
 /// The kind and header of a frame. The variant order is the wire format: append only.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Head {
     /// The first frame of either side. Trailing bytes are fields of a newer version, and are ignored.
     Hello(Box<Hello>),
     /// The last frame of a side that rejects the other.
     Goodbye(Goodbye),
     /// A request, with a body. The sender waits `deadline_ms` for the answer, on behalf of `origin`.
-    Request { id: u64, deadline_ms: u32, subsystem: u8, origin: RequestOrigin },
+    Request {
+        id: u64,
+        deadline_ms: u32,
+        subsystem: u8,
+        origin: RequestOrigin,
+    },
     /// The answer to the request with this id, with its body.
-    Answer { id: u64 },
-    /// The request with this id was refused.
-    Refused { id: u64, refusal: Refusal },
+    Answer {
+        id: u64,
+    },
+    Refused {
+        id: u64,
+        refusal: Refusal,
+    },
     /// A one-way message, with a body.
-    Tell { subsystem: u8 },
+    Tell {
+        subsystem: u8,
+    },
     /// Requests a pong with the same number, and reports the sender's cluster, stores and condition.
     Ping {
         sent_us: u64,
@@ -43,11 +53,18 @@ pub enum Head {
         condition: NodeCondition,
     },
     /// Answers a ping. The sender's process has now answered `pings` of the receiver's pings, on all links together.
-    Pong { sent_us: u64, pings: u64 },
+    Pong {
+        sent_us: u64,
+        pings: u64,
+    },
     /// Bytes of a message that is longer than a frame, as the frame's body.
-    Piece { is_last: bool },
+    Piece {
+        is_last: bool,
+    },
     /// A frame of a kind that the sender does not know was skipped.
-    NotUnderstood { kind: u8 },
+    NotUnderstood {
+        kind: u8,
+    },
 }
 
 /// How many variants [`Head`] has.
@@ -73,25 +90,19 @@ impl Head {
 pub enum Read<'a> {
     /// There is no whole frame yet.
     Incomplete,
-    /// A frame.
     Frame(Frame<'a>),
     /// A frame of a kind that only newer versions know, to be skipped.
     Unknown {
-        /// Its kind number.
         kind: u8,
         /// Its encoded length.
         bytes: usize,
     },
 }
 
-/// A frame that was read.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
-    /// Its format version.
     pub version: u8,
-    /// Its header.
     pub head: Head,
-    /// Its body.
     pub body: &'a [u8],
     /// Its encoded length.
     pub bytes: usize,
@@ -103,7 +114,6 @@ pub enum FrameError {
     /// The announced length exceeds the limit.
     #[error("a frame of {0} bytes, and at most {FRAME_BYTES_MAX} are allowed")]
     TooLong(usize),
-    /// A frame cannot be read.
     #[error("a frame that cannot be read")]
     Malformed,
 }

@@ -41,7 +41,6 @@ pub struct Hello {
     pub(crate) link: Link,
     /// Its advertised address as `host:port`, if one is configured.
     pub(crate) public_addr: Option<String>,
-    /// Its stores.
     pub(crate) environments: Vec<Environment>,
     /// Set if the receiver is rejected because an older process with its key is running. The receiver must exit.
     pub(crate) duplicate: Option<Box<Duplicate>>,
@@ -59,7 +58,6 @@ pub enum Goodbye {
     /// The proof is not that of this node's `rpc_secret`.
     #[error("the nodes have different values of `rpc_secret`")]
     WrongSecret,
-    /// The nodes belong to different clusters.
     #[error(
         "the nodes belong to different clusters: to have one of the two join the other's, stop it, empty its `metadata_dir` (what only \
          it holds is lost) and start it"
@@ -68,26 +66,20 @@ pub enum Goodbye {
     /// One of the programs is too old or too new.
     #[error("{0}")]
     OtherVersion(VersionMismatch),
-    /// The node was removed from the cluster.
     #[error("the node was removed from the cluster: `node connect` readmits it")]
     Removed,
     /// The node has connected to itself.
     #[error("the address is the node's own")]
     Oneself,
-    /// The hello is invalid.
     #[error("the hello cannot be read")]
     Malformed,
-    /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
 }
 
-/// One end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionSide {
-    /// The side that connected.
     Dialer,
-    /// The side that accepted.
     Listener,
 }
 
@@ -99,7 +91,6 @@ pub struct RpcSecret {
 }
 
 impl RpcSecret {
-    /// The secret with these bytes.
     pub fn new(bytes: [u8; 32]) -> RpcSecret {
         RpcSecret { current: bytes, previous: None }
     }
@@ -145,11 +136,9 @@ fn mac(secret: &[u8; 32], side: ConnectionSide, session: &[u8; 32]) -> Hmac<Sha2
 
 /// The local facts against which a peer's hello is checked.
 pub struct HelloCheck<'a> {
-    /// This node.
     pub own: NodeId,
     /// The id of its process.
     pub run: u64,
-    /// `rpc_secret`.
     pub secret: &'a RpcSecret,
     /// This node's cluster, once it has one.
     pub cluster: Option<ClusterId>,

@@ -18,7 +18,6 @@ pub enum RequestError {
     /// The peer may have executed the request, may be executing it, or may never see it.
     #[error("the request was sent and its outcome is unknown: {0}")]
     Unknown(#[from] UnknownOutcome),
-    /// The peer refused the request.
     #[error("the peer refused: {0}")]
     Refused(#[from] Refusal),
 }
@@ -35,12 +34,10 @@ pub enum NotSent {
     /// The body is longer than [`troupe_base::limits::MESSAGE_BYTES_MAX`].
     #[error("the message is too long")]
     TooLong,
-    /// This node is stopping.
     #[error("this node is stopping")]
     Stopping,
 }
 
-/// Why an outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UnknownOutcome {
     /// The link went down before the answer came.

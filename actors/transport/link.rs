@@ -13,7 +13,6 @@ pub enum Link {
 }
 
 impl Link {
-    /// Both links.
     pub const ALL: [Link; 2] = [Link::Request, Link::Bulk];
 }
 
@@ -79,7 +78,6 @@ pub struct Duplicate {
 /// The health that a node reports to its peers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeCondition {
-    /// Its disk.
     pub disk: DiskState,
     /// The duplicate nodes that tried to connect to it in the last minutes.
     pub duplicates: Vec<Duplicate>,

@@ -24,11 +24,22 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 #[derive(PartialEq, Eq, Debug)]
 pub enum OutgoingMessage<A> {
     /// A request, which is not sent after `until`.
-    Request { subsystem: u8, body: Bytes, until: Instant, recipient: A, origin: RequestOrigin },
-    /// An answer to a request.
-    Answer { id: u64, answer: Result<Bytes, Refusal> },
+    Request {
+        subsystem: u8,
+        body: Bytes,
+        until: Instant,
+        recipient: A,
+        origin: RequestOrigin,
+    },
+    Answer {
+        id: u64,
+        answer: Result<Bytes, Refusal>,
+    },
     /// A message without an answer.
-    Tell { subsystem: u8, body: Bytes },
+    Tell {
+        subsystem: u8,
+        body: Bytes,
+    },
     /// A message about the link itself.
     Link(Head),
 }
@@ -104,7 +115,6 @@ pub(crate) struct Encoded<A> {
     pub(crate) late: Vec<A>,
     /// The number of answers that are fully encoded.
     pub(crate) answers: usize,
-    /// The number of frames.
     pub(crate) frames: u64,
 }
 

@@ -20,11 +20,9 @@ use troupe_base::limits::{DIAL_PAUSE_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, P
 /// A connection to be made.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Dial {
-    /// The address.
     pub(crate) addr: String,
     /// The node that must answer there.
     pub(crate) expects: Option<NodeId>,
-    /// The kind of link.
     pub(crate) link: Link,
 }
 
@@ -33,7 +31,6 @@ pub(crate) struct Dial {
 pub(crate) struct EstablishedLink {
     /// Unique among the links of this process.
     pub(crate) serial: u64,
-    /// The node that dialed.
     pub(crate) dialer: NodeId,
     /// The peer's process.
     pub(crate) run: u64,
@@ -93,7 +90,6 @@ pub(crate) enum LinkConflict {
     Loses,
 }
 
-/// An address to dial.
 struct DialTarget {
     /// The node that must answer there, as configured or given by an operator.
     pinned: Option<NodeId>,

@@ -31,7 +31,6 @@ pub enum Subsystem {
 }
 
 impl Subsystem {
-    /// All subsystems.
     pub const ALL: [Subsystem; 6] = [
         Subsystem::Control,
         Subsystem::Membership,
@@ -61,7 +60,6 @@ pub enum Refusal {
     /// It cannot read the body.
     #[error("it cannot read the request")]
     Malformed,
-    /// It is stopping.
     #[error("it is stopping")]
     Stopping,
     /// It failed and logged the reason. The request may be partly executed.

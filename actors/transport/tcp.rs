@@ -45,7 +45,6 @@ use troupe_base::request_context::RequestOrigin;
 
 /// The identity and initial peers of a node's transport.
 pub struct TcpOptions {
-    /// The node's id.
     pub node: NodeId,
     /// The secret key of that id.
     pub key: [u8; 32],
@@ -76,10 +75,8 @@ pub struct TcpOptions {
 /// Why the transport cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum TcpError {
-    /// The node's key is not an Ed25519 key.
     #[error("the node's key is not an Ed25519 key")]
     Key,
-    /// TLS cannot be set up.
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] rustls::Error),
     /// The port or the thread cannot be used.
@@ -90,9 +87,7 @@ pub enum TcpError {
 /// The peers that a node persists, to find the cluster again after a restart.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KnownPeers {
-    /// Nodes and their addresses.
     pub addrs: Vec<(NodeId, String)>,
-    /// Nodes that were removed.
     pub removed: BTreeSet<NodeId>,
     /// How many pings the latest processes of each node have answered, the oldest process first.
     pub ping_counts: Vec<(NodeId, PingCount)>,
@@ -259,7 +254,6 @@ impl Tcp {
         self.hub.raise_format(version);
     }
 
-    /// The peers to persist.
     pub fn known(&self) -> KnownPeers {
         let ping_counts = self.hub.ping_counts().records();
         let roster = self.hub.roster();

@@ -19,7 +19,6 @@ use troupe_control::{Command, ControlError};
 pub(super) struct AdminCall {
     /// For calls that check their token again.
     pub(super) head: HttpRequest,
-    /// The name of the call.
     pub(super) endpoint: &'static str,
     query: BTreeMap<String, String>,
     pub(super) body: Bytes,

@@ -20,7 +20,6 @@ pub(crate) const WRITE_ITEMS: &str = "WriteItems";
 pub struct Endpoint {
     /// As used in token scopes.
     pub name: &'static str,
-    /// The HTTP method.
     pub method: Method,
     pub(super) path: String,
     pub(super) audience: Audience,
@@ -54,7 +53,6 @@ pub struct Parameter {
     pub(super) is_required: bool,
 }
 
-/// The request body of a call.
 #[derive(Clone, Copy)]
 pub(super) struct RequestBody {
     pub(super) schema: SchemaOf,

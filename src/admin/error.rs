@@ -12,7 +12,6 @@ use troupe_control::{ControlError, NameError};
 use troupe_replication::ReadError;
 use troupe_store::StoreError;
 
-/// An error of the admin API.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
     #[error(transparent)]
@@ -224,5 +223,4 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
     }
 }
 
-/// The result of a handler.
 pub(super) type AdminResult = Result<HttpResponse, AdminError>;

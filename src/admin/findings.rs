@@ -35,7 +35,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Added to the interval for each other node.
 const LOG_INTERVAL_PER_NODE: Duration = Duration::from_millis(100);
 
-/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Severity {
     /// Clients are refused, or data is in danger.
@@ -121,7 +120,6 @@ pub(crate) enum Finding {
     /// This node or a peer is too old or too new.
     #[error("there is no link to the peer at {addr}: {mismatch}")]
     OtherVersion {
-        /// The versions.
         mismatch: VersionMismatch,
         /// The peer's address.
         addr: String,
@@ -144,9 +142,7 @@ pub(crate) enum Finding {
         or_withdraw(*.under_way)
     )]
     NodeAway {
-        /// The node.
         node: NodeLabel,
-        /// Its state.
         state: &'static str,
         /// The newest layout version, if withdrawing it would take the node's role away.
         under_way: Option<u64>,
@@ -158,7 +154,6 @@ pub(crate) enum Finding {
          their roles again; to do without it, run `troupe layout revert`"
     )]
     LayoutWithdrawn {
-        /// The version.
         version: u64,
         /// The ids of the nodes that lost their roles.
         nodes: String,
@@ -236,7 +231,6 @@ pub(crate) enum Finding {
          check Garage, and `troupe garage follow` if you run it", duration(*.0)
     )]
     GarageLate(u64),
-    /// Clients refuse the certificate of a port.
     #[error(
         "the certificate in `{port}.tls_cert_file` expired at {}, and clients refuse it: renew it and send the node SIGHUP",
         rfc3339(*.expires_ms)
@@ -253,7 +247,6 @@ pub(crate) enum Finding {
         command = .0.command, id = .0.id, name = .0.name, at = rfc3339(.0.expires_ms)
     )]
     KeyExpires(ExpiringKey),
-    /// A bucket is being deleted.
     #[error(
         "bucket {0} is being deleted and takes no writes: `troupe bucket delete {0}` finishes that now; otherwise it \
          finishes once enough nodes report whether the bucket is empty"
@@ -262,7 +255,6 @@ pub(crate) enum Finding {
     /// An upgrade is incomplete.
     #[error("{node} runs {theirs}, this one {ours}: upgrade the older one")]
     OtherProgram {
-        /// The node.
         node: NodeLabel,
         /// The version that it runs.
         theirs: String,

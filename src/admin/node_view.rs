@@ -24,9 +24,6 @@ use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
 /// The methods that report the node's state answer even while its disk hangs.
 pub trait NodeView: Send + Sync + 'static {
     /// A bucket's usage in the whole cluster, from one replica of each shard. It is exact once the replicas are equal.
-    ///
-    /// # Errors
-    /// [`UsageError`].
     fn bucket_usage(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<BucketUsage, UsageError>>;
 
     /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica that responds.
@@ -36,18 +33,12 @@ pub trait NodeView: Send + Sync + 'static {
     ) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>>;
 
     /// Whether a bucket is empty at a quorum of the replicas of each shard.
-    ///
-    /// # Errors
-    /// [`UsageError`].
     fn is_bucket_empty(&self, bucket: BucketId) -> LocalBoxFuture<'static, Result<bool, UsageError>>;
 
     /// How many polls wait at this node.
     fn pollers(&self) -> usize;
 
     /// The partitions of a bucket that have concurrent values, in order, starting after the given one.
-    ///
-    /// # Errors
-    /// [`UsageError`].
     fn conflicts(
         &self,
         bucket: BucketId,
@@ -55,9 +46,6 @@ pub trait NodeView: Send + Sync + 'static {
     ) -> LocalBoxFuture<'static, Result<Vec<PartitionConflicts>, UsageError>>;
 
     /// The largest of the first `scan` partitions of a bucket.
-    ///
-    /// # Errors
-    /// [`UsageError`].
     fn largest_partitions(
         &self,
         bucket: BucketId,
@@ -76,7 +64,6 @@ pub trait NodeView: Send + Sync + 'static {
     /// The reads from the disk since the start.
     fn disk_reads(&self) -> DiskReadsResp;
 
-    /// The node's current gauges.
     fn gauges(&self) -> Vec<Gauge>;
 
     /// The space on the node's disk; `None` if the system does not report it. If the disk hangs, the last known one.
@@ -157,7 +144,6 @@ pub trait NodeView: Send + Sync + 'static {
         request: &'a BackupRequest,
     ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>>;
 
-    /// The background workers.
     fn workers(&self) -> Vec<WorkerInfoResp>;
 
     /// The worker variables, by name.
@@ -179,7 +165,6 @@ pub trait NodeView: Send + Sync + 'static {
 
 /// A snapshot as a tar archive.
 pub struct SnapshotArchive {
-    /// Its length.
     pub bytes: u64,
     /// Reading and dropping it block.
     pub content: Box<dyn Read + Send>,
@@ -202,16 +187,13 @@ pub enum UsageError {
 /// Why a variable cannot be read or set.
 #[derive(Debug, thiserror::Error)]
 pub enum VariableError {
-    /// No variable has this name.
     #[error("no variable is called `{name}`; `troupe worker get` lists them")]
     Unknown {
         /// The requested name.
         name: String,
     },
-    /// The value is invalid.
     #[error("`{value}` is not a value of `{name}`: give {expected}")]
     Value {
-        /// The name of the variable.
         name: String,
         /// The rejected value.
         value: String,
@@ -226,7 +208,6 @@ pub enum VariableError {
 /// The state of another node, as this node sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerLiveness {
-    /// Connected.
     Up,
     /// Connected, but some node's recent probe got no response.
     Suspected,
@@ -267,11 +248,9 @@ pub struct ShardAvailability {
 /// Another node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerInfo {
-    /// Its state.
     pub state: PeerLiveness,
     /// Seconds in this state; `None` if it was not seen since this node started.
     pub since_s: Option<u64>,
-    /// Its address.
     pub addr: Option<String>,
     /// The program that it runs.
     pub version: Option<String>,
@@ -292,7 +271,6 @@ pub struct Gauge {
     pub name: &'static str,
     /// A one-line description.
     pub help: &'static str,
-    /// The current value.
     pub value: f64,
 }
 
@@ -304,7 +282,6 @@ pub fn hostname() -> String {
 /// Facts about the node that do not change while it runs.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// Its id.
     pub node: NodeId,
     /// The build that it runs.
     pub program: Program,

@@ -6,7 +6,6 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-/// The socket cannot be created.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {}: {source}{}", .path.display(), hint(.path))]
 pub struct SocketError {

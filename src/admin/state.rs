@@ -22,9 +22,7 @@ use troupe_gateway::edge::ClientNetwork;
 /// The state of the admin API for one listener.
 #[derive(Clone)]
 pub struct Admin {
-    /// The control plane.
     pub control: Control,
-    /// Imports from Garage.
     pub garage: GarageService,
     /// The state of the running node.
     pub view: Arc<dyn NodeView>,

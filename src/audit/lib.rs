@@ -77,7 +77,6 @@ impl AuditLine {
         }
     }
 
-    /// Whether the line has this detail.
     pub fn has(&self, name: &str) -> bool {
         self.0.borrow().as_ref().is_some_and(|pending| pending.details.contains_key(name))
     }

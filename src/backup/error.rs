@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 /// Why a backup, a restore, a verification or a prune failed. Each of them can be run again.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the message says what a variant means")]
 pub enum BackupError {
     #[error("{0}")]
     Unavailable(String),

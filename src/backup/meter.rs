@@ -11,7 +11,6 @@ pub struct Meter(Cell<Option<MeterReading>>);
 pub struct MeterReading {
     /// What it does, such as `Reading items`.
     pub step: &'static str,
-    /// The work that is done.
     pub done: u64,
     /// An estimate of all work of the step; zero if there is none.
     pub total: u64,

@@ -18,11 +18,9 @@ use tokio::time::sleep;
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Pruned {
-    /// Backups that remain.
     pub kept_backups: u64,
     /// The time of the oldest of them.
     pub oldest: Option<BackupTime>,
-    /// Backups that were deleted.
     pub deleted_backups: u64,
     /// The size of all objects that were deleted.
     pub deleted_bytes: u64,
@@ -156,7 +154,7 @@ async fn mark(
             if needed.add(repository, manifest).await?.is_some_and(|contents| contents.is_whole) {
                 building.remove(&manifest.run);
             }
-            pruned.kept_backups = pruned.kept_backups + 1;
+            pruned.kept_backups += 1;
             pruned.oldest = Some(manifest.time);
         } else {
             old.push(Name::Manifest(manifest));

@@ -17,13 +17,11 @@ use std::ops::Range;
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Verification {
-    /// Backups in the repository.
     pub backups: u64,
     /// The time of the newest backup that no fault affects.
     pub newest_intact: Option<BackupTime>,
     /// Objects that were read.
     pub objects: u64,
-    /// Their size.
     pub bytes: u64,
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
@@ -216,7 +214,7 @@ impl Verifier<'_> {
         self.result.backups += 1;
         for name in faults {
             self.faults.entry(name).and_modify(|fault| {
-                fault.backups = fault.backups + 1;
+                fault.backups += 1;
                 fault.from = Some(time);
                 fault.to = fault.to.or(Some(time));
             });

@@ -19,22 +19,18 @@ use troupe_control::{
 /// An access key with its secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Credentials {
-    /// The key id.
     pub(crate) id: KeyId,
-    /// The secret key.
     pub(crate) secret: SecretKey,
 }
 
 /// A bucket and a key that are created with a new node or cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Defaults {
-    /// The bucket's name.
     pub(crate) bucket: Option<Alias>,
     /// The key; it may do everything with the bucket.
     pub(crate) key: Option<Credentials>,
 }
 
-/// Provisioning failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProvisionError {
     /// A single node requires a replication factor of 1.
@@ -61,7 +57,6 @@ pub(crate) enum ProvisionError {
 /// The zone of a node without a configured one.
 const ZONE_DEFAULT: &str = "dc1";
 
-/// The name of the default key.
 const KEY_NAME: &str = "default key";
 
 /// The capacity of a node whose disk size is unknown.
@@ -178,9 +173,6 @@ fn disk_bytes(folder: &Path) -> Option<u64> {
 
 /// Creates a bucket named `bucket` and a key named `key` with all permissions on it, unless they exist. Returns the
 /// key's credentials.
-///
-/// # Errors
-/// [`ProvisionError`].
 pub(crate) async fn development(
     control: &Control,
     bucket: &Alias,

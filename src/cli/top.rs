@@ -1,4 +1,4 @@
-//! `troupe top`: the samples of all nodes, added up.
+//! `troupe top` and `troupe activity`: the samples and the last requests of all nodes, added up.
 
 use super::client::Client;
 use super::each_node::{failure, nodes, short};

@@ -9,7 +9,6 @@ use std::time::Duration;
 use troupe_base::limits;
 use troupe_transport::PeerAddr;
 
-/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The node's own directory: its key, its admin socket, its store.
@@ -24,19 +23,16 @@ pub struct Config {
     pub rpc: RpcConfig,
     /// Automatic creation of the first layout.
     pub bootstrap: BootstrapConfig,
-    /// The K2V API.
     pub k2v: K2vConfig,
     /// The admin API's port. The commands use a Unix socket in `metadata_dir` instead.
     pub admin: AdminConfig,
     /// The storage settings.
     pub store: StoreConfig,
-    /// The snapshot settings.
     pub snapshots: SnapshotConfig,
     /// The continuous backup, if a repository is set.
     pub backup: Option<BackupConfig>,
     /// The Garage that this node follows, if any.
     pub garage: Option<GarageConfig>,
-    /// The limits on requests.
     pub requests: RequestConfig,
     /// HTTP threads; by default one per core.
     pub http_workers: Option<NonZeroUsize>,
@@ -87,7 +83,6 @@ pub struct BootstrapConfig {
     pub capacity_bytes: Option<u64>,
 }
 
-/// The K2V API.
 #[derive(Clone, Debug)]
 pub struct K2vConfig {
     /// Where clients connect. A node that serves needs it.
@@ -175,12 +170,9 @@ pub enum DurabilitySetting {
     Relaxed,
 }
 
-/// The limits on requests.
 #[derive(Clone, Debug)]
 pub struct RequestConfig {
-    /// Longest value.
     pub value_bytes_max: usize,
-    /// Longest request body.
     pub body_bytes_max: usize,
     /// Most concurrent values of one item before a write needs a causality token.
     pub concurrent_values_max: usize,
@@ -269,7 +261,6 @@ pub enum ListenAddr {
     Unix(PathBuf),
 }
 
-/// The text is not a listen address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an address such as \"[::]:3904\" or the absolute path of a Unix socket is expected")]
 pub struct NotAListenAddr;

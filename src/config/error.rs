@@ -6,12 +6,10 @@ use std::path::PathBuf;
 pub enum Origin {
     /// A line of the configuration file.
     File {
-        /// The file.
         path: PathBuf,
         /// Counted from 1.
         line: usize,
     },
-    /// An environment variable.
     Variable(String),
 }
 
@@ -33,25 +31,15 @@ pub enum ConfigError {
         /// The first default path.
         searched: PathBuf,
     },
-    /// The file cannot be read.
     #[error("cannot read the configuration file {}: {source}", .path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
-    /// The file is not TOML.
+    Read { path: PathBuf, source: std::io::Error },
     #[error("{}:{line}: not valid TOML: {message}", .path.display())]
     Syntax {
-        /// The file.
         path: PathBuf,
         /// Counted from 1.
         line: usize,
-        /// The parser's message.
         message: String,
     },
-    /// An unknown key.
     #[error("{origin}: unknown key `{key}`{}", did_you_mean(*.nearest))]
     UnknownKey {
         /// The key with its section.
@@ -79,7 +67,6 @@ pub enum ConfigError {
         /// Where it was set.
         origin: Origin,
     },
-    /// The value is invalid for the key.
     #[error("{origin}: `{key}` must be {expected}")]
     Invalid {
         /// The key with its section.
@@ -94,7 +81,6 @@ pub enum ConfigError {
     Absent {
         /// The key with its section.
         key: &'static str,
-        /// The configuration file.
         path: PathBuf,
         /// The environment variable that can set it instead.
         variable: String,
@@ -124,14 +110,12 @@ pub enum ConfigError {
         /// The largest item that the store can hold.
         bytes_max: u64,
     },
-    /// A file that holds a secret cannot be read.
     #[error("{origin}: cannot read the file that `{key}` names: {source}")]
     SecretFile {
         /// The key with its section.
         key: &'static str,
         /// Where it was set.
         origin: Origin,
-        /// The cause.
         source: std::io::Error,
     },
     /// A file that holds a secret is readable by other users.

@@ -16,14 +16,12 @@ pub(super) const OTHER_VARIABLES: [&str; 8] = [
 /// Whether Troupe supports a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Support {
-    /// The key is supported.
     Supported,
     /// The key configures a feature that Troupe does not have (objects, blocks, websites, other engines). It is logged
     /// once and ignored.
     Ignored,
 }
 
-/// A known key.
 #[derive(Debug)]
 pub(super) struct ConfigKey {
     /// `key` or `section.key`.

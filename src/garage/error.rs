@@ -1,6 +1,5 @@
 /// Why an import or a round of following failed. Repeating either is safe. No message holds a secret.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum GarageError {
     #[error("{0}")]
     Setting(&'static str),

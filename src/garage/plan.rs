@@ -291,7 +291,6 @@ pub struct GarageKey {
     pub name: String,
     /// The expiration time, in milliseconds since 1970.
     pub expires_ms: Option<u64>,
-    /// Whether it may create buckets.
     pub may_create_buckets: bool,
     /// All its permissions, by the id of the bucket.
     pub grants: BTreeMap<String, Permissions>,

@@ -17,7 +17,6 @@ pub const SYNC_CALL: &str = "SyncWithGarage";
 
 /// Carries requests to a node's [`GarageService`].
 pub trait TroupeAccess {
-    /// Returns the answer.
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>>;
 }
 

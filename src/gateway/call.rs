@@ -34,9 +34,7 @@ pub enum Call {
 /// What a key must be allowed to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Read.
     Read,
-    /// Write.
     Write,
 }
 

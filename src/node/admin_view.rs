@@ -470,7 +470,6 @@ fn add_gauges(
     gauges.push(Gauge { name, help, value: progress.oldest_ms as f64 / 1000.0 });
 }
 
-/// Adds the gauges of expiry.
 fn add_expiry_gauges(expirer: &Progress<ExpiryProgress>, clock: &ClusterClock, gauges: &mut Vec<Gauge>) {
     let progress = expirer.get();
     let time = clock.read();

@@ -21,27 +21,15 @@ pub enum NodeError {
     Descriptors(#[from] TooFewDescriptors),
     /// The node's directory cannot be created.
     #[error("metadata_dir {}: {source}", path.display())]
-    MetadataDir {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    MetadataDir { path: PathBuf, source: io::Error },
     /// The node is to start from a snapshot that does not match its checksums.
     #[error(
         "the snapshot fails the check against {}: {source}. Copy it again, or use another one. To use a damaged snapshot, \
          remove that file, and run `troupe repair scrub` after the start", path.display()
     )]
-    Snapshot {
-        /// The file of checksums.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// A setting of the continuous backup is invalid.
+    Snapshot { path: PathBuf, source: io::Error },
     #[error("`backup.{0}` is invalid: {1}")]
     BackupSetting(&'static str, #[source] troupe_backup::BackupError),
-    /// A setting for following Garage is invalid.
     #[error("the section `[garage]` is invalid: {0}")]
     GarageSetting(#[source] troupe_garage::GarageError),
     /// The node's key cannot be read or created.
@@ -68,7 +56,6 @@ pub enum NodeError {
     /// The node's data cannot be turned into a new cluster.
     #[error(transparent)]
     NewCluster(#[from] NewClusterError),
-    /// `meta new-cluster` was interrupted.
     #[error("{}: `troupe meta new-cluster` was interrupted: run it again", .0.display())]
     NewClusterUnfinished(PathBuf),
     /// More replicas than a layout can name.
@@ -79,9 +66,7 @@ pub enum NodeError {
     Bind {
         /// The name of the listener.
         what: &'static str,
-        /// The address.
         addr: String,
-        /// The cause.
         source: io::Error,
     },
     /// A listener's certificate or its key cannot be used.
@@ -89,7 +74,6 @@ pub enum NodeError {
     Certificate {
         /// The name of the listener.
         what: &'static str,
-        /// The cause.
         source: Box<CertificateError>,
     },
     /// The commands' socket cannot be created.
@@ -107,7 +91,6 @@ pub enum NodeError {
     /// The signal handlers cannot be installed.
     #[error("cannot wait for signals: {0}")]
     Signals(io::Error),
-    /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
     /// An older process with this node's key runs.
@@ -136,7 +119,6 @@ pub enum NodeError {
     Server {
         /// The name of the server.
         what: &'static str,
-        /// The cause.
         reason: String,
     },
     /// A store failed while the node ran. All acknowledged writes are safe on disk.

@@ -24,23 +24,14 @@ pub(super) const KEY_FILE: &str = "node_key";
 pub enum IdentityError {
     /// An I/O error.
     #[error("the node's key {}: {source}", path.display())]
-    Io {
-        /// The key's file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The file does not contain a key.
     #[error("{} is damaged, or does not hold a node's key: restore it from a snapshot. In a cluster you can instead empty \
          its folder, start the node, and give it its old role with `troupe layout replace`", path.display())]
-    Malformed {
-        /// The key's file.
-        path: PathBuf,
-    },
+    Malformed { path: PathBuf },
     /// Others may read the file.
     #[error("the node's key {} can be read by others (mode {mode:04o}): run chmod 600 on it", path.display())]
     Open {
-        /// The key's file.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
@@ -51,14 +42,10 @@ pub enum IdentityError {
 pub struct Identity {
     /// The public key.
     pub node: NodeId,
-    /// The secret key.
     pub(super) key: [u8; SECRET_KEY_LENGTH],
 }
 
 /// Reads the node's identity; `None` if the node has never been started.
-///
-/// # Errors
-/// [`IdentityError`].
 pub fn read(metadata_dir: &Path) -> Result<Option<Identity>, IdentityError> {
     read_as(metadata_dir, KEY_FILE)
 }
@@ -87,9 +74,6 @@ fn signing_key(bytes: &[u8]) -> Option<SigningKey> {
 }
 
 /// Reads the node's identity, or creates a key for a new node.
-///
-/// # Errors
-/// [`IdentityError`].
 pub fn read_or_create(metadata_dir: &Path) -> Result<Identity, IdentityError> {
     read_or_create_as(metadata_dir, KEY_FILE)
 }

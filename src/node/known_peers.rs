@@ -20,7 +20,6 @@ use troupe_base::whole_file;
 use troupe_transport::PingCount;
 use troupe_transport::tcp::KnownPeers;
 
-/// The file's name.
 pub(super) const FILE: &str = "peers";
 
 /// Larger than the file of any cluster. Bytes beyond it are not read.

@@ -81,7 +81,6 @@ pub use threads::{StopSignals, end_with_vital_threads};
 
 /// A running node.
 pub struct Node {
-    /// Its id.
     pub id: NodeId,
     /// Where the K2V API listens; `None` for a Unix socket.
     pub k2v_addr: Option<SocketAddr>,

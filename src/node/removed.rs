@@ -1,4 +1,4 @@
-//! Disconnects nodes that an operator removed from the layout, once their hand-over is finished.
+//! Nodes that must not take part: those that an operator removed from the layout, and this one if its memory was reverted.
 
 use super::NodeError;
 use std::collections::{BTreeMap, BTreeSet};

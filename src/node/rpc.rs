@@ -303,7 +303,6 @@ async fn keep_saving_peers(tcp: Arc<Tcp>, peers_file: PeersFile) {
     }
 }
 
-/// The file of known peers.
 #[derive(Clone)]
 struct PeersFile {
     metadata_dir: PathBuf,

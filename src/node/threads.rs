@@ -1,4 +1,4 @@
-//! How many threads a node runs: as configured, or else as suits the cores that the process may use.
+//! The threads of a node: how many it runs, which ones it cannot live without, and the signals that stop them.
 
 use super::NodeError;
 use actix::Arbiter;

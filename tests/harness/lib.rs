@@ -2,7 +2,6 @@
 //! clusters, a client that controls every byte, and a signer. It shares no code with the server.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-#![expect(missing_docs, reason = "only tests use this crate, and most names need no comment")]
 #![expect(clippy::new_without_default, reason = "a folder or a certificate is no default value")]
 
 pub mod admin;

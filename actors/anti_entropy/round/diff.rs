@@ -142,7 +142,6 @@ fn own_digest(
 /// An item that differs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Suspect {
-    /// The item.
     pub(super) key: ItemKey,
     /// The peer's most recent digest of it.
     pub(super) theirs: Option<u64>,
@@ -161,7 +160,6 @@ impl Suspect {
 pub(super) struct MergePage {
     /// What to merge; `None` if neither replica holds any of the items.
     pub(super) merge: Option<States>,
-    /// The items.
     pub(super) suspects: Vec<Suspect>,
 }
 

@@ -1,6 +1,6 @@
 //! A round: finds the items in which two replicas of one shard differ, and merges them on both sides.
 //!
-//! `core` is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
+//! [`Round`] is the initiator's state machine, and `responder` the other side. The anti-entropy actor is the shell of both.
 
 mod diff;
 mod responder;
@@ -36,12 +36,10 @@ use troupe_store::segments::Segment;
 // The initiator keeps all state; the responder keeps none. If the responder's writer id changes, it may have lost data
 // that it reported earlier, so the round is aborted.
 
-/// The inputs of a round.
 #[derive(Debug)]
 pub(crate) enum RoundInput {
     /// The peer responded.
     Answered(AntiEntropyResponse),
-    /// The pause is over.
     Paused,
     /// The states of [`RoundOutput::Merge`] are durable.
     Merged,
@@ -409,11 +407,9 @@ impl Round {
 /// Which of the differing segments a round copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Copying {
-    /// None.
     Nothing,
     /// Those that are empty here.
     Empty,
-    /// All of them.
     All,
 }
 

@@ -192,7 +192,7 @@ impl Ranking {
     fn change(&mut self, account: Account, change: &impl Fn(u64) -> u64) {
         let held = change(self.held(account));
         self.total = change(self.total);
-        self.changes = self.changes + 1;
+        self.changes += 1;
         if let Some(rank) = self.ranks.remove(&account) {
             self.order.remove(&rank);
         }

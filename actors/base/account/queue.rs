@@ -50,7 +50,6 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// The number of items.
     pub fn len(&self) -> usize {
         self.0.len
     }
@@ -162,7 +161,7 @@ impl<T> Branch<T> {
             return self.items.pop_front().inspect(|_| self.len -= 1);
         };
         self.now = self.now.max(start);
-        self.serial = self.serial + 1;
+        self.serial += 1;
         let serial = self.serial;
         self.update(label, |branch| {
             branch.turn.1 = serial;

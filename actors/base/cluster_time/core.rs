@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Both clocks of this node at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockReading {
-    /// The wall clock.
     pub wall: WallMs,
     /// The monotonic clock, in milliseconds since any fixed moment.
     pub monotonic_ms: u64,
@@ -76,7 +75,6 @@ impl From<WallMs> for ExpiryTime {
 /// What a node tells its peers of its wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockReport {
-    /// The wall clock.
     pub wall: WallMs,
     /// How far it is ahead of the time that the node trusts, after a jump or a long stop. Peers delete by that time.
     pub distrusted_ms: u64,

@@ -178,7 +178,6 @@ fn set_registers(
 }
 
 impl PermissionState {
-    /// The current permissions.
     pub fn get(&self) -> Permissions {
         let read = self.read.get().is_allowed();
         let write = self.write.get().is_allowed();

@@ -1,4 +1,5 @@
-//! Keys and buckets that another server manages. An import changes only those that are marked as imported.
+//! Keys and buckets that no operator creates: those of the first start, and those that another server manages. An import
+//! changes only those that are marked as imported.
 
 use super::{access_key, bucket};
 use crate::command::{ControlError, ImportChange};

@@ -93,7 +93,6 @@ impl Ballot {
         Ballot::of_attempt(end_of_era.saturating_add(1), 0, node)
     }
 
-    /// The turn of a round.
     fn turn(round: u64) -> u32 {
         (round >> 32) as u32
     }
@@ -103,12 +102,7 @@ impl Ballot {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum DecreeMessage {
     /// Asks for a promise.
-    Prepare {
-        /// The number of the decree.
-        number: u64,
-        /// The proposer's ballot.
-        ballot: Ballot,
-    },
+    Prepare { number: u64, ballot: Ballot },
     /// No smaller ballot will be accepted. Durable.
     Promise {
         /// Echoed from the request.
@@ -118,9 +112,7 @@ pub enum DecreeMessage {
         /// The decree accepted so far.
         accepted: Option<Accepted>,
     },
-    /// Asks to accept a decree.
     Accept {
-        /// The proposer's ballot.
         ballot: Ballot,
         /// The proposed decree, which contains the number.
         decree: Box<Decree>,
@@ -269,7 +261,6 @@ pub struct AcceptorRecovery {
 /// The result of an acceptor's recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveredPromise {
-    /// The number of the decree.
     pub number: u64,
     /// A ballot above every ballot that the acceptor can have promised.
     pub ballot: Ballot,

@@ -4,7 +4,6 @@ use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
 use troupe_base::mutation::{Mutation, is_on};
 
-/// The phase of a proposer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProposerPhase {
     /// It asks for promises.
@@ -13,7 +12,6 @@ pub enum ProposerPhase {
     Promised,
     /// It asks to accept a decree.
     Proposed,
-    /// A decree was chosen.
     Chosen,
 }
 
@@ -68,7 +66,6 @@ impl Proposer {
         proposer
     }
 
-    /// The current phase.
     pub fn stage(&self) -> ProposerPhase {
         match (&self.chosen, &self.proposed) {
             (Some(_), _) => ProposerPhase::Chosen,
@@ -83,7 +80,6 @@ impl Proposer {
         self.has_proposed
     }
 
-    /// The decree that was chosen.
     pub fn chosen(&self) -> Option<&Decree> {
         self.chosen.as_deref()
     }

@@ -8,7 +8,7 @@
 //!                                              new here: MOVE
 //! ```
 //!
-//! There are two steps, each optimal. `quota` finds how many shards a node may hold so that the cluster stores as much
+//! There are two steps, each optimal. The first finds how many shards a node may hold so that the cluster stores as much
 //! as possible. `flow` finds an assignment within these quotas that moves the fewest replicas, and among those one that
 //! fills nodes evenly. The network is that of Auvolat, Quelen et al., "An algorithm for the geo-distributed and
 //! redundant storage in Garage" (2022), which solves the same two problems in the same order.
@@ -65,7 +65,6 @@ pub enum AssignmentError {
     TooManyNodes {
         /// Nodes with a capacity.
         storage_nodes: usize,
-        /// The bound.
         max: usize,
     },
 }
@@ -239,7 +238,6 @@ fn narrow(count: u64) -> u32 {
 /// The placement requirements of all shards.
 #[derive(Clone, Copy, Debug)]
 struct Demand {
-    /// The number of shards.
     shards: u64,
     /// The number of different nodes per shard.
     replicas: u64,
@@ -247,12 +245,9 @@ struct Demand {
     zones: u64,
 }
 
-/// A storage node.
 #[derive(Clone, Copy, Debug)]
 struct StorageNode {
-    /// Index of its zone.
     zone: usize,
-    /// Its capacity.
     capacity_bytes: u64,
 }
 

@@ -45,5 +45,4 @@ pub use progress::{Incarnation, LayoutsInUse, NodeProgress, ShardSet, Skipped, T
 pub use routes::{Layout, LayoutUse, ReplicaSet};
 pub use version::{LayoutId, LayoutVersion};
 
-/// Returns the current layout.
 pub type CurrentLayout = std::sync::Arc<dyn Fn() -> Layout + Send + Sync>;

@@ -21,7 +21,6 @@ use troupe_base::mutation::{Mutation, is_on};
 pub enum ZoneRedundancy {
     /// As many as there are, up to one per replica.
     Maximum,
-    /// At least this many.
     AtLeast(u8),
 }
 
@@ -136,7 +135,6 @@ pub struct ParameterChanges {
 }
 
 impl ParameterChanges {
-    /// Whether nothing changes.
     pub fn is_empty(self) -> bool {
         self == ParameterChanges::default()
     }
@@ -162,7 +160,6 @@ impl ParameterChanges {
     }
 }
 
-/// A node's role in the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct NodeRole {
     /// Nodes of one zone may fail together.
@@ -214,7 +211,6 @@ impl NodeRole {
 pub enum StagedRole {
     /// No change. Reverting or applying resets a staged role to this.
     Unchanged,
-    /// The node gets this role.
     Assign(NodeRole),
     /// The node leaves the cluster.
     Remove,

@@ -99,7 +99,6 @@ impl LayoutsInUse {
     /// No request holds an older layout.
     pub const NONE: LayoutsInUse = LayoutsInUse { newest: u64::MAX, reads_by: u64::MAX };
 
-    /// Adds a layout.
     pub fn with(self, newest: u64, reads_by: u64) -> LayoutsInUse {
         LayoutsInUse { newest: self.newest.min(newest), reads_by: self.reads_by.min(reads_by) }
     }
@@ -115,12 +114,10 @@ const WORD_BITS: usize = u64::BITS as usize;
 pub struct ShardSet([u64; SHARD_COUNT / WORD_BITS]);
 
 impl ShardSet {
-    /// Adds a shard.
     pub fn insert(&mut self, shard: ShardIndex) {
         self.0[shard.index() / WORD_BITS] |= 1 << (shard.index() % WORD_BITS);
     }
 
-    /// Whether the set contains `shard`.
     pub fn contains(&self, shard: ShardIndex) -> bool {
         self.0[shard.index() / WORD_BITS] & (1 << (shard.index() % WORD_BITS)) != 0
     }
@@ -130,12 +127,10 @@ impl ShardSet {
         self.0.iter_mut().zip(other.0).for_each(|(word, more)| *word |= more);
     }
 
-    /// The number of shards in the set.
     pub fn len(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }

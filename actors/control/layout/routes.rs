@@ -85,7 +85,6 @@ struct ShardSets {
 #[derive(Clone, Debug)]
 pub struct LayoutUse {
     shared: Weak<Routes>,
-    /// The newest version of that layout.
     pub newest: u64,
     /// The version that it reads by.
     pub reads_by: u64,
@@ -223,7 +222,6 @@ impl Layout {
         self.write_sets(shard).iter().flat_map(|set| set.nodes.iter().copied()).collect()
     }
 
-    /// The newest version.
     pub fn version(&self) -> &LayoutVersion {
         &self.newest().version
     }
@@ -474,7 +472,6 @@ impl LiveVersions {
         (0..self.versions.len()).rfind(is_released).unwrap_or(0)
     }
 
-    /// The number of the version that is read.
     fn reads_by(&self) -> u64 {
         self.versions[self.read_by].version.number
     }

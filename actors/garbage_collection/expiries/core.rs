@@ -19,7 +19,6 @@ use troupe_store::{Snapshot, StoreError};
 pub struct DuePage {
     /// The time of the page's first row.
     pub oldest: Expiry,
-    /// The rows, by shard.
     pub rows: BTreeMap<ShardIndex, Vec<ScheduleKey>>,
     /// What their values count in the totals of their buckets.
     pub totals: ExpiredTotals,
@@ -68,18 +67,12 @@ impl ExpiryPass {
     }
 
     /// The next [`EXPIRY_STEP_ROWS`] rows, or fewer if their values have [`EXPIRY_STEP_BYTES`]. `None` at the end.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn next_page(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
         self.step(snapshot, |_| {})
     }
 
     /// Like [`ExpiryPass::next_page`], but a full page loses the rows under the prefixes of partition keys that fill it. The
     /// store knows no users, but the partitions of one user have a common prefix.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn next_overtaking(&mut self, snapshot: &impl Snapshot) -> Result<Option<DuePage>, StoreError> {
         let name = |partition: &Partition| [&partition.bucket.0, partition.key.as_str().as_bytes()].concat();
         self.step(snapshot, |rows| {

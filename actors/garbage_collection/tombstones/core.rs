@@ -37,9 +37,6 @@ pub struct Sweep {
 
 impl Sweep {
     /// A pass over `shard` for tombstones that changed up to `upto`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn new(shards: &impl StoredShards, shard: ShardIndex, upto: Position) -> Result<Sweep, StoreError> {
         let meta = shards.store().snapshot()?.shard_meta(shard)?;
         let announced = meta.map_or(Position(0), |meta| meta.collected_upto);
@@ -47,9 +44,6 @@ impl Sweep {
     }
 
     /// Scans the next [`TOMBSTONE_STEP_ROWS`] partition or item rows.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn next_page(&mut self, shards: &impl StoredShards) -> Result<SweepPage, StoreError> {
         if !shards.store().digests().buckets().has_tombstones(self.shard) {
             return Ok(SweepPage { is_last: true, ..SweepPage::default() });

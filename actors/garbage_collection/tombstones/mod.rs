@@ -20,9 +20,7 @@ use troupe_store::Position;
 
 /// What the tombstone collector depends on.
 pub struct CollectorParts {
-    /// This node.
     pub node: NodeId,
-    /// Its shards.
     pub shards: Shards,
     /// The source of the current layout.
     pub layout: CurrentLayout,

@@ -32,13 +32,11 @@ pub type CommitPositions = Arc<dyn Fn() -> Vec<Environment> + Send + Sync>;
 
 /// What the incarnation actor depends on.
 pub struct IncarnationParts {
-    /// The transport to the peers.
     pub peers: Peers,
     /// The message encoder.
     pub wrap: EncodeMessage,
     /// This node's stores.
     pub stores: CommitPositions,
-    /// The shards.
     pub shards: Arc<dyn LocalShards>,
 }
 
@@ -47,20 +45,10 @@ pub struct IncarnationParts {
 pub enum IncarnationError {
     /// An IO operation failed.
     #[error("{}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
     /// The contents are invalid.
     #[error("{}: {source}", path.display())]
-    Record {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: RecordError,
-    },
+    Record { path: PathBuf, source: RecordError },
 }
 
 /// A core whose file durably records that the node is verifying its data. Must be created before any commit.
@@ -281,12 +269,10 @@ pub struct IncarnationHandle {
 }
 
 impl IncarnationHandle {
-    /// The current status.
     pub fn status(&self) -> Arc<IncarnationStatus> {
         self.status.load_full()
     }
 
-    /// Subscribes to changes of the status.
     pub fn status_changes(&self) -> watch::Receiver<()> {
         self.status_changed.subscribe()
     }

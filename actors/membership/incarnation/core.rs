@@ -23,7 +23,6 @@ pub enum Event {
     Received {
         /// The sender, authenticated by the link.
         from: NodeId,
-        /// The message.
         message: Message,
     },
     /// An [`Effect::VoidAcks`] has finished.
@@ -42,12 +41,7 @@ pub enum Event {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send a message, which may be lost.
-    Send {
-        /// The recipient.
-        to: NodeId,
-        /// The message.
-        message: Message,
-    },
+    Send { to: NodeId, message: Message },
     /// Durably replace the saved record, then report [`Event::Saved`]. At most one save is in flight.
     Save(IncarnationRecord),
     /// Make every shard void `peer`'s acknowledgements of unanswered writes, then report [`Event::AcksVoided`]. The

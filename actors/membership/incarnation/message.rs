@@ -21,12 +21,10 @@ use troupe_transport::Environment;
 pub enum Message {
     /// Requests the peer's record of the node.
     Query {
-        /// The node's report.
         report: CommitReport,
         /// The latest boots of its disk. Empty while a crash could take the report back, so that it is not recorded.
         starts: Vec<u64>,
     },
-    /// The reply to a query.
     Reply(QueryReply),
     /// The node's report, sent every second once verification has ended.
     Heartbeat(CommitReport),
@@ -69,9 +67,7 @@ pub struct IncarnationId {
 /// A node's report of its commits, as it sends it or as a peer recorded it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CommitReport {
-    /// Its incarnation.
     pub incarnation: IncarnationId,
-    /// Its boot number.
     pub boot: u64,
     /// Its stores with their newest durable commits, by lane.
     pub stores: Vec<Environment>,

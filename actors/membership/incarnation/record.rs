@@ -33,7 +33,6 @@ pub enum SavedState {
     },
     /// It had lost data.
     Lost(DataLoss),
-    /// Its data was intact.
     Intact {
         /// A lower bound of its commits.
         stores: Vec<Environment>,
@@ -43,9 +42,7 @@ pub enum SavedState {
 /// The contents of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct IncarnationRecord {
-    /// The node's incarnation.
     pub incarnation: IncarnationId,
-    /// Its state.
     pub saved: SavedState,
     /// Its latest boot numbers, the current one last.
     pub starts: Vec<u64>,
@@ -56,18 +53,15 @@ pub struct IncarnationRecord {
 /// The file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecordError {
-    /// It is damaged.
     #[error(
         "it is damaged: remove it, and the node counts towards no read until its data was compared with its peers'"
     )]
     Damaged,
-    /// A newer program wrote it.
     #[error("it has format {0}, which a newer version of this program wrote")]
     Newer(u8),
 }
 
 impl IncarnationRecord {
-    /// Records a boot.
     pub(super) fn started(&mut self, boot: u64) {
         self.starts.push(boot);
         let too_many = self.starts.len().saturating_sub(STARTS_REMEMBERED_MAX);
@@ -83,9 +77,6 @@ impl IncarnationRecord {
     }
 
     /// Reads the file.
-    ///
-    /// # Errors
-    /// [`RecordError`].
     pub fn decode(bytes: &[u8]) -> Result<IncarnationRecord, RecordError> {
         let (body, sum) = bytes.split_last_chunk::<4>().ok_or(RecordError::Damaged)?;
         let (format, state) =

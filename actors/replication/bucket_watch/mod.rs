@@ -66,7 +66,6 @@ pub struct LoggedChanges {
     pub is_continuous: bool,
     /// Whether the keys include every write that was acknowledged before the call.
     pub is_caught_up: bool,
-    /// The items.
     pub keys: BTreeMap<PartitionKey, BTreeSet<SortKey>>,
     /// Where the next call continues. A node's position counts only if the items are read at that node.
     pub positions: BTreeMap<NodeId, LogPosition>,

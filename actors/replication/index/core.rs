@@ -15,7 +15,6 @@ use troupe_store::range::KeyRange;
 /// One node's entry for a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CountedPartition {
-    /// Its key.
     pub key: String,
     /// Its counters on that node.
     pub counters: PartitionCounters,
@@ -39,7 +38,6 @@ pub struct PartitionsPage {
 pub struct ReadSets {
     /// Each set with its read quorum.
     pub sets: Vec<(Vec<NodeId>, usize)>,
-    /// By shard, which of `sets`.
     pub by_shard: Vec<u16>,
 }
 
@@ -64,7 +62,6 @@ pub enum IndexStep {
     Unavailable,
 }
 
-/// A reader of the index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexRead {
     bucket: BucketId,

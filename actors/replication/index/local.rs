@@ -28,9 +28,6 @@ impl IndexPage {
     /// Takes the values that are due at `now` and not deleted yet out of the counters. `snapshot` is the one that the
     /// page was read from. This reads no item, and no more due rows of other partitions than the page has rows.
     /// Returns `None` if the page's partitions have more than `due_rows_max`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn expire(
         mut self,
         snapshot: &impl RowView,
@@ -69,7 +66,6 @@ pub enum LocalIndexStep {
     End(Option<String>),
 }
 
-/// A reader of one node's index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalIndexReader {
     /// Read and not yet emitted.

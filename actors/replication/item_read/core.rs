@@ -74,7 +74,6 @@ enum Known {
     State(ReplicaItem),
 }
 
-/// One read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemRead {
     /// How many replicas must answer.

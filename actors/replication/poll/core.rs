@@ -62,7 +62,6 @@ pub fn missing_subscriptions(
     others.take(read_quorum.saturating_sub(subscribed)).collect()
 }
 
-/// One poll.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PollCore {
     /// It is subscribing or reading, not waiting.

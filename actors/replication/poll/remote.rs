@@ -181,14 +181,12 @@ pub struct Waiter(pub u64);
 pub enum Effect {
     /// Subscribe at a replica, then report [`Subscriptions::answered`], which notifies all waiters.
     Subscribe {
-        /// Which replica.
         peer: NodeId,
         /// The subscription's number, which is never reused.
         poll: u64,
     },
     /// The last waiter has left.
     Unsubscribe {
-        /// Which replica.
         peer: NodeId,
         /// Which subscription.
         poll: u64,

@@ -16,7 +16,6 @@ use troupe_store::totals::Growth;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct QuotaScope(pub(super) Vec<(BucketId, String)>);
 
-/// The quotas of the caller of a write.
 #[derive(Clone, Debug)]
 pub struct CallerQuotas {
     /// The bucket that it writes to.
@@ -36,7 +35,6 @@ pub struct WriteDemand {
     pub(super) factor: u64,
 }
 
-/// The result of counting a scope.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScopeCount {
     pub(super) stored: Growth,
@@ -143,7 +141,6 @@ impl WriteDemand {
         WriteDemand { growth: writes.into_iter().map(growth).fold(Growth::default(), Growth::and), factor: 1 }
     }
 
-    /// The demand of a transaction.
     pub fn of_transaction(transaction: &Transaction) -> WriteDemand {
         let item = |key_bytes, bytes, expires| {
             Growth::of_new_item(&transaction.partition, key_bytes, bytes, expires)

@@ -79,19 +79,16 @@ pub struct ItemsRead {
     pub hashes: Vec<(NodeId, BTreeMap<String, u64>)>,
 }
 
-/// A page of what changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangedPage {
     /// The items that the client has not seen, tombstones included, ascending by key.
     pub items: Vec<ItemEntry<'static>>,
-    /// Whether this is the last page.
     pub is_last: bool,
 }
 
 /// The replicas that a read of changes is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PollQuorums {
-    /// The read set.
     pub read: ReplicaSet,
     /// The sets of the other live layout versions, which must also hold what is emitted.
     pub others: Vec<ReplicaSet>,
@@ -179,7 +176,6 @@ impl ChangesRead {
         self.quorums = quorums;
     }
 
-    /// Begins the next page.
     pub fn next_page(&mut self) -> Vec<Effect> {
         if self.rest.is_void() {
             self.is_begun = true;

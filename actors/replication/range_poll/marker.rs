@@ -26,7 +26,6 @@ pub enum RowsSince {
 /// One replica's report of its changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaChanges {
-    /// The replica.
     pub node: NodeId,
     /// Its pair of the next marker.
     pub reach: Option<(WriterId, u64)>,
@@ -51,7 +50,6 @@ impl ReplicaChanges {
 /// Keys that changed at one replica, ascending, up to some key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangedKeys {
-    /// The keys.
     pub keys: BTreeSet<String>,
     /// The last key that the replica scanned; `None` if it scanned the whole range.
     pub upto: Option<String>,

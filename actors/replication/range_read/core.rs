@@ -11,7 +11,6 @@ use troupe_shard::Unseen;
 /// The next page that a reader needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageQuery<'c> {
-    /// Which keys.
     pub selection: &'c Selection,
     /// How many items at most; at least one.
     pub items_max: usize,

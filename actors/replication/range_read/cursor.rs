@@ -40,7 +40,6 @@ pub struct PageBudget {
 }
 
 impl PageBudget {
-    /// The budget of a whole page.
     pub fn new(limits: PageLimits) -> PageBudget {
         PageBudget { items: limits.items_max, bytes: limits.bytes_max, siblings: PAGE_SIBLINGS_MAX }
     }

@@ -17,7 +17,6 @@ use troupe_causality::{Context, Item};
 pub struct ReplicaPage<'a> {
     /// Read before the snapshot that the items come from.
     pub clock: Context,
-    /// The items.
     pub page: SourcePage<'a>,
 }
 
@@ -38,7 +37,6 @@ pub struct HashPage {
 }
 
 impl HashPage {
-    /// The hashes of a page of states.
     pub fn of(page: &SourcePage<'_>) -> HashPage {
         let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
         HashPage { rows: rows.collect(), upto: page.upto.as_deref().map(str::to_owned) }

@@ -1,4 +1,4 @@
-//! Repairs that reads and scrubs start: of a stale replica, and of a damaged row.
+//! Read repair: sends a merged state to a stale replica.
 
 use crate::router::Router;
 use bytes::Bytes;

@@ -20,7 +20,6 @@ pub(super) struct BacklogEntry<C> {
     pub(super) client: C,
 }
 
-/// The backlog of one shard.
 pub(super) struct Backlog<C> {
     queue: FairQueue<BacklogEntry<C>>,
     large_reads: BTreeMap<PartitionHash, LargeRead>,

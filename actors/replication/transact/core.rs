@@ -38,7 +38,6 @@ pub struct LeaderTerm {
     round: u64,
     /// The newest proposal that it knows to be finished.
     finished: ProposalId,
-    /// The lineage of that proposal.
     lineage: Lineage,
     /// Whether the leader was outbid, or its own replica has failed, since that replica last accepted a value.
     was_refused: bool,
@@ -49,7 +48,6 @@ pub struct LeaderTerm {
 pub struct DecisionPlan {
     /// This node. It must be in the shard's read set.
     pub node: NodeId,
-    /// The shard.
     pub shard: ShardIndex,
     /// The layout. It is held until the decision ends, like that of any write.
     pub layout: Layout,
@@ -72,9 +70,7 @@ pub enum Event {
     Replied {
         /// The phase of the request.
         phase: PhaseId,
-        /// The replica.
         node: NodeId,
-        /// Its reply.
         reply: Result<RegisterReply, WriteError>,
     },
     /// The result of [`Effect::Store`].
@@ -101,7 +97,6 @@ pub enum Effect {
     Ask {
         /// Comes back in [`Event::Replied`].
         phase: PhaseId,
-        /// The replica.
         node: NodeId,
         /// The request. A replica that is the only one in the decision's layout is told so.
         request: RegisterRequest,

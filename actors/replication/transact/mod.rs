@@ -10,12 +10,12 @@
 //! |---|---|
 //! | `request` | a transaction and its answer |
 //! | `route` | brings it to the shard's leader |
-//! | `take`, `waiter`, `job_key` | finds the candidates of takes, and waits until there are some |
+//! | `take` | finds the candidates of takes, and waits until there are some |
 //! | `backlog` | the leader's queue, which is fair between accounts |
 //! | `shell`, [`core`] | the leader's task, and its part in Paxos |
 //! | `group` | evaluates queued transactions in turn, each of them once |
 //! | `apply` | what the operations do to items |
-//! | `outcome_budget`, [`purge`] | bound the stored outcomes |
+//! | [`outcomes`] | bounds the stored outcomes |
 //!
 //! The acceptors are the shards. `docs/design/conditional-writes.md` explains the protocol, and
 //! `docs/design/transactions.md` what runs on it.

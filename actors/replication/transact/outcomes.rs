@@ -1,4 +1,4 @@
-//! Bounds the disk space of the outcomes that one node has recorded as a leader.
+//! Bounds the disk space of the outcomes that one node has recorded as a leader, and purges the old ones.
 //!
 //! The count is kept in memory, so it starts again with the node.
 

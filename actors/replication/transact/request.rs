@@ -33,7 +33,6 @@ pub struct Transaction {
 /// What identifies the copies of one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Idempotency {
-    /// The id.
     pub id: TransactionId,
     /// A hash of the request as the client sent it. The transaction itself differs between copies, because each gateway
     /// turns a time to live into an expiry.
@@ -72,7 +71,6 @@ pub enum ItemAction {
     Insert(Context, #[serde(deserialize_with = "owned_value")] Value<'static>),
     /// Adds to a decimal integer of 64 bits. A missing one counts as 0.
     Add {
-        /// The summand.
         amount: i64,
         /// The lowest sum that is allowed.
         min: Option<i64>,
@@ -111,7 +109,6 @@ pub struct TakeQuery {
     pub will_wait: bool,
 }
 
-/// The two kinds of takes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeKind {
     /// Deletes the first items of the range. Jobs count only if the range begins among them.
@@ -123,7 +120,6 @@ pub enum TakeKind {
     },
 }
 
-/// The result of one operation.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OperationResult {
     /// The item's key, if the request did not name it: that of a taken item, or a job's new one.
@@ -213,7 +209,6 @@ impl ItemOperation {
 }
 
 impl TakeKind {
-    /// The operation that takes one item.
     pub(super) fn operation(&self, sort_key: SortKey) -> ItemOperation {
         let action = match *self {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),

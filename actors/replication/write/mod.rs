@@ -38,7 +38,6 @@ pub(crate) enum WriteMode {
 #[derive(Clone, Copy)]
 pub(crate) struct Writer<'r> {
     router: &'r Router,
-    /// The quota of the caller.
     quota: Option<Quota>,
 }
 
@@ -48,9 +47,6 @@ impl<'r> Writer<'r> {
     }
 
     /// Writes items of one shard in one transaction, at whichever replica can coordinate them.
-    ///
-    /// # Errors
-    /// [`WriteError`].
     pub(crate) async fn write(
         &self,
         layout: &Layout,

@@ -30,7 +30,6 @@ pub enum FileLoss {
     /// The folder of a store that once existed.
     #[error("the folder is missing")]
     Folder,
-    /// The data file.
     #[error("`data.mdb` is missing from it")]
     Missing,
     /// The whole content of the data file.
@@ -42,7 +41,6 @@ pub enum FileLoss {
     /// The end of the file.
     #[error("`data.mdb` in it was cut short: it has {bytes} bytes of at least {needed_bytes}")]
     Short {
-        /// Its length.
         bytes: u64,
         /// The end of the last page that its last commit uses.
         needed_bytes: u64,

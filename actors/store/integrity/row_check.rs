@@ -46,7 +46,6 @@ pub struct Repair {
     /// Whether items are gone. Then the writes must not be stored before the shard's clock is cleared, because they
     /// remove the evidence.
     pub is_loss: bool,
-    /// The corrections.
     pub writes: Vec<Write>,
 }
 

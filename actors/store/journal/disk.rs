@@ -17,7 +17,6 @@ const PARTS: u64 = 8;
 /// The smallest journal, enough for a few records.
 const CAPACITY_BYTES_MIN: u64 = 1 << 16;
 
-/// The file.
 #[derive(Debug)]
 pub struct DiskFile(File);
 

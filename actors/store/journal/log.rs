@@ -10,7 +10,6 @@ use std::io;
 use std::sync::Arc;
 use troupe_base::mutation::{Mutation, is_on};
 
-/// An open journal.
 #[derive(Debug)]
 pub(crate) struct Journal<F> {
     file: Arc<F>,

@@ -33,14 +33,12 @@ pub(crate) const ROW_HEAD_BYTES: usize = 7;
 
 const REMOVED: u32 = u32::MAX;
 
-/// A record's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RecordHead {
     pub(crate) environment: u64,
     pub(crate) stamp: RecordStamp,
     /// The last sequence that was known to be synced when the record was written.
     pub(crate) durable: u64,
-    /// Bytes of its rows.
     pub(crate) rows_bytes: u32,
 }
 

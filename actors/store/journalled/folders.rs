@@ -1,4 +1,4 @@
-//! The place of the store in a node's folder.
+//! The store of a node: its place in the node's folder, and its opening.
 
 use super::{Durability, JournalledStore, NodeStats, marks};
 use crate::integrity::lost_files;
@@ -115,7 +115,6 @@ fn write_durably(path: &Path, text: &str) -> io::Result<()> {
 /// The store of a node: a journal file in front of LMDB.
 pub type NodeStore = JournalledStore<LmdbTree, DiskFile>;
 
-/// Options for a store's journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JournalOptions {
     /// The size of a new journal, in bytes. A small disk gets a smaller one.

@@ -69,7 +69,6 @@ pub struct JournalStats {
     pub lag_groups: u64,
     /// The age of the oldest row in the active memtable.
     pub lag: Duration,
-    /// Whether a checkpoint is in progress.
     pub is_checkpointing: bool,
     /// Commits since the store was opened.
     pub commits: Commits,
@@ -78,7 +77,6 @@ pub struct JournalStats {
 /// Totals over committed groups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Commits {
-    /// The number of groups.
     pub groups: u64,
     /// Rows in them.
     pub rows: u64,
@@ -91,6 +89,5 @@ pub struct Commits {
 pub struct NodeStats {
     /// The tree's size. The item and partition counts include the memtables.
     pub tree: StoreStats,
-    /// The journal's state.
     pub journal: JournalStats,
 }

@@ -99,7 +99,6 @@ struct WriteProgress {
     commits: Commits,
 }
 
-/// A checkpoint in progress.
 #[derive(Debug)]
 struct Checkpoint {
     table: Arc<Memtable>,

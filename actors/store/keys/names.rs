@@ -103,9 +103,6 @@ fn split_state(row: &[u8]) -> Option<(Option<PartitionState>, &[u8])> {
 }
 
 /// Reads a partition's state from whichever row holds it; `None` if the partition has no rows.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) fn read_state(
     view: &impl RowView,
     partition: &Partition,
@@ -125,9 +122,6 @@ pub(crate) fn read_state(
 }
 
 /// Decodes a row of `names`, and reads the partition's state. Without a row in the index, it counts the items.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) fn read_partition(
     view: &impl RowView,
     hash: PartitionHash,

@@ -19,9 +19,6 @@ pub(crate) const NAME: &str = "unlisted";
 
 impl StoredPartition {
     /// The first `rows_max` partitions of an ascending range, including those that hold only tombstones.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn page(
         view: &impl RowView,
         bucket: BucketId,

@@ -22,7 +22,6 @@ pub enum Event<B> {
     Committed {
         /// The group, in the same order.
         group: Vec<Batch<B>>,
-        /// The commit's result.
         outcome: Result<(), CommitError>,
     },
 }
@@ -46,7 +45,6 @@ pub enum Effect<B> {
     ReportBroken(Failure),
 }
 
-/// The state of a lane.
 #[derive(Debug)]
 pub struct LaneCore<B> {
     pending: BatchQueue<B>,

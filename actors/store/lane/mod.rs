@@ -114,7 +114,6 @@ impl OnPersisted for mpsc::UnboundedSender<Persisted> {
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Persisted {
-    /// Which batch.
     pub batch: BatchId,
     /// Whether it is durable.
     pub outcome: Result<(), PersistError>,
@@ -272,9 +271,6 @@ impl LaneHandle {
     }
 
     /// Stores one batch that depends on no other. It waits for capacity, where a client's write would be refused.
-    ///
-    /// # Errors
-    /// [`PersistError`].
     pub async fn store(&self, owner: Owner, writes: Vec<Write>) -> Result<(), PersistError> {
         let permit = self.reserve_next(writes.iter().map(Write::bytes).sum()).await?;
         let (done, mut answered) = mpsc::unbounded_channel();
@@ -298,7 +294,6 @@ impl LaneHandle {
 /// Writes that are stored in one transaction, or not at all.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Batch<B = Completion> {
-    /// The sender.
     pub owner: Owner,
     /// The owner raises it after each refusal. A refusal also refuses later batches with this or a lower fence.
     pub fence: Fence,

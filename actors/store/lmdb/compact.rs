@@ -25,7 +25,6 @@ use troupe_base::whole_file::sync_dir;
 
 const FOLDER: &str = "compact";
 
-/// The result of one step of a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionStep {
     /// Bytes of rows copied.
@@ -50,12 +49,10 @@ pub(super) enum InstallStep {
 /// Runs the compactions of one environment.
 #[derive(Debug)]
 pub(super) struct Compactor {
-    /// The environment's folder.
     dir: PathBuf,
     running: Option<Compaction>,
 }
 
-/// A compaction in progress.
 #[derive(Debug)]
 struct Compaction {
     file: Destination,

@@ -23,10 +23,8 @@ const UNFINISHED: FormatVersion = FormatVersion(0);
 /// A copy or compaction failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// The caller cancelled it.
     #[error("it was cancelled")]
     Cancelled,
-    /// The disk has too little free space.
     #[error("the disk has too little free space: it takes up to {needed} bytes")]
     NoSpace {
         /// Its size plus the space that must stay free.

@@ -29,7 +29,6 @@ pub(super) struct DataFile {
     can_reserve: AtomicBool,
 }
 
-/// The outcome of a reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Reservation {
     /// The blocks are allocated.

@@ -12,12 +12,8 @@ use troupe_base::format::{FormatVersion, SUPPORTED};
 /// The environment was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it open.
     #[error("{} is in use by another process: stop that one, or choose another folder", dir.display())]
-    InUse {
-        /// The environment's folder.
-        dir: PathBuf,
-    },
+    InUse { dir: PathBuf },
     /// A later version of this program wrote it.
     #[error(
         "{} has format version {found}, and this program supports {SUPPORTED}: a node cannot go back after an upgrade was \
@@ -25,7 +21,6 @@ pub enum OpenError {
         dir.display()
     )]
     NewerFormat {
-        /// The environment's folder.
         dir: PathBuf,
         /// The format that is stored.
         found: FormatVersion,
@@ -37,7 +32,6 @@ pub enum OpenError {
         dir.display(), found.0 + 1
     )]
     OlderFormat {
-        /// The environment's folder.
         dir: PathBuf,
         /// The format that is stored.
         found: FormatVersion,
@@ -48,10 +42,7 @@ pub enum OpenError {
          save each bucket with `k2v-cli export`, and load it into a new node with `k2v-cli import`",
         dir.display()
     )]
-    UnreleasedFormat {
-        /// The environment's folder.
-        dir: PathBuf,
-    },
+    UnreleasedFormat { dir: PathBuf },
     /// An earlier build split the store into several lanes.
     #[error("{} has several lanes, and this version reads only one: export the items with the build that wrote it", dir.display())]
     SeveralLanes {
@@ -65,7 +56,6 @@ pub enum OpenError {
         dir.display(), home.display(),
     )]
     Lost {
-        /// The environment's folder.
         dir: PathBuf,
         /// What is missing.
         loss: FileLoss,
@@ -77,32 +67,19 @@ pub enum OpenError {
     Unreadable(#[from] StoreError),
     /// A row that every environment has is missing or unreadable.
     #[error("{} is not a store, or is corrupt: row `{row}`", dir.display())]
-    Corrupt {
-        /// The environment's folder.
-        dir: PathBuf,
-        /// The row's key.
-        row: &'static str,
-    },
+    Corrupt { dir: PathBuf, row: &'static str },
     /// The tree has lost a whole keyspace.
     #[error("{}: `data.mdb` has lost its keyspace `{name}`: {DAMAGE_ADVICE}", dir.display())]
-    KeyspaceLost {
-        /// The environment's folder.
-        dir: PathBuf,
-        /// The keyspace's name.
-        name: &'static str,
-    },
+    KeyspaceLost { dir: PathBuf, name: &'static str },
     /// An operation on a file in the folder failed.
     #[error("{}: {source}", dir.display())]
     Io {
-        /// The environment's folder.
         dir: PathBuf,
         /// The I/O error.
         source: io::Error,
     },
-    /// The journal cannot be opened.
     #[error("{}: {source}", path.display())]
     Journal {
-        /// The journal.
         path: PathBuf,
         /// What is wrong with it.
         source: JournalError,
@@ -114,19 +91,12 @@ pub enum OpenError {
         dir.display()
     )]
     AddressSpace {
-        /// The environment's folder.
         dir: PathBuf,
         /// The size that was refused, in bytes.
         map_size: usize,
     },
-    /// LMDB failed.
     #[error("{}: LMDB: {source}", dir.display())]
-    Lmdb {
-        /// The environment's folder.
-        dir: PathBuf,
-        /// LMDB's error.
-        source: heed::Error,
-    },
+    Lmdb { dir: PathBuf, source: heed::Error },
 }
 
 /// Why the opening transaction was aborted.

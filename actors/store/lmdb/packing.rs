@@ -121,7 +121,7 @@ impl<'t> Pages<'t> {
                 break;
             }
             last_key = key;
-            used_bytes = used_bytes + self.row_bytes(key, value);
+            used_bytes += self.row_bytes(key, value);
         }
         Ok(RunState::Fits { free_bytes: self.page_bytes.saturating_sub(HEADER_BYTES + used_bytes), last_key })
     }
@@ -170,7 +170,7 @@ impl<'t, 'r> Run<'t, 'r> {
         value: &[u8],
     ) -> heed::Result<()> {
         self.last_key = key;
-        self.bytes = self.bytes + pages.row_bytes(key, value);
+        self.bytes += pages.row_bytes(key, value);
         if matches!(self.state, RunState::Short) && self.earlier_bytes + self.bytes > pages.page_bytes / 2 {
             self.state = pages.place_before(self.next_key)?;
         }

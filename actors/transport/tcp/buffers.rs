@@ -50,7 +50,7 @@ impl Incoming {
         }
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
-            self.end = self.end - self.start;
+            self.end -= self.start;
             self.start = 0;
         }
         // A frame that fills the buffer is not whole, so the buffer is shorter than the longest frame.

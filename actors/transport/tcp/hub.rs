@@ -19,7 +19,6 @@ use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::{ClusterId, NodeId};
 use troupe_base::limits::{DUPLICATE_REPORTED_MS, DUPLICATES_REPORTED_MAX};
 
-/// The links to one peer, by [`Link`].
 type PeerLinks = [Option<Arc<LinkHandle>>; 2];
 
 /// The shared state of a transport.
@@ -99,7 +98,6 @@ impl Hub {
         }
     }
 
-    /// This node's id.
     pub(super) fn own(&self) -> NodeId {
         self.own
     }
@@ -412,7 +410,6 @@ pub struct Traffic {
     pub bytes_sent: u64,
     /// Socket writes for these frames. Fewer writes mean better batching.
     pub writes: u64,
-    /// Frames received.
     pub frames_received: u64,
     /// Bytes of these frames, after TLS.
     pub bytes_received: u64,

@@ -25,7 +25,6 @@ use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{LINK_READ_YIELD_BYTES, LINK_TICK_MS, PING_INTERVAL_MS, RETIRED_LINK_MS};
 
-/// Why a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkEnd {
     #[error("{0}")]
@@ -49,7 +48,6 @@ pub(super) struct LinkSocket {
     pub(super) unsent: Unsent,
 }
 
-/// The task that runs one link.
 pub(super) struct LinkTask {
     hub: Arc<Hub>,
     services: Services,
@@ -372,10 +370,8 @@ impl Drop for LinkTask {
 
 type RequestResult = Result<Bytes, Refusal>;
 
-/// A peer's request that has finished.
 pub(super) struct FinishedRequest {
     pub(super) id: u64,
-    /// The size of the request's body.
     pub(super) body_bytes: usize,
     /// `None` if the deadline passed first.
     pub(super) answer: Option<RequestResult>,

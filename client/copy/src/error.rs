@@ -12,7 +12,6 @@ pub enum CopyError {
     /// A call failed for a reason that does not lie in one item.
     #[error("at the {0}: {1}")]
     Server(Side, k2v_client::Error),
-    /// An item was refused.
     #[error("{0}. --dry-run lists such items, and --skip-errors copies all others")]
     Refused(Finding),
     /// The target looks like a copy, but the records know nothing of it.

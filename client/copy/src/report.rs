@@ -20,7 +20,6 @@ pub enum Progress<'a> {
 pub struct Finding {
     pub(crate) pk: String,
     pub(crate) sk: Option<String>,
-    /// Its kind.
     pub difference: Difference,
     pub(crate) reason: Option<String>,
 }

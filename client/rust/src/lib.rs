@@ -112,6 +112,8 @@
 //! Keys are any non-empty text: `a//b`, `a/../b`, `%2F`, quotes, line feeds. They are encoded so that nothing
 //! on the way changes them.
 
+#![warn(missing_docs)]
+
 mod batch;
 mod bucket;
 mod call;

@@ -1,4 +1,4 @@
-//! A rate limit with fixed windows.
+//! A rate limit with fixed windows, and the server's limits on items.
 
 use crate::call::Call;
 use crate::client::K2vClient;

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use troupe_base::clock::{monotonic_now, wall_now};
 use troupe_base::ids::NodeId;
 
-/// The sessions of one node.
 pub(super) struct Sessions {
     pub(super) tickets: Tickets<Session>,
     /// It names the node, because cookies do not distinguish ports, and several nodes may share a host.
@@ -131,7 +130,6 @@ pub(super) fn check_origin(request: &HttpRequest) -> Result<(), CallFailure> {
     if is_own { Ok(()) } else { Err(failure(StatusCode::FORBIDDEN, refusal)) }
 }
 
-/// The console of one node.
 #[derive(Clone)]
 pub struct Console {
     pub(super) admin: Admin,

@@ -6,7 +6,6 @@ use maud::{Markup, PreEscaped, Render, html};
 use serde::de::IgnoredAny;
 use std::fmt::Write;
 
-/// How a value is displayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ValueFormat {
     Text,

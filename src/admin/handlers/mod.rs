@@ -41,7 +41,6 @@ pub fn path_of(name: &str) -> &'static str {
     by_name(name).map_or("/v2/", |endpoint| &endpoint.path)
 }
 
-/// The calls that return JSON.
 pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
     ENDPOINTS
         .iter()

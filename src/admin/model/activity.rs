@@ -47,7 +47,7 @@ impl TrafficMinute {
             if count > 0.0 && rank <= count {
                 return Some(low + (high - low) * rank / count);
             }
-            rank = rank - count;
+            rank -= count;
             low = high;
         }
         None

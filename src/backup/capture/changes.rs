@@ -150,8 +150,8 @@ impl Follower {
                 writer.pending.borrow_mut().retain(|(of, _)| *of != bucket);
                 self.positions = positions;
                 self.is_settled = false;
-                self.gaps = self.gaps + 1;
-                self.setbacks = self.setbacks + 1;
+                self.gaps += 1;
+                self.setbacks += 1;
                 return Ok(false);
             }
             self.is_settled &= keys.is_empty();

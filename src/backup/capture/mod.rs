@@ -47,7 +47,6 @@ pub struct BackupOptions {
     pub has_plain_secrets: bool,
 }
 
-/// A complete backup.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreatedBackup {
@@ -61,7 +60,6 @@ pub struct CreatedBackup {
     pub items: u64,
     /// What was added to the repository.
     pub uploaded_bytes: u64,
-    /// Whether it is encrypted.
     pub encrypted: bool,
     /// Whether it holds the secrets of access keys.
     pub secrets: bool,

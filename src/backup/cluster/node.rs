@@ -28,7 +28,6 @@ use troupe_store::range::KeyRange;
 /// Answers the requests of backups and restores. Its caller has authorised them.
 #[derive(Clone)]
 pub struct BackupService {
-    /// This node.
     pub node: NodeId,
     /// For items.
     pub replicas: Replicas,

@@ -12,10 +12,8 @@ use std::{fmt, fs, io};
 /// The owner that an NFS server gives to the files of root.
 const NOBODY: u32 = 65534;
 
-/// Where a repository is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepositoryLocation {
-    /// A folder of this machine.
     Folder(PathBuf),
     /// `s3://bucket/prefix`. The address and the credentials come from the `AWS_…` variables of the environment.
     S3 {

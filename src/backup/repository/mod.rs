@@ -40,13 +40,11 @@ pub struct BackupSpan {
     pub from: BackupTime,
     /// The time of the last backup, which the other fields describe.
     pub to: BackupTime,
-    /// How many backups it has.
     pub backups: u64,
     /// How many buckets it holds; `None` if the backup is damaged.
     pub buckets: Option<usize>,
     /// Whether those are all buckets of the cluster.
     pub whole: bool,
-    /// Whether it is encrypted.
     pub encrypted: bool,
     /// Whether it holds the secrets of access keys.
     pub secrets: bool,

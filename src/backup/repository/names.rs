@@ -64,10 +64,8 @@ pub(crate) struct Contents {
     pub(crate) buckets: BTreeMap<BucketId, Scan>,
 }
 
-/// One scan of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scan {
-    /// Its [`Base`].
     pub(crate) base: ObjectId,
     /// The changes from this number on override the base.
     pub(crate) first_changes: u64,

@@ -36,12 +36,10 @@ use troupe_control::Alias;
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
 
-/// What to restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// The id of a bucket, its name in the backup, or else its name now; `None` for everything, into an empty cluster.
     pub bucket: Option<String>,
-    /// Which of the bucket's partitions.
     pub partitions: PartitionFilter,
     /// The name of a new bucket, which gets no permissions.
     pub into: Option<Alias>,
@@ -59,7 +57,6 @@ pub struct RestoreReport {
     pub complete_until: BackupTime,
     /// The backup holds no write that began after this time.
     pub time: BackupTime,
-    /// The buckets.
     pub buckets: Vec<RestoredBucket>,
     /// The ids of the access keys that are created.
     pub keys: Vec<String>,
@@ -72,9 +69,7 @@ pub struct RestoreReport {
 pub struct RestoredBucket {
     /// Its name in the cluster.
     pub name: String,
-    /// Whether the restore creates it.
     pub new: bool,
-    /// Its items.
     #[serde(flatten)]
     pub items: RestoreCounts,
 }

@@ -17,7 +17,6 @@ use troupe_base::ids::{BucketId, PartitionKey, SortKey};
 /// The partitions that a restore covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PartitionFilter {
-    /// All of the bucket.
     All,
     /// This one.
     One(PartitionKey),

@@ -13,7 +13,6 @@ use troupe_config::ListenAddr;
 pub enum BoundSocket {
     /// One listener for each address of the host name.
     Tcp(Vec<TcpListener>),
-    /// A Unix socket.
     Unix(UnixListener),
 }
 

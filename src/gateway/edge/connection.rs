@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 pub(super) enum ConnectionPhase {
     /// Nothing: its last response was sent, or it has just connected.
     Idle,
-    /// Finish a head.
     Head,
     /// Send a body that the application reads.
     Body,

@@ -29,7 +29,6 @@ pub struct ClientLink {
     state: Mutex<LinkInner>,
 }
 
-/// The number of a request on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestNumber(u64);
 
@@ -416,7 +415,6 @@ impl AnswerPace {
 pub struct ClientNetwork(Option<IpAddr>);
 
 impl ClientNetwork {
-    /// The network of an address.
     pub fn of(ip: IpAddr) -> ClientNetwork {
         ClientNetwork(Some(match ip.to_canonical() {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),

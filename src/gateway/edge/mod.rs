@@ -15,8 +15,8 @@
 //! none.
 //!
 //! A request is unauthenticated until the application has verified it and calls [`claim()`]. From then on it counts in
-//! its account's share of the `capacity`. A full listener reclaims slots according to their `progress`, in the order
-//! defined by `shedding`. TLS `handshakes` have their own threads.
+//! its account's share of the `capacity`. A full listener reclaims slots according to their progress, in the order
+//! that `link` defines. TLS `handshakes` have their own threads.
 
 mod bound_socket;
 mod capacity;

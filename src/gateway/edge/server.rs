@@ -45,7 +45,6 @@ use troupe_control::Control;
 pub struct Listener {
     /// Its name in the log.
     pub name: &'static str,
-    /// The bound socket.
     pub bound: BoundSocket,
     /// The certificate, if the TCP port uses TLS.
     pub certificate: Option<Arc<Certificate>>,

@@ -24,32 +24,16 @@ use troupe_config::{Secret, SecretFileError, TlsFiles};
 pub enum CertificateError {
     /// The certificate file cannot be read or parsed.
     #[error("{}: {source}", .path.display())]
-    Certificate {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: pem::Error,
-    },
+    Certificate { path: PathBuf, source: pem::Error },
     /// The key file cannot be read.
     #[error("{}: {source}", .path.display())]
-    KeyFile {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: SecretFileError,
-    },
+    KeyFile { path: PathBuf, source: SecretFileError },
     /// The key file contains no key.
     #[error("{}: {source}", .path.display())]
-    Key {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: pem::Error,
-    },
+    Key { path: PathBuf, source: pem::Error },
     /// The certificate has expired or is not valid yet.
     #[error("{}: the certificate is valid from {from} to {to}, and not now", .path.display())]
     OutOfDate {
-        /// The file.
         path: PathBuf,
         /// The start of its validity.
         from: Timestamp,
@@ -58,12 +42,7 @@ pub enum CertificateError {
     },
     /// The key does not match the certificate, or its type is not supported.
     #[error("{} and {}: {source}", .files.cert.display(), .files.key.display())]
-    Pair {
-        /// Both files.
-        files: TlsFiles,
-        /// The cause.
-        source: rustls::Error,
-    },
+    Pair { files: TlsFiles, source: rustls::Error },
 }
 
 /// The certificate of a listener and its key.
@@ -99,7 +78,6 @@ impl Certificate {
         **self.expires.load()
     }
 
-    /// The path of the certificate file.
     pub fn path(&self) -> &Path {
         &self.files.cert
     }

@@ -55,7 +55,6 @@ pub struct Policy {
 
 /// A session token that holds no policy.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PolicyError {
     #[error(
         "the session token must be a JSON object in base64url without padding, of at most {SESSION_TOKEN_BYTES_MAX} bytes"

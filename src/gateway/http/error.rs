@@ -31,7 +31,6 @@ const PRECONDITION_FAILED: (StatusCode, &str) = (StatusCode::PRECONDITION_FAILED
 
 /// Why a request was not served. 4xx: nothing happened. 503: it says whether anything may have happened.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum ApiError {
     /// The signature was not accepted.
     #[error(transparent)]
@@ -74,7 +73,6 @@ pub enum ApiError {
     /// Nothing has this name for this access key.
     #[error("there is no bucket of this name")]
     NoSuchBucket,
-    /// The item was never written.
     #[error("the item was never written")]
     NoSuchKey(ItemVersion),
     /// The item is not what the request's condition expects.
@@ -151,7 +149,6 @@ pub enum ApiError {
     /// The body is not the JSON it should be.
     #[error("the body cannot be read: {0}")]
     Json(serde_json::Error),
-    /// The body is not UTF-8.
     #[error("the body is not valid UTF-8")]
     BodyNotText,
     /// One element of a batch is not what it should be.
@@ -169,7 +166,6 @@ pub enum ApiError {
     /// More bytes than a value may have.
     #[error("a value may have at most {bytes_max} bytes")]
     ValueTooLarge { bytes_max: usize },
-    /// The body came too slowly.
     #[error("the body came too slowly: nothing was stored")]
     BodyTimeout,
     /// The connection broke, or the body does not follow its own encoding.
@@ -256,7 +252,6 @@ pub enum ApiError {
     /// A plain write has no recorded outcome.
     #[error("'id' needs a condition, because a plain write takes effect each time it is sent: use Transact")]
     IdWithoutCondition,
-    /// Part of a batch was stored.
     #[error("part of the batch may have been stored, and part not: send it again")]
     PartlyWritten,
     /// Part of what a DeleteBatch names was deleted.
@@ -348,7 +343,6 @@ impl ApiError {
         }
     }
 
-    /// The status of its answer.
     pub fn status(&self) -> StatusCode {
         self.status_and_code().0
     }

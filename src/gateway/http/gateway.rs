@@ -71,7 +71,6 @@ pub(crate) struct Gateway {
     pub(super) log: RequestLog,
     /// Region and clock window.
     pub(crate) verifier: VerifierConfig,
-    /// Longest body in bytes.
     pub(crate) body_bytes_max: usize,
     /// The limits of an item, as JSON.
     pub(crate) item_limits: Bytes,

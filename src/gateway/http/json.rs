@@ -36,7 +36,6 @@ pub(crate) fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.push(b'"');
 }
 
-/// Appends a number.
 pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
     // Writing into a vector cannot fail.
     let _ = write!(out, "{number}");

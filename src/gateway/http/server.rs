@@ -51,7 +51,6 @@ pub struct K2vServer {
     pub server: Server,
     /// Opens the port. Connections are refused until then.
     pub gate: AcceptGate,
-    /// Stops it.
     pub stop: K2vStop,
 }
 

@@ -51,7 +51,6 @@ pub struct NotedRequest {
     pub id: Option<CorrelationId>,
     /// The name of the K2V call.
     pub call: &'static str,
-    /// The HTTP status.
     pub status: u16,
     /// The word that the log and the metrics use.
     pub reason: &'static str,
@@ -59,7 +58,6 @@ pub struct NotedRequest {
     pub detail: String,
     /// The bucket, if the request got as far as finding it.
     pub bucket: Option<BucketId>,
-    /// A key that exists.
     pub key: Option<KeyId>,
     /// Who signed it, if the signature was verified.
     pub account: Option<Account>,

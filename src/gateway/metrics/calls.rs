@@ -102,7 +102,6 @@ impl Drop for InFlightRequest<'_> {
 }
 
 impl CallMetrics {
-    /// Counts a request as in flight.
     pub(crate) fn begin(&self) -> InFlightRequest<'_> {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlightRequest(self)

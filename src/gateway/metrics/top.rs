@@ -28,9 +28,7 @@ pub struct TooManySamples;
 /// The operations of some seconds.
 #[derive(Debug, Default)]
 pub struct Sample {
-    /// By partition.
     pub partitions: HeavyHitters<Partition>,
-    /// By bucket.
     pub buckets: HeavyHitters<BucketId>,
     /// By access key.
     pub keys: HeavyHitters<KeyId>,
@@ -116,7 +114,6 @@ pub struct HeavyHitters<K>(HashMap<K, Operations>);
 /// The operations counted since the key entered the table: a lower bound of the real number.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Operations {
-    /// Operations that read.
     pub reads: u64,
     /// Operations that wrote.
     pub writes: u64,

@@ -9,8 +9,7 @@ const SHELLS: &[&str] =
 /// Beyond the design's list: path and why.
 const ADDITIONS: &[(&str, &str)] = &[
     ("actors/store/journal/disk.rs", "the journal's file, which needs no more of a shell than this"),
-    ("actors/store/integrity/lost_files.rs", "reads a data file before LMDB maps it"),
-    ("actors/store/integrity/lost_files.rs", "the file that proves a clean close"),
+    ("actors/store/integrity/lost_files.rs", "reads a data file before LMDB maps it, and the witness"),
     ("actors/store/journalled/folders.rs", "the folder of the store"),
     ("actors/integrity/checksums.rs", "reads the files of a snapshot"),
     ("actors/integrity/data_loss.rs", "the file that tells a restore from a crash"),
@@ -22,7 +21,6 @@ const ADDITIONS: &[(&str, &str)] = &[
         "the tasks that delete expired values, on the thread that it is given",
     ),
     ("actors/garbage_collection/tombstones/mod.rs", "the task that collects tombstones, on the same thread"),
-    ("actors/anti_entropy/actor.rs", "times the steps of repairs, and the rests between them"),
     ("actors/base/blocking.rs", "threads for what would hold up those of the actors"),
     ("actors/store/readers.rs", "threads that wait for the disk"),
     ("actors/base/machine.rs", "the limits of the process's control groups"),

@@ -7,7 +7,6 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// A vertex of the network.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Vertex(u32);
 
@@ -34,7 +33,6 @@ pub(super) struct Network {
 const UNREACHED: i64 = i64::MAX;
 
 impl Network {
-    /// Adds a vertex.
     pub(super) fn vertex(&mut self) -> Vertex {
         let vertex =
             Vertex(u32::try_from(self.leaving.len()).expect("a layout has far fewer than 2³² vertices"));

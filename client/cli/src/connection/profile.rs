@@ -21,7 +21,6 @@ use std::str::FromStr;
 use std::{fmt, fs};
 use toml_edit::{DocumentMut, Item, Table, value};
 
-/// The file of profiles.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProfileFile {

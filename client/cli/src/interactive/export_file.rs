@@ -35,7 +35,6 @@ struct Run {
     subject: ExportSource,
 }
 
-/// An export in progress.
 #[derive(Debug)]
 pub(super) struct ExportFile {
     path: PathBuf,

@@ -1,4 +1,4 @@
-//! `get` and `get-many`: the values of items.
+//! `get`, `get-many`, `take` and `pop`: the values of items.
 
 use super::{conflict, parse_duration};
 use crate::failure::Failure;

@@ -1,4 +1,4 @@
-//! `resolve`: merges concurrent values into one.
+//! `conflicts` and `resolve`: list concurrent values, and merge them into one.
 
 use super::{ExpiryOptions, conflict};
 use crate::failure::Failure;

@@ -1,4 +1,4 @@
-//! `set` and `set-many`: write values in place of all others.
+//! `set`, `set-many`, `put`, `incr`, `touch` and `transact`.
 
 use super::{ExpiryOptions, ValueSource, refused_write};
 use crate::failure::Failure;

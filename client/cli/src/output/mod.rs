@@ -137,7 +137,6 @@ pub(crate) fn readable(data: &[u8]) -> Option<String> {
 
 /// A row of a listing. Its JSON form is its serialisation.
 pub(crate) trait Row: Serialize {
-    /// The columns of the table.
     const COLUMNS: &'static [Column];
     /// One cell per column.
     fn cells(&self) -> Vec<Cell>;

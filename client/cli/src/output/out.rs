@@ -1,4 +1,4 @@
-//! The standard output.
+//! The standard output, and its formats.
 
 use super::text::wrap;
 use crate::failure::Failure;

@@ -6,7 +6,6 @@ use super::text;
 use crate::failure::Failure;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// One column of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Column {
     pub(crate) title: &'static str,

@@ -1,4 +1,4 @@
-//! `read-index`: the partitions of a bucket, counted.
+//! `read-index` and `list`.
 
 use super::range::print_head;
 use super::{Head, JsonList, ListOutput, PartitionJson, key_text};

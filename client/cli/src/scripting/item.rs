@@ -1,4 +1,4 @@
-//! `read`: prints one item.
+//! `read`, `poll-item`, `insert` and `delete`: the commands for one item.
 
 use super::{Heading, print_unchanged, value_line};
 use crate::address::ItemAddress;

@@ -1,4 +1,4 @@
-//! `read-range`: items of a partition.
+//! `read-range`, `poll-range` and `delete-range`: the commands for the items of a partition.
 
 use super::{EntryJson, Head, Heading, JsonList, ListOutput, key_text, print_unchanged, value_line};
 use crate::address::PartitionAddress;

@@ -45,7 +45,6 @@ range_query! {
     /// A range of items to delete. Unknown fields are refused: a misspelt bound would delete more than was meant.
     #[serde(deny_unknown_fields)]
     struct RawQuery {
-        /// The partition.
         partition_key: String,
         /// Only the item `start`. It forbids `prefix` and `end`.
         #[serde(default, deserialize_with = "null_is_false")]

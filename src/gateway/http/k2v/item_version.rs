@@ -21,7 +21,6 @@ pub struct ItemVersion {
 }
 
 impl ItemVersion {
-    /// The version of an item that was read.
     pub(super) fn of(key: &ItemKey, item: &Item<'_>, tokens: &TokenKey) -> ItemVersion {
         ItemVersion { token: tokens.seal_item(key.partition, key.sort_key.as_str(), item), etag: item.etag() }
     }

@@ -1,4 +1,4 @@
-//! The calls of the K2V API, one file each, and what they share.
+//! The calls of the K2V API, and what they share.
 //!
 //! Every call has the same three steps: validate the whole request, ask `Replicas`, write the response. The parsers
 //! of the first step are pure functions, and public.

@@ -53,10 +53,12 @@ impl PollTerms {
 
 /// What one read of a poll found.
 pub(super) enum PollRead {
-    /// The answer.
     Changed(HttpResponse),
     /// Nothing new at `readers`. The poll reads again at `expiry`, when a value ends or a marker is to be renewed.
-    Unchanged { readers: Vec<NodeId>, expiry: Option<Expiry> },
+    Unchanged {
+        readers: Vec<NodeId>,
+        expiry: Option<Expiry>,
+    },
 }
 
 /// Returns the first response that `read` makes, or 304 when the timeout passes or the node stops. The grant is checked

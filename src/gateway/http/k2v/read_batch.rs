@@ -35,7 +35,6 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
 range_query! {
     /// A range of items to read.
     struct RawQuery {
-        /// The partition.
         partition_key: String,
         /// The maximum number of items, counted after filtering.
         #[serde(default)]
@@ -217,7 +216,7 @@ impl ReadBatchPages {
                 ReadProgress::End => push_tail(out, None),
                 ReadProgress::Limit(next_start) => push_tail(out, Some(&next_start)),
             }
-            self.at = self.at + 1;
+            self.at += 1;
             self.reader = None;
             budget.take(QUERY_WEIGHT);
         }

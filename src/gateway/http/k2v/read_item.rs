@@ -1,4 +1,4 @@
-//! ReadItem, and the form in which an item is answered.
+//! ReadItem and PollItem, and the form in which an item is answered.
 
 use super::accept::Accept;
 use super::expiry::{EXPIRES_HEADER, expires_header};

@@ -37,15 +37,12 @@ pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 pub(crate) struct Service {
     /// The replicas of all shards.
     pub(crate) replicas: Replicas,
-    /// Longest value in bytes.
     pub(crate) value_bytes_max: usize,
     /// Buckets, keys, permissions, layout.
     pub(crate) control: Control,
     /// Whether polls should give up.
     pub(crate) stopping: Stop,
-    /// Memory for answers.
     pub(crate) answers: Arc<Budget>,
-    /// Memory for requests.
     pub(crate) requests: Arc<Budget>,
 }
 
@@ -57,7 +54,6 @@ pub(crate) struct Admitted<'r> {
     pub(crate) grant: Grant,
     /// The path.
     pub(crate) target: Target<'r>,
-    /// The query string.
     pub(crate) query: Query<'r>,
     /// The head, for the headers that only some calls look at.
     pub(crate) head: &'r HttpRequest,
@@ -150,7 +146,6 @@ impl Admitted<'_> {
 }
 
 impl Service {
-    /// The memory budget for the response.
     pub(super) fn response_budget(&self, request: &Admitted<'_>) -> ResponseBudget {
         ResponseBudget::new(&self.answers, request.grant.payer())
     }

@@ -57,7 +57,6 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     Ok(Outcome::Revised { grant, is_poll: false, answer: Box::pin(answer) })
 }
 
-/// The body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawTransaction<'b> {

@@ -1,6 +1,6 @@
 //! Watch: the changes of several partitions, or of a whole bucket, as server-sent events on one connection.
 //!
-//! The engine's feed decides what to send. `partitions` or `bucket` renders it as `events`, and `stream` sends those at the
+//! The engine's feed decides what to send. This file renders it as events, and `stream` sends those at the
 //! client's pace.
 
 mod stream;

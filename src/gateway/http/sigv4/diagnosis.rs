@@ -17,7 +17,6 @@ const ORIGINAL_HOST_HEADERS: [&str; 2] = ["x-forwarded-host", "x-signed-host"];
 
 /// The cause of a signature that does not match.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum Mismatch {
     /// A proxy replaced the `Host` header.
     #[error(

@@ -15,7 +15,6 @@ pub struct RequestHead<'a, H: ?Sized> {
     pub raw_path: &'a str,
     /// The query after the `?`, still percent-encoded; empty when there is none.
     pub raw_query: &'a str,
-    /// The headers.
     pub headers: &'a H,
 }
 

@@ -83,7 +83,6 @@ impl CanonicalQuery {
         })
     }
 
-    /// Whether the query has this parameter.
     pub(super) fn has(&self, name: &str) -> bool {
         self.pairs.iter().any(|pair| &self.encoded[pair.name.clone()] == name.as_bytes())
     }
