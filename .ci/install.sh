@@ -4,7 +4,7 @@
 packages() {
     local name
     provide_conda garage || true
-    provide libfaketime nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
+    provide libfaketime tmux nginx caddy haproxy prometheus systemd nodejs node-aws4 || true
     for name in kubernetes grafana signers openapi; do
         provide_python "$name" || true
     done

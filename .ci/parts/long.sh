@@ -1,12 +1,13 @@
 # The long tier: the random and the slow parts.
 
-# The black-box and cluster tests on the program that users get, with the one test that waits for a minute.
+# The black-box and cluster tests on the program that users get, with the one test that waits for a minute, and with the
+# times that the book promises. Those need a calm machine.
 dist() {
+    local selection
     provide_programs
-    provide libfaketime || skip "the test of wrong clocks" "apt cannot install libfaketime"
-    provide_conda garage || skip "backups to an S3 server, and the move from Garage" "Garage cannot be installed from conda-forge"
-    TROUPE_TEST_PROGRAM=$staged/troupe TROUPE_TEST_CLUSTER_CUT_OFFS=1 \
-        cargo test --workspace --no-fail-fast --test blackbox --test cluster
+    select_ignored
+    TROUPE_TEST_PROGRAM=$staged/troupe TROUPE_TEST_TIMED=1 \
+        cargo test --workspace --no-fail-fast --test blackbox --test cluster -- "${selection[@]}"
 }
 
 # The store for tower-sessions against three nodes, with the tests that come in that crate.
@@ -39,21 +40,31 @@ fresh_seeds() {
 torture() {
     provide iproute2 e2fsprogs libfaketime || skip "clock jumps" "apt cannot install libfaketime"
     draw_seed TROUPE_TORTURE_SEED
-    TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture -- --nocapture 2>&1 | tee "$scratch/torture"
-    TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 cargo test --workspace --test torture keeps_its_promises -- --nocapture
-    TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 cargo test --workspace --test torture keeps_its_promises -- --nocapture
+    TROUPE_TORTURE_SECONDS=45 run_torture "the torture suite"
     local why
-    why=$(sed -n 's/^skipped: torture: //p' "$scratch/torture")
-    [ -z "$why" ] || skip "the torture suite" "$why"
     while IFS= read -r why; do
         skip "a fault of the torture suite" "$why"
     done < <(sed -n 's/^not done: //p' "$scratch/torture")
+    TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 run_torture "races under faults" keeps_its_promises
+    TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 run_torture "backups under faults" keeps_its_promises
+}
+
+# The suite fails on a machine that cannot run it. This reports that as a skip.
+run_torture() { # WHAT [FILTER]
+    local why
+    ! cargo test --workspace --test torture "${@:2}" -- --nocapture 2>&1 | tee "$scratch/torture" || return 0
+    why=$(sed -n 's/^this machine cannot run the suite: //p' "$scratch/torture")
+    [ -n "$why" ] && skip "$1" "$why"
 }
 
 # Rare faults, and faults that last for minutes. The surge takes all processors, so it runs alone.
 long_tail() {
-    provide_machine || skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
-    cargo test --workspace --test long_tail -- --nocapture --skip surge::
+    local ignored=(--include-ignored)
+    if ! provide_machine; then
+        skip "snapshots of a machine's memory" "they need x86-64, and QEMU, BusyBox and a kernel from apt"
+        ignored=()
+    fi
+    cargo test --workspace --test long_tail -- --nocapture --skip surge:: "${ignored[@]}"
     cargo test --workspace --test long_tail -- --nocapture surge::
 }
 

@@ -5,14 +5,10 @@ power_cuts() {
     provide iproute2 e2fsprogs || true # The torture suite names what it lacks.
     draw_seed TROUPE_TORTURE_SEED
     TROUPE_TORTURE_SECONDS=15 TROUPE_TORTURE_FAULTS=power-cut,power-cut-all,stalled-disk,failed-write \
-        cargo test --workspace --test torture keeps_its_promises -- --nocapture
+        run_torture "power cuts under load" keeps_its_promises
     cut_at_flushes "power cuts"
 }
 
 cut_at_flushes() { # WHAT
-    local why
-    TROUPE_TORTURE_MODE=power TROUPE_TORTURE_CUTS=3 TROUPE_TORTURE_BESIDE=8 \
-        cargo test --workspace --test torture keeps_its_promises -- --nocapture 2>&1 | tee "$scratch/power"
-    why=$(sed -n 's/^skipped: torture: //p' "$scratch/power")
-    [ -z "$why" ] || skip "$1" "$why"
+    TROUPE_TORTURE_MODE=power TROUPE_TORTURE_CUTS=3 TROUPE_TORTURE_BESIDE=8 run_torture "$1" keeps_its_promises
 }

@@ -38,13 +38,42 @@ build() {
     cargo test --workspace --no-run
 }
 
-# The README's second command, to the letter.
+# The README's second command, and with it the ignored tests whose needs this machine meets.
 tests() {
-    local command="cargo test --workspace"
+    local command="cargo test --workspace" selection
     grep -qxF "$command" README.md || fail "README.md does not hold the line \`$command\`"
-    provide libfaketime || skip "the test of wrong clocks" "apt cannot install libfaketime"
-    provide_conda garage || skip "backups to an S3 server, and importing and following Garage" "Garage cannot be installed from conda-forge"
-    PROPTEST_RNG_SEED=1 $command
+    select_ignored "a minute"
+    PROPTEST_RNG_SEED=1 $command --no-fail-fast -- "${selection[@]}"
+}
+
+# Provides what the tests with `#[ignore = "needs NEED"]` need, and sets $selection to the arguments that run them.
+select_ignored() { # [NEED-THAT-IS-LEFT-TO-THE-LONG-TIER]
+    local need needs name names
+    selection=(--include-ignored)
+    grep -rhA1 --include='*.rs' --exclude-dir={long_tail,torture} '^ *#\[ignore = "needs ' actors client src tests \
+        | awk -F '"' '/#\[ignore/ { need = substr($2, 7) } sub(/.*fn /, "") { sub(/\(.*/, ""); print need ":" $0 }' >"$scratch/ignored"
+    mapfile -t needs < <(cut -d: -f1 "$scratch/ignored" | sort -u)
+    for need in "${needs[@]}"; do
+        mapfile -t names < <(awk -F: -v need="$need" '$1 == need { print $2 }' "$scratch/ignored")
+        if [ "$need" != "${1:-}" ]; then
+            ! provide_need "$need" || continue
+            skip "tests that need $need" "${#names[@]}, because this machine cannot provide that"
+        fi
+        for name in "${names[@]}"; do
+            selection+=(--skip "$name")
+        done
+    done
+}
+
+# The tests of any other need are run, and fail if it is not met.
+provide_need() { # NEED
+    case $1 in
+        garage) provide_conda garage ;;
+        libfaketime | tmux) provide "$1" ;;
+        root) mkdir -p "$scratch/mount" && mount -t tmpfs tmpfs "$scratch/mount" && umount "$scratch/mount" ;;
+        Debian) [ -e /var/lib/dpkg/status ] ;;
+        "ext4 or XFS") mkdir -p "$built" && [ -z "$(stat -f -c %T "$scratch" "$built" | grep -vxE 'ext2/ext3|xfs')" ] ;;
+    esac
 }
 
 # Both programs, with the features that users get and none of the tests.

@@ -34,9 +34,6 @@ build_unoptimised() { # FILE CODEGEN_UNITS CARGO_ARGUMENT...
 }
 
 upgrade_under_load() { # OLD_PROGRAM NEW_PROGRAM
-    local why
     TROUPE_TORTURE_MODE=upgrade TROUPE_TEST_PROGRAM=$1 TROUPE_TORTURE_NEW_PROGRAM=$2 \
-        cargo test --workspace --test torture keeps_its_promises -- --nocapture 2>&1 | tee "$scratch/torture"
-    why=$(sed -n 's/^skipped: torture: //p' "$scratch/torture")
-    [ -z "$why" ] || skip "an upgrade under load" "$why"
+        run_torture "an upgrade under load" keeps_its_promises
 }

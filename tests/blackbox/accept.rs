@@ -29,6 +29,7 @@ fn check(client: &Client, pk: &str, sk: &str, accept: Option<&str>, expect: Expe
         Some(accept) => client.get_accepting(pk, sk, accept),
         None => client.get(pk, sk),
     };
+    let answer = answer.settled();
     let context = format!("{sk} for Accept: {accept:?}: {answer}");
     assert!(!answer.token().is_empty(), "{context}");
     match expect {

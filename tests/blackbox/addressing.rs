@@ -92,7 +92,7 @@ fn the_path_is_matched_raw_and_decoded_once() {
         client.call(client.raw("PUT", &path, "sort_key=sk").with_body(key.as_str())).expect(204);
         assert!(client.read(&key, "sk").holds(&[Some(&key)]), "{raw}");
     }
-    assert_eq!(client.get(&format!("{unique}/b"), "sk").status, 404, "nothing was normalised");
+    assert_eq!(client.get(&format!("{unique}/b"), "sk").settled().status, 404, "nothing was normalised");
 }
 
 #[test]

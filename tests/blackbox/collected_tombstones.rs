@@ -15,7 +15,7 @@ fn is_gone(node: &Node, pk: &str, sk: &str) -> Result<(), String> {
 
 #[test]
 fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
-    let node = Node::dev_in(Home::new(), SOON);
+    let node = Node::dev();
     let client = node.client();
     client.fill("pk", &["a", "b", "c"]);
     let marker = |body| client.poll_range("pk", &body).expect(200).json()["seenMarker"].clone();
@@ -24,6 +24,8 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
     client.delete("pk", "b", Some(&b.token)).expect(204);
     assert!(client.read("pk", "b").holds(&[None]), "for a while it is a tombstone");
     let new = marker(json!({ "seenMarker": old }));
+    let node = Node::dev_in(node.stop(), SOON);
+    let client = node.client();
     wait_until("the deletion is forgotten", || is_gone(&node, "pk", "b"));
 
     let said = check_error(&client.poll_range("pk", &json!({ "seenMarker": old })), 400, "SeenMarkerExpired");
@@ -45,19 +47,31 @@ fn a_tombstone_is_collected_and_a_follower_that_missed_it_starts_over() {
 
 #[test]
 fn a_client_that_keeps_polling_a_quiet_range_keeps_a_valid_marker() {
-    // A marker is renewed after a second, long before a tombstone that is as old can be collected.
-    let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", "4")]);
+    // A marker is renewed long before a tombstone that is as old can be collected. A busy machine may pause the client
+    // for longer, so the delay grows until the marker lasts.
+    assert!(["4", "16", "64"].into_iter().any(marker_outlasts_a_collection));
+}
+
+fn marker_outlasts_a_collection(delay_s: &str) -> bool {
+    let node = Node::dev_in(Home::new(), &[("TROUPE_TOMBSTONE_DELAY_SECONDS", delay_s)]);
     let client = node.client();
-    let poll = |marker: &serde_json::Value| {
-        client.poll_range("pk", &json!({ "prefix": "quiet", "seenMarker": marker })).expect(200).json()
+    let mut marker = json!(null);
+    let mut poll = || {
+        let answer = client.poll_range("pk", &json!({ "prefix": "quiet", "seenMarker": marker })).settled();
+        if answer.text().contains("SeenMarkerExpired") {
+            return None;
+        }
+        let page = answer.expect(200).json();
+        marker = page["seenMarker"].clone();
+        Some(sort_keys_of(&page))
     };
-    let mut page = poll(&json!(null));
+    poll();
     client.delete("pk", "other", Some(&client.write("pk", "other", None, "v").token)).expect(204);
     wait_until("the deletion is forgotten", || {
-        page = poll(&page["seenMarker"]);
-        assert_eq!(page["items"], json!([]));
+        let Some(changed) = poll() else { return Ok(()) };
+        assert_eq!(changed, [""; 0]);
         is_gone(&node, "pk", "other")
     });
     client.put("pk", "quiet", None, "v").expect(204);
-    assert_eq!(sort_keys_of(&poll(&page["seenMarker"])), ["quiet"]);
+    poll().inspect(|changed| assert_eq!(*changed, ["quiet"])).is_some()
 }

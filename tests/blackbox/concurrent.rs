@@ -28,7 +28,7 @@ fn concurrent_writes_without_tokens_are_all_kept() {
 
 /// The union of all sets that an item holds, and the token that covers them.
 fn read_set(client: &Client, pk: &str) -> (BTreeSet<String>, Option<String>) {
-    let answer = client.get(pk, "set");
+    let answer = client.get(pk, "set").settled();
     if answer.status == 404 {
         return (BTreeSet::new(), None);
     }

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use troupe_harness::admin::{READ, WRITE};
-use troupe_harness::{Client, Connection, Item, Response, base64, check_error, shared_node, unique};
+use troupe_harness::{Client, Item, Response, base64, check_error, shared_node, unique};
 
 const RACERS: usize = 6;
 
 fn put_if(client: &Client, pk: &str, sk: &str, (name, tags): (&str, &str), value: &str) -> Response {
-    client.call(client.put_request(pk, sk, None, value).with(name, tags))
+    client.call(client.put_request(pk, sk, None, value).with(name, tags)).settled()
 }
 
 fn call_if(client: &Client, method: &str, pk: &str, (name, tags): (&str, &str)) -> Response {
@@ -85,9 +85,7 @@ fn the_token_of_a_404_waits_for_the_first_value() {
     let pk = unique("not-yet");
     let missing = client.get(&pk, "sk").expect(404);
     client.poll(&pk, "sk", &missing.token(), "1").expect(304);
-    let mut poll = Connection::open(client.addr).unwrap();
-    let request = client.credentials.sign(client.poll_request(&pk, "sk", &missing.token(), "600"));
-    poll.send(&request.to_bytes()).unwrap();
+    let mut poll = client.begin(client.poll_request(&pk, "sk", &missing.token(), "600"));
     let written = client.put(&pk, "sk", Some(&missing.token()), "first").expect(204);
     let woken = poll.receive().unwrap().expect(200);
     assert!(Item::of_answer(&woken).holds(&[Some("first")]));

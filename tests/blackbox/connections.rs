@@ -127,7 +127,7 @@ fn idle_connections_and_unfinished_heads_are_shed_before_waiting_requests() {
         crowd.push(stream);
         if i % 50 == 0 {
             // A new connection is served at once, however many came before it.
-            node.client().put("crowded", &i.to_string(), None, "x").expect(204);
+            node.client().once().put("crowded", &i.to_string(), None, "x").expect(204);
         }
     }
     client.put("pk", "sk", Some(&seen.token), "news").expect(204);
@@ -143,10 +143,12 @@ fn the_limit_of_open_files_is_raised_to_the_hard_limit() {
     let pk = unique("many");
     client.put(&pk, "sk", None, "x").expect(204);
     let get = client.credentials.sign(client.request("GET", Some(&pk), &[("sort_key", "sk")]));
-    let mut connections: Vec<_> = (0..600).map(|_| Connection::open(node.addr).unwrap()).collect();
-    for connection in &mut connections {
+    let open = |_| {
+        let mut connection = Connection::open(node.addr).unwrap();
         connection.call(&get).unwrap().expect(200);
-    }
+        connection
+    };
+    let mut connections: Vec<_> = (0..600).map(open).collect();
     // No connection was shed for another.
     for connection in &mut connections {
         connection.call(&get).unwrap().expect(200);

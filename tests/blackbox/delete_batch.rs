@@ -50,7 +50,7 @@ fn a_single_item_is_named_by_start() {
     assert_eq!(delete("missing")["deletedItems"], 0);
     let answer = delete("a");
     assert_eq!((&answer["deletedItems"], &answer["singleItem"]), (&json!(1), &json!(true)));
-    assert_eq!(client.get(&pk, "missing").status, 404, "nothing was made for what was not there");
+    assert_eq!(client.get(&pk, "missing").settled().status, 404, "nothing was made for what was not there");
     assert!(client.read(&pk, "ab").holds(&[Some("ab")]));
 }
 

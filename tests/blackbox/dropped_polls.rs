@@ -5,7 +5,7 @@ use serde_json::json;
 use std::time::Duration;
 use troupe_harness::admin::wait_for_pollers;
 use troupe_harness::memory::anonymous_kib;
-use troupe_harness::{Client, Connection, Node, rounds};
+use troupe_harness::{Client, Connection, Node, promised, rounds};
 
 /// How much the allocator's pools may still grow after several rounds of a thousand polls: less than 4 KiB a poll,
 /// which is less than any poll takes.
@@ -56,7 +56,7 @@ fn a_thousand_polls_whose_clients_hang_up_are_gone_within_five_seconds_with_thei
     let during = anonymous_kib(node.pid());
     drop(polls);
     let took = wait_for_pollers(&node, 0);
-    assert!(took < Duration::from_secs(5), "they were still counted after {took:?}");
+    assert!(took < promised(Duration::from_secs(5)), "they were still counted after {took:?}");
     let after = anonymous_kib(node.pid());
     println!("{before} KiB before, {during} KiB with {count} polls, {after} KiB after");
     assert!(after < before + KEPT_KIB_MAX, "{before} KiB before, {after} KiB after");

@@ -22,7 +22,7 @@ impl Follower {
         let mut body = range.clone();
         body["seenMarker"] = self.marker.clone();
         body["timeout"] = json!(timeout_s);
-        let answer = client.poll_range(pk, &body);
+        let answer = client.poll_range(pk, &body).settled();
         if answer.status == 304 {
             return false;
         }

@@ -41,7 +41,7 @@ fn check_a_full_store(node: Node, start_again: impl Fn(Home) -> Node) {
         check_error(&client.put("first", "more", None, vec![b'v'; VALUE_BYTES]), 507, "InsufficientStorage");
     }
     check_everything_is_there(&client, "first", count);
-    assert_eq!(client.get("first", "more").status, 404);
+    client.get("first", "more").expect(404);
     let batch: Vec<_> = (0..50)
         .map(|i| json!({ "pk": "batch", "sk": format!("{i}"), "v": troupe_harness::base64([b'v'; VALUE_BYTES]) }))
         .collect();
@@ -127,20 +127,20 @@ fn a_full_map_refuses_writes_and_nothing_else() {
     check_a_full_store(Node::dev_in(Home::new(), &environment), |home| Node::dev_in(home, &environment));
 }
 
-/// A small filesystem, if this system lets us make one.
+/// A small filesystem.
 struct SmallDisk {
     at: PathBuf,
 }
 
 impl SmallDisk {
-    fn mount(at: &Path) -> Option<SmallDisk> {
+    fn mount(at: &Path) -> SmallDisk {
         std::fs::create_dir_all(at).unwrap();
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=12m,mode=0700", "troupe-test"])
             .arg(at)
-            .stderr(std::process::Stdio::null())
             .status();
-        status.is_ok_and(|status| status.success()).then(|| SmallDisk { at: at.to_owned() })
+        assert!(status.unwrap().success(), "only root can mount");
+        SmallDisk { at: at.to_owned() }
     }
 }
 
@@ -152,12 +152,10 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_writes_and_nothing_else() {
     let home = Home::new();
-    let Some(_disk) = SmallDisk::mount(&home.path().join("node")) else {
-        println!("skipped: mounting a small filesystem takes root; the full map is tried all the same");
-        return;
-    };
+    let _disk = SmallDisk::mount(&home.path().join("node"));
     let environment = [("TROUPE_LMDB_MAP_SIZE", "1GiB")];
     check_a_full_store(Node::dev_in(home, &environment), |home| Node::dev_in(home, &environment));
 }

@@ -28,7 +28,7 @@ fn check_bounded(node: &Node, growth_mib_max: u64, attack: impl FnOnce()) {
 /// A node that takes values of 32 MiB.
 fn node_of_large_values() -> Node {
     let node = Node::fresh(&[("TROUPE_VALUE_BYTES_MAX", "32MiB")]);
-    node.client().put("pk", "warm", None, "x").expect(204);
+    node.client().once().put("pk", "warm", None, "x").expect(204);
     node
 }
 
@@ -38,7 +38,7 @@ fn neighbour(node: &Node) -> Client {
     let bucket = admin.create_bucket("neighbour");
     let key = admin.create_key("neighbour", &node.credentials.region);
     admin.allow(&bucket, &key, &[READ, WRITE]);
-    node.client().with_key(&key).in_bucket("neighbour")
+    node.client().once().with_key(&key).in_bucket("neighbour")
 }
 
 /// Signs without a digest: hashing this much is slow in an unoptimised build, and is not under test.
@@ -65,7 +65,7 @@ fn get_octets(client: &Client, sk: &str) -> Request {
 #[test]
 fn unread_responses_stay_within_their_budget_and_others_are_served() {
     let node = node_of_large_values();
-    let client = node.client();
+    let client = node.client().once();
     let neighbour = neighbour(&node);
     put(&client, "large", 32 * MIB);
     put(&neighbour, "own", 8 * MIB);
@@ -90,7 +90,7 @@ fn unread_responses_stay_within_their_budget_and_others_are_served() {
 #[test]
 fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
     let node = Node::fresh(&[]);
-    let client = node.client();
+    let client = node.client().once();
     client.put("pk", "warm", None, "x").expect(204);
     let prefix = "p".repeat(400);
     let query = json!({ "partitionKey": "pk", "prefix": prefix }).to_string();
@@ -116,7 +116,7 @@ fn a_batch_of_queries_is_counted_until_its_answer_is_taken() {
 #[test]
 fn one_key_cannot_use_up_what_others_need_to_send() {
     let node = Node::fresh(&[]);
-    let client = node.client();
+    let client = node.client().once();
     let neighbour = neighbour(&node);
     client.put("pk", "warm", None, "x").expect(204);
     check_bounded(&node, 450, || {
@@ -139,7 +139,7 @@ fn one_key_cannot_use_up_what_others_need_to_send() {
 #[test]
 fn a_poll_that_waits_holds_nothing_of_its_body() {
     let node = Node::fresh(&[]);
-    let client = node.client();
+    let client = node.client().once();
     let neighbour = neighbour(&node);
     client.put("pk", "sk", None, "x").expect(204);
     let marker = client.poll_range("pk", &json!({})).expect(200).json()["seenMarker"].clone();
@@ -166,7 +166,7 @@ fn a_value_that_wakes_hundreds_of_polls_is_held_for_a_few_at_a_time() {
     const POLLS: u32 = 150;
     const VALUE_BYTES: usize = 4 * MIB;
     let node = node_of_large_values();
-    let client = node.client();
+    let client = node.client().once();
     let neighbour = neighbour(&node);
     let seen = client.write("pk", "sk", None, "seen");
     let poll = client.poll_request("pk", "sk", &seen.token, "600");

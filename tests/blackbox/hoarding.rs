@@ -5,10 +5,11 @@ use crate::tls::Secure;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 use troupe_harness::events::Follower;
 use troupe_harness::flood::{self, Windowless};
 use troupe_harness::tls::Signed;
-use troupe_harness::{Client, Connection, Home, Node, Request, check_error, wait_until};
+use troupe_harness::{Client, Connection, Home, Node, Request, check_error, wait_within};
 
 fn user(app: &Client, name: &str) -> Client {
     delegate(app, &json!({ "prefix": format!("u/{name}/") }))
@@ -42,7 +43,7 @@ fn many_users(app: &Client, count: usize) -> (Vec<Client>, String) {
 #[test]
 fn unread_answers_of_many_users_make_room_for_each_newcomer() {
     let node = Node::fresh(&[("TROUPE_VALUE_BYTES_MAX", "8MiB")]);
-    let app = node.client();
+    let app = node.client().once();
     let (users, pk) = many_users(&app, 24);
     app.put(&pk, "sk", None, vec![b'v'; 8 << 20]).expect(204);
     let get = |client: &Client| {
@@ -61,7 +62,7 @@ fn unread_answers_of_many_users_make_room_for_each_newcomer() {
 #[test]
 fn unread_listings_leave_other_users_the_memory_to_write() {
     let node = Node::fresh(&[]);
-    let app = node.client();
+    let app = node.client().once();
     let (users, pk) = many_users(&app, 8);
     app.put(&pk, "sk", None, vec![b'v'; 256 << 10]).expect(204);
     // A brace may begin a query, so each of these requests reserves 20 MB.
@@ -79,7 +80,7 @@ fn unread_listings_leave_other_users_the_memory_to_write() {
 #[test]
 fn watches_are_taken_from_the_users_with_the_most() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "64")]);
-    let app = node.client();
+    let app = node.client().once();
     let mut ann = try_watch(&user(&app, "ann"), &[]).unwrap();
     let hoard = |user: &Client| std::iter::from_fn(|| try_watch(user, &[])).collect::<Vec<_>>();
     let mut hoards: Vec<_> = many_users(&app, 4).0.iter().map(hoard).collect();
@@ -95,7 +96,7 @@ fn watches_are_taken_from_the_users_with_the_most() {
 #[test]
 fn a_watch_of_many_partitions_counts_as_many_polls() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "64")]);
-    let eve = user(&node.client(), "eve");
+    let eve = user(&node.client().once(), "eve");
     let partitions = json!((0..64).map(|number| format!("u/eve/{number}")).collect::<Vec<_>>()).to_string();
     let query = [("partitions", partitions.as_str())];
     let _watches = [(); 2].map(|()| try_watch(&eve, &query).unwrap());
@@ -106,7 +107,7 @@ fn a_watch_of_many_partitions_counts_as_many_polls() {
 #[test]
 fn a_stuck_answer_and_an_unfinished_body_end_with_their_credentials() {
     let node = Node::fresh(&[("TROUPE_VALUE_BYTES_MAX", "8MiB")]);
-    let app = node.client();
+    let app = node.client().once();
     let eve = user(&app, "eve");
     let put = eve.sign(eve.put_request("u/eve/a", "sk", None, vec![b'v'; 8 << 20]));
     eve.exchange(&put).expect(204);
@@ -119,7 +120,10 @@ fn a_stuck_answer_and_an_unfinished_body_end_with_their_credentials() {
     check_error(&eve.get("u/eve/a", "sk"), 403, "RevokedToken");
     assert_eq!(body.read(&mut [0]).unwrap(), 0);
     // A closed socket answers with a reset.
-    wait_until("the answer ends", || answer.write(b"\n").err().ok_or_else(String::new));
+    // That is sooner than a silent client is disconnected anyway.
+    wait_within(Duration::from_secs(55), "the answer ends", || {
+        answer.write(b"\n").err().ok_or_else(String::new)
+    });
 }
 
 #[test]
@@ -131,7 +135,7 @@ fn an_answer_of_http2_that_is_taken_at_a_trickle_breaks_off() {
     slow.ask(&client.sign(client.request("GET", None, &[("prefix", &"p".repeat(1000))])), 1).unwrap();
     // The answer repeats the prefix, so it outlasts these bytes.
     let is_closed = |_| {
-        std::thread::sleep(std::time::Duration::from_millis(250));
+        std::thread::sleep(Duration::from_millis(250));
         slow.trickle().is_err()
     };
     assert!((0..500).any(is_closed));
@@ -140,7 +144,7 @@ fn an_answer_of_http2_that_is_taken_at_a_trickle_breaks_off() {
 #[test]
 fn a_flood_of_one_user_neither_resets_the_watch_of_another_nor_shows_in_its_ids() {
     let node = Node::fresh(&[]);
-    let app = node.client();
+    let app = node.client().once();
     let admin = node.admin();
     // With 64 logs, each has one MiB.
     for name in (1..64).map(|number| format!("other{number}")) {

@@ -209,7 +209,7 @@ fn a_body_shorter_than_it_says_stores_nothing() {
     let mut bytes = client.credentials.sign_as(chunked, &signing).head();
     bytes.extend_from_slice(b"4\r\nhalf\r\n8\r\nhal");
     check_refused(raw(&node, &bytes), "half a chunk");
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_body_longer_than_it_says_is_another_request_and_a_bad_one() {
 #[test]
 fn slow_clients_delay_no_others_and_are_disconnected() {
     let node = shared_node();
-    let client = node.client();
+    let client = node.client().once();
     let pk = unique("slow");
     let signed = client.credentials.sign(client.put_request(&pk, "sk", None, "0123456789"));
     let mut slow_bodies: Vec<TcpStream> = (0..50)
@@ -276,7 +276,7 @@ fn slow_clients_delay_no_others_and_are_disconnected() {
             String::from_utf8_lossy(&answer)
         );
     }
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]
@@ -290,7 +290,9 @@ fn ten_thousand_tokenless_writes_to_one_key_stay_bounded() {
                 let pk = &pk;
                 scope.spawn(move || {
                     for i in 0..writes / 4 {
-                        let answer = client.put(pk, "sk", None, format!("{writer}/{i}: {}", "x".repeat(100)));
+                        let answer = client
+                            .put(pk, "sk", None, format!("{writer}/{i}: {}", "x".repeat(100)))
+                            .settled();
                         if answer.status != 204 {
                             check_error(&answer, 409, "TooManyConcurrentValues");
                         }
@@ -314,13 +316,13 @@ fn a_batch_of_more_items_than_are_taken_is_refused_whole() {
     let items = vec![item; 300_000].join(",");
     let answer = client.call(client.request("POST", None, &[]).with_body(format!("[{items}]")));
     assert!(matches!(answer.status, 400 | 409 | 413), "{answer}");
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]
 fn more_connections_than_descriptors_leave_a_node_that_serves_again() {
     let mut node = Node::dev_with_limit("-n 256");
-    let client = node.client();
+    let client = node.client().once();
     client.put("pk", "sk", None, "before").expect(204);
     let idle: Vec<_> = (0..400).filter_map(|_| TcpStream::connect(node.addr).ok()).collect();
     assert!(idle.len() > 256);

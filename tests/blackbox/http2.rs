@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use troupe_harness::memory::{Watch, anonymous_kib};
 use troupe_harness::tls::{Signed, client_config};
+use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{Client, Request};
 
 const MIB: usize = 1 << 20;
@@ -89,7 +90,7 @@ async fn read(mut body: RecvStream) -> Vec<u8> {
 }
 
 async fn wait_for_pollers(secure: &Secure, signed: &Signed, wanted: u64) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let waiting = secure.gauge(signed, "troupe_pollers");
         if waiting == wanted {

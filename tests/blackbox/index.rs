@@ -218,5 +218,5 @@ fn buckets_do_not_share_partitions() {
     one.put("pk", "sk", None, "1").expect(204);
     check_page(&one, &[], &["pk"], None);
     check_page(&two, &[], &[], None);
-    assert_eq!(two.get("pk", "sk").status, 404);
+    two.get("pk", "sk").expect(404);
 }

@@ -78,7 +78,7 @@ fn everything_is_validated_before_anything_is_written() {
     ] {
         let batch = json!([{ "pk": pk, "sk": "first", "v": "" }, bad]);
         check_error(&client.insert_batch(&batch), 400, code);
-        assert_eq!(client.get(&pk, "first").status, 404, "{batch}");
+        assert_eq!(client.get(&pk, "first").settled().status, 404, "{batch}");
     }
 }
 

@@ -7,6 +7,7 @@ use ledger::Ledger;
 use rand::RngExt;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashSet};
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 use troupe_harness::{Client, Home, Node, Process, page_items, rounds};
@@ -69,10 +70,15 @@ fn check_promises(rounds: usize, end: impl Fn(Node) -> Home) {
         }
         assert_eq!(indexed_count(&client), full_count(&client, &pks), "round {round}");
         home = thread::scope(|scope| {
+            let (acknowledged, acknowledgements) = mpsc::channel();
             for ledger in &mut ledgers {
                 let client = client.clone();
-                scope.spawn(move || ledger.write_until_the_node_dies(&client));
+                let acknowledged = acknowledged.clone();
+                scope.spawn(move || ledger.write_until_the_node_dies(&client, || _ = acknowledged.send(())));
             }
+            drop(acknowledged);
+            // If every writer has failed, the node must end all the same.
+            let _ = acknowledgements.recv();
             // The moment of the end is random.
             thread::sleep(Duration::from_millis(rand::rng().random_range(20..300)));
             end(node)

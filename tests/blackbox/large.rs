@@ -61,7 +61,7 @@ fn measured(node: &Node, request: troupe_harness::Request) -> (Response, u64) {
 
 /// Asks for the whole partition twenty times over, and reads no more than the beginning of any answer.
 fn growth_with_clients_that_do_not_read(node: &Node, queries: &str) -> u64 {
-    let client = node.client();
+    let client = node.client().once();
     let before = anonymous_kib(node.pid());
     let request = client.credentials.sign(client.request("SEARCH", None, &[]).with_body(queries)).to_bytes();
     let stalled: Vec<_> = (0..20)

@@ -24,7 +24,7 @@ fn concurrent_values_of_too_many_bytes_are_refused_until_resolved() {
     assert!(message.contains("4194304") && message.contains("causality token"), "{message}");
     let also = json!([{ "pk": pk, "sk": "free", "v": "" }, { "pk": pk, "sk": "sk", "v": "eA==" }]);
     check_error(&client.insert_batch(&also), 409, "TooManyConcurrentValues");
-    assert_eq!(client.get(&pk, "free").status, 404, "the batch is refused as a whole");
+    assert_eq!(client.get(&pk, "free").settled().status, 404, "the batch is refused as a whole");
     let token = client.get_accepting(&pk, "sk", "application/json").expect(200).token();
     assert!(client.write(&pk, "sk", Some(&token), "resolved").holds(&[Some("resolved")]));
     client.put(&pk, "sk", None, "again").expect(204);

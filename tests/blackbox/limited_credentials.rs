@@ -95,8 +95,9 @@ fn a_call_that_lacks_a_permission_changes_nothing_and_reveals_no_version() {
     assert_eq!(master.contents(), before);
 
     let ann = user(json!({ "prefix": ANN }));
-    let statuses =
-        |calls: Vec<Request>| calls.into_iter().map(|call| ann.call(call).status).collect::<Vec<_>>();
+    let statuses = |calls: Vec<Request>| {
+        calls.into_iter().map(|call| ann.call(call).settled().status).collect::<Vec<_>>()
+    };
     assert_eq!(statuses(deciding_calls(&ann, OWN)), [412, 204, 412, 412, 200, 200]);
     assert_eq!(statuses(writing_calls(&ann, OWN)), [200, 204]);
 }

@@ -42,8 +42,8 @@ fn a_value_up_to_the_limit_fits_and_the_error_for_a_longer_one_names_the_limit()
     let base64 = troupe_harness::base64([&largest[..], b"v"].concat());
     let batch = json!([{ "pk": pk, "sk": "first", "v": "" }, { "pk": pk, "sk": "more", "v": base64 }]);
     check_error(&client.insert_batch(&batch), 413, "EntityTooLarge");
-    assert_eq!(client.get(&pk, "first").status, 404);
-    assert_eq!(client.get(&pk, "more").status, 404);
+    client.get(&pk, "first").expect(404);
+    client.get(&pk, "more").expect(404);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn one_concurrent_value_too_many_is_refused_until_somebody_resolves_them() {
     check_error(&client.put(&pk, "sk", None, "one more"), 409, "TooManyConcurrentValues");
     let also = json!([{ "pk": pk, "sk": "free", "v": "" }, { "pk": pk, "sk": "sk", "v": "" }]);
     check_error(&client.insert_batch(&also), 409, "TooManyConcurrentValues");
-    assert_eq!(client.get(&pk, "free").status, 404, "the batch is refused as a whole");
+    assert_eq!(client.get(&pk, "free").settled().status, 404, "the batch is refused as a whole");
     assert_eq!(client.read(&pk, "sk"), full);
     assert!(client.write(&pk, "sk", Some(&full.token), "resolved").holds(&[Some("resolved")]));
     client.put(&pk, "sk", None, "again").expect(204);

@@ -147,7 +147,7 @@ impl Player {
     fn read_one(&mut self) {
         let pk = self.pick(&PARTITIONS);
         let sk = self.pick(&SORT_KEYS);
-        let answer = self.client.get(pk, sk);
+        let answer = self.client.get(pk, sk).settled();
         match self.model.values(pk, sk) {
             None => assert_eq!(answer.status, 404, "{pk}/{sk}: {answer}"),
             Some(expected) => {

@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 use troupe_harness::memory::{Watch, anonymous_kib};
 use troupe_harness::{
-    Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, wait_for_status, wait_within,
+    Config, Credentials, Home, Node, PROVISIONED, RPC_SECRET, free_address, promised, wait_for_status,
+    wait_until,
 };
 
 /// A node and its RPC address.
@@ -33,7 +34,7 @@ impl Member {
 
     /// Waits until `status` shows so many nodes as up.
     fn sees(&self, count: usize) {
-        wait_within(Duration::from_secs(30), &format!("{count} nodes are up"), || {
+        wait_until(&format!("{count} nodes are up"), || {
             let (_, status) = self.says(&["status"]);
             let up = status.lines().filter(|line| line.trim_end().ends_with(" up")).count();
             if up == count { Ok(()) } else { Err(format!("{status}\n{}", self.node.log())) }
@@ -149,7 +150,7 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
     tell(2, &["bucket", "allow", "--read", "--write", "photos", "--key", "app"]);
 
     let clients = members.each_ref().map(|member| member.node.client().with_key(&key).in_bucket("photos"));
-    let deadline = Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + promised(Duration::from_secs(2));
     for (number, client) in clients.iter().enumerate() {
         while client.put("album", &number.to_string(), None, "a picture").status != 204 {
             assert!(Instant::now() < deadline, "node {number}: {}", members[number].node.log());
@@ -159,14 +160,13 @@ fn a_command_at_one_node_takes_effect_at_all_nodes() {
     }
     for reader in &clients {
         for number in 0..clients.len() {
-            let shown = reader.get("album", &number.to_string());
-            assert_eq!(shown.status, 200, "{shown:?}");
+            reader.get("album", &number.to_string()).expect(200);
         }
     }
 
     tell(0, &["key", "delete", "--yes", "app"]);
-    let deadline = Instant::now() + Duration::from_secs(2);
-    while clients.iter().any(|client| client.get("album", "0").status == 200) {
+    let deadline = Instant::now() + promised(Duration::from_secs(2));
+    while clients.iter().any(|client| client.get("album", "0").status != 403) {
         assert!(Instant::now() < deadline, "a deleted key is refused everywhere");
         std::thread::sleep(Duration::from_millis(50));
     }

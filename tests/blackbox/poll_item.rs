@@ -67,7 +67,7 @@ fn writes_to_other_items_do_not_wake_it() {
     for sk in ["other", "s", "sk2"] {
         client.put(&pk, sk, None, "x").expect(204);
     }
-    assert_eq!(poll.receive().unwrap().status, 304);
+    assert_eq!(poll.receive().unwrap().settled().status, 304);
 }
 
 #[test]

@@ -37,11 +37,10 @@ fn files_are_0600_and_folders_0700_under_an_open_umask() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_owner_of_a_folder_opens_it() {
     const OWNER: u32 = 23456;
-    if !rustix::process::geteuid().is_root() {
-        return println!("skipped: only root can give a folder to another user");
-    }
+    assert!(rustix::process::geteuid().is_root(), "only root can give a folder to another user");
     let config = Config::new(1);
     let home = Node::server(Home::new(), &config, PROVISIONED).stop();
     let file = config.write(home.path());

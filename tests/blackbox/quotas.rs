@@ -30,7 +30,12 @@ fn total(node: &Node, name: &str) -> u64 {
 /// How many calls succeed before a quota refuses one.
 #[track_caller]
 fn accepted(call: impl Fn(usize) -> Response) -> usize {
-    let (count, refusal) = (0..200).map(call).enumerate().find(|(_, answer)| answer.status >= 300).unwrap();
+    let (count, refusal) = (0..200)
+        .map(call)
+        .map(Response::settled)
+        .enumerate()
+        .find(|(_, answer)| answer.status >= 300)
+        .unwrap();
     check_error(&refusal, 403, "QuotaExceeded");
     count
 }
@@ -38,7 +43,8 @@ fn accepted(call: impl Fn(usize) -> Response) -> usize {
 fn lease_until_refused(client: &Client) {
     let lease = client.request("POST", Some("u/eve/q"), &[("take", "")]).with_body(r#"{"lease":0.001}"#);
     wait_until("a lease is refused", || {
-        let refusal = (0..40).map(|_| client.call(lease.clone())).find(|answer| answer.status != 200);
+        let refusal =
+            (0..40).map(|_| client.call(lease.clone()).settled()).find(|answer| answer.status != 200);
         refusal.map(|answer| check_error(&answer, 403, "QuotaExceeded")).ok_or_else(String::new)
     });
 }
@@ -280,7 +286,7 @@ fn the_outcomes_of_a_user_may_be_larger_than_its_small_quota() {
     let node = Node::dev();
     let read = |name: &str| {
         let ops = json!([{ "sk": "large", "get": true }, { "sk": "count", "add": 1 }]);
-        transact(&user(&node, name, Some(1 << 20)), &format!("u/{name}/x"), &ops).status
+        transact(&user(&node, name, Some(1 << 20)), &format!("u/{name}/x"), &ops).settled().status
     };
     node.client().put("u/eve/x", "large", None, vec![0; 400_000]).expect(204);
     assert_eq!(["eve"; 5].map(read), [200; 5]);
@@ -291,7 +297,7 @@ fn leases_may_exceed_a_quota_fourfold_and_no_more() {
     for (of_bucket, of_user) in [(Some(1000), None), (None, Some(1000))] {
         let node = Node::dev();
         let job = json!({ "sk": "job", "enqueue": base64("work") });
-        let jobs = (0..7).map(|_| transact(&node.client(), "u/eve/q", &json!([job])).status);
+        let jobs = (0..7).map(|_| transact(&node.client(), "u/eve/q", &json!([job])).settled().status);
         assert!(jobs.eq([200; 7]));
         set_quotas(&node, &json!({ "maxSize": of_bucket }));
         let client = if of_user.is_some() { user(&node, "eve", of_user) } else { node.client() };

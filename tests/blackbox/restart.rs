@@ -15,7 +15,7 @@ fn restarted(node: Node, end: End) -> Node {
 }
 
 fn changes_since(client: &Client, marker: &Value) -> (Vec<String>, Value) {
-    let answer = client.poll_range("pk", &json!({ "seenMarker": marker, "timeout": 1 }));
+    let answer = client.poll_range("pk", &json!({ "seenMarker": marker, "timeout": 1 })).settled();
     if answer.status == 304 {
         return (Vec::new(), marker.clone());
     }
@@ -36,7 +36,7 @@ fn tokens_are_still_good() {
         assert!(after.holds(&[Some("beside"), Some("after")]), "{end:?}: {after:?}");
         let polled = client.poll("pk", "sk", &covered.token, "600").expect(200);
         assert_eq!(polled.token(), after.token);
-        assert_eq!(client.poll("pk", "sk", &after.token, "1").status, 304, "{end:?}");
+        assert_eq!(client.poll("pk", "sk", &after.token, "1").settled().status, 304, "{end:?}");
     }
 }
 

@@ -17,7 +17,7 @@ fn small_node() -> Node {
 
 fn another_tenant(node: &Node) -> Client {
     let admin = node.admin();
-    let client = node.client();
+    let client = node.client().once();
     let key = admin.create_key("another", &client.credentials.region);
     admin.allow(&admin.bucket_id(&client.bucket), &key, &["read", "write"]);
     client.with_key(&key)
@@ -48,7 +48,7 @@ fn unproven_put(client: &Client) -> Request {
 #[test]
 fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
     let node = small_node();
-    let attacker = node.client();
+    let attacker = node.client().once();
     let tenant = another_tenant(&node);
     let mut idle = Connection::open_at(node.addr).unwrap();
     idle.call(&index(&tenant)).unwrap().expect(200);
@@ -64,7 +64,7 @@ fn bodies_that_never_come_lock_nobody_out_with_or_without_a_secret() {
 #[test]
 fn the_polls_of_one_key_leave_places_for_other_keys_and_for_its_own_writes() {
     let node = small_node();
-    let greedy = node.client();
+    let greedy = node.client().once();
     let tenant = another_tenant(&node);
     let seen = greedy.write("pk", "sk", None, "seen");
     let poll = |client: &Client| client.credentials.sign(client.poll_request("pk", "sk", &seen.token, "600"));
@@ -85,7 +85,7 @@ fn the_polls_of_one_key_leave_places_for_other_keys_and_for_its_own_writes() {
 #[test]
 fn a_stalled_body_and_an_answer_that_is_not_taken_give_up_the_last_place() {
     let node = Node::dev_in(Home::new(), &[("TROUPE_CONNECTIONS_MAX", "1"), ("TROUPE_HTTP_WORKERS", "1")]);
-    let client = node.client();
+    let client = node.client().once();
     client.put("pk", "sk", None, vec![b'v'; 256 << 10]).expect(204);
     let queries = json!(vec![json!({ "partitionKey": "pk" }); 100]).to_string();
     let download = client.credentials.sign(client.request("SEARCH", None, &[]).with_body(queries));
@@ -162,7 +162,7 @@ fn streams_without_bodies_or_windows_lock_nobody_out() {
 #[test]
 fn takes_that_wait_leave_their_key_the_places_to_write() {
     let node = small_node();
-    let client = node.client();
+    let client = node.client().once();
     let take = |pk: &str, wait: f64| {
         client.request("POST", Some(pk), &[("take", "")]).with_body(json!({ "wait": wait }).to_string())
     };

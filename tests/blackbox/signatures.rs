@@ -203,12 +203,12 @@ fn a_body_that_is_not_the_signed_one_is_refused_and_nothing_stored() {
     let mut put = client.credentials.sign(client.put_request(&pk, "sk", None, "signed"));
     put.body = b"forged".to_vec();
     check(&client, &put, 400, "InvalidDigest");
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
     let batch = format!(r#"[{{"pk":"{pk}","sk":"sk","v":""}}]"#);
     let mut post = client.credentials.sign(client.request("POST", None, &[]).with_body("[]"));
     post.body = batch.into_bytes();
     check(&client, &post, 400, "InvalidDigest");
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn other_payload_forms_are_refused() {
         put.replace("x-amz-content-sha256", |_| form.to_owned());
         check(&client, &put, 400, "InvalidRequest");
     }
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]

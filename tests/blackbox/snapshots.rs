@@ -36,10 +36,10 @@ fn a_snapshot_under_writes_is_what_the_node_had_at_one_moment() {
                 acknowledged.store(next + 1, Ordering::Relaxed);
             }
         });
-        while acknowledged.load(Ordering::Relaxed) < 200 {
-            std::thread::yield_now();
-        }
-        let before = acknowledged.load(Ordering::Relaxed);
+        let before = wait_until("the writer is under way", || match acknowledged.load(Ordering::Relaxed) {
+            count @ 200.. => Ok(count),
+            count => Err(count.to_string()),
+        });
         let snapshot = take(&node);
         is_over.store(true, Ordering::Relaxed);
         (before, snapshot)

@@ -64,7 +64,7 @@ fn a_default_key_that_was_deleted_or_has_expired_stops_no_start() {
     let node = Node::server(node.kill(), &Config::new(1), PROVISIONED);
     assert!(node.cli.try_run(&["status"]).is_success());
     assert!(node.log().contains("was deleted"), "{}", node.log());
-    assert_eq!(node.client().get("pk", "sk").status, 403);
+    node.client().get("pk", "sk").expect(403);
 }
 
 #[test]
@@ -205,26 +205,21 @@ fn too_few_file_descriptors_are_refused_with_a_message() {
 
 /// Regression: a thread that the system refused ended the start with a panic, or left a node that served no requests.
 #[test]
+#[ignore = "needs root"]
 fn a_node_that_is_refused_a_thread_logs_it_and_exits() {
     // The limit applies to a user, and not to root.
     let user = 200_000 + std::process::id() % 100_000;
     let home = Home::new();
-    let folder = home.path().display();
-    let given = Command::new("sh").args(["-c", &format!("chown {user} {folder}")]).status();
-    let can_change = Command::new("setpriv")
-        .args([&format!("--reuid={user}"), "--clear-groups", "test", "-x"])
-        .arg(program())
-        .status();
-    if !given.is_ok_and(|status| status.success()) || !can_change.is_ok_and(|status| status.success()) {
-        println!("skipped: it takes root, `setpriv`, and a program that any user may run");
-        return;
-    }
+    std::os::unix::fs::chown(home.path(), Some(user), None).expect("root gives the folder away");
+    // The folder of the build may be private.
+    let copy = home.path().join("troupe");
+    assert!(Command::new("install").arg(program()).arg(&copy).status().unwrap().success());
     let mut refused = 0;
     for threads in 2..100 {
         let mut command = Command::new("setpriv");
         let script = format!("ulimit -u {threads}; exec \"$0\" \"$@\"");
         command.args([&format!("--reuid={user}"), "--clear-groups", "bash", "-c", &script]);
-        command.arg(program());
+        command.arg(&copy);
         let log = home.path().join(format!("{threads}.log"));
         let mut process = Process::start(dev_command(command, &home, "127.0.0.1:0"), &log);
         loop {

@@ -4,7 +4,9 @@ use serde_json::json;
 use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use troupe_harness::{Client, Connection, Home, Node, Process, dev_command, troupe, unique};
+use troupe_harness::{
+    Client, Connection, Home, Node, Process, dev_command, promised, troupe, unique, wait_for_status,
+};
 
 #[test]
 fn sigterm_answers_the_polls_drains_and_ends_with_success() {
@@ -46,7 +48,7 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
     assert!(idle.is_closed_by_server());
     let status = node.process().wait();
     assert!(status.success(), "{status}: {}", node.log());
-    assert!(asked.elapsed() < Duration::from_secs(12), "it took {:?}", asked.elapsed());
+    assert!(asked.elapsed() < promised(Duration::from_secs(12)), "it took {:?}", asked.elapsed());
     assert!(TcpStream::connect(client.addr).is_err());
 
     let node = Node::dev_in(node.kill(), &[]);
@@ -58,12 +60,21 @@ fn sigterm_answers_the_polls_drains_and_ends_with_success() {
 
 #[test]
 fn a_busy_client_gets_connection_close_and_loses_no_request() {
+    /// A stopping node takes a client that pauses this long for idle.
+    const IDLE: Duration = Duration::from_millis(500);
+
     /// Writes on one connection until an answer asks to close it.
-    fn write_until_closed(client: &Client, number: usize, mut connection: Connection) {
+    fn write_until_closed(client: &Client, number: usize, mut connection: Connection, mut sent: Instant) {
         for round in 0.. {
+            let previous = std::mem::replace(&mut sent, Instant::now());
             let request = client.put_request("pk", &format!("{number}-{round}"), None, "x");
             // An error here would be a write with an unknown outcome.
-            let answer = connection.call(&client.credentials.sign(request)).unwrap().expect(204);
+            let answer = connection.call(&client.credentials.sign(request)).unwrap();
+            if answer.status == 408 && previous.elapsed() >= IDLE {
+                // A busy machine has paused this client. Its write is known not to be applied.
+                return;
+            }
+            let answer = answer.expect(204);
             if answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
                 assert!(connection.is_closed_by_server());
                 return;
@@ -77,8 +88,9 @@ fn a_busy_client_gets_connection_close_and_loses_no_request() {
             let client = node.client();
             let mut connection = Connection::open(client.addr).unwrap();
             let request = client.put_request("pk", "first", None, "x");
+            let sent = Instant::now();
             connection.call(&client.credentials.sign(request)).unwrap().expect(204);
-            scope.spawn(move || write_until_closed(&client, number, connection));
+            scope.spawn(move || write_until_closed(&client, number, connection, sent));
         }
         node.process().terminate();
     });
@@ -125,7 +137,7 @@ fn who_connects_while_a_node_stops_is_served_or_refused() {
             let client = node.client();
             scope.spawn(move || write_until_refused(&client, number));
         }
-        std::thread::sleep(Duration::from_millis(100));
+        wait_for_status("the last writer is under way", 200, || node.client().get("pk", "7-3"));
         node.process().terminate();
     });
     assert!(node.process().wait().success(), "{}", node.log());
@@ -138,14 +150,10 @@ fn load_balancers_have_time_to_notice_a_stop_and_a_second_signal_ends_it() {
     let ready = || admin.get("/readyz", &[]);
     ready().expect(200);
     node.process().terminate();
-    let asked = Instant::now();
-    while ready().status == 200 {
-        assert!(asked.elapsed() < Duration::from_secs(60), "the node does not say that it stops");
-    }
-    let refusal = ready().expect(503);
+    let refusal = wait_for_status("the node says that it stops", 503, ready);
     assert!(refusal.text().contains("stop"), "{refusal}");
     // Each call is made on a new connection.
-    node.client().put("pk", "sk", None, "served meanwhile").expect(204);
+    node.client().once().put("pk", "sk", None, "served meanwhile").expect(204);
     admin.get("/livez", &[]).expect(200);
     node.process().terminate();
     assert!(node.process().wait().success(), "{}", node.log());
@@ -163,9 +171,9 @@ fn a_client_that_does_not_finish_does_not_hold_up_the_end() {
     node.process().terminate();
     let asked = Instant::now();
     assert!(node.process().wait().success(), "{}", node.log());
-    assert!(asked.elapsed() < Duration::from_secs(20), "it took {:?}", asked.elapsed());
+    assert!(asked.elapsed() < promised(Duration::from_secs(20)), "it took {:?}", asked.elapsed());
     let node = Node::dev_in(node.kill(), &[]);
-    assert_eq!(node.client().get("pk", "sk").status, 404);
+    node.client().get("pk", "sk").expect(404);
     assert!(node.client().read("pk", "other").holds(&[Some("x")]));
 }
 

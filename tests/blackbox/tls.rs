@@ -9,11 +9,10 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-use std::time::Duration;
 use troupe_harness::tls::{Signed, Tls, call, client_config, connect};
 use troupe_harness::{
     BUCKET, Client, Config, Home, KEY, Node, PROVISIONED, Request, Response, bystander, flood, free_address,
-    wait_within,
+    wait_until,
 };
 
 fn get(connection: &mut Tls, path: &str) -> Response {
@@ -61,7 +60,7 @@ impl Secure {
         let said = || self.node.log().matches(outcome).count();
         let before = said();
         self.node.signal("HUP");
-        wait_within(Duration::from_secs(30), "each port logs the result", || {
+        wait_until("each port logs the result", || {
             if said() >= before + 2 { Ok(()) } else { Err(self.node.log()) }
         });
     }

@@ -59,7 +59,11 @@ fn a_token_that_was_not_issued_here_is_refused_and_changes_nothing() {
         check_refused_everywhere(&client, &pk, what, &token);
     }
     assert!(client.read(&pk, "sk").holds(&[Some("genuine")]));
-    assert_eq!(client.get(&pk, "first").status, 404, "a batch with a bad token writes nothing at all");
+    assert_eq!(
+        client.get(&pk, "first").settled().status,
+        404,
+        "a batch with a bad token writes nothing at all"
+    );
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn a_token_of_another_item_is_refused_and_changes_nothing() {
     let listed = page[0]["items"][0]["ct"].as_str().unwrap();
     check_refused_everywhere(&client, &pk, "of a listing of another partition", listed);
     assert!(client.read(&pk, "sk").holds(&[Some("genuine")]));
-    assert_eq!(client.get(&pk, "first").status, 404);
+    client.get(&pk, "first").expect(404);
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn a_body_that_is_not_the_signed_one_is_denied_and_nothing_stored() {
     let wrong = Credentials { secret: "0".repeat(64), ..client.credentials.clone() };
     let put = wrong.sign_as(client.put_request(&pk, "sk", None, "forged"), &unstated());
     check_error(&client.exchange(&put), 403, "AccessDenied");
-    assert_eq!(client.get(&pk, "sk").status, 404);
+    client.get(&pk, "sk").expect(404);
 }
 
 #[test]
@@ -112,11 +112,10 @@ fn unverified_bodies_leave_capacity_for_verified_ones() {
     let message = check_error(&connections[2].receive().unwrap(), 503, "ServiceUnavailable");
     assert!(message.contains("x-amz-content-sha256"), "it says how to be let in: {message}");
     let value = vec![b'v'; 1 << 20];
-    client.put("proven", "sk", None, &value).expect(204);
+    client.clone().once().put("proven", "sk", None, &value).expect(204);
     // The node releases the budget of a client as soon as it sees the disconnect.
     drop(connections);
     let large = client.request("POST", None, &[("search", "")]).with_body(vec![b' '; 32 << 20]);
     let large = sign(&client, large);
-    let answer = (0..100).map(|_| client.exchange(&large)).find(|answer| answer.status != 503);
-    check_error(&answer.expect("a share that is given back"), 400, "InvalidRequest");
+    check_error(&client.exchange(&large), 400, "InvalidRequest");
 }

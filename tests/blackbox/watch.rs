@@ -130,7 +130,7 @@ fn streams_count_against_the_share_of_their_key_that_is_for_polls() {
             .collect();
     assert_eq!(streams.len(), 20);
     check_error(&client.exchange(&watch), 503, "ServiceUnavailable");
-    client.put("a", "1", None, "still served").expect(204);
+    client.once().put("a", "1", None, "still served").expect(204);
 }
 
 #[test]

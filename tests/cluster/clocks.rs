@@ -34,11 +34,9 @@ impl Local {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
-    let Some(library) = faketime() else {
-        println!("skipped: clocks: libfaketime is not installed (Debian's package libfaketime)");
-        return;
-    };
+    let library = faketime().expect("libfaketime is installed");
     let mut cluster = Cluster::start(3);
     for (at, offset) in [(1, "+1h"), (2, "-1h")] {
         cluster.stop(at);

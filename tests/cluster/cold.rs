@@ -74,9 +74,11 @@ fn only_readers_wait(nodes: usize) {
     for at in 0..nodes {
         let file =
             File::open(find(cluster.home(at).path(), "data.mdb").expect("a store")).expect("it is readable");
-        if !matches!(rustix::fs::fstatfs(&file).expect("a file system").f_type, 0xEF53 | 0x5846_5342) {
-            return eprintln!("skipped: the temporary directory is neither on ext4 nor on XFS");
-        }
+        let kind = rustix::fs::fstatfs(&file).expect("a file system").f_type;
+        assert!(
+            matches!(kind, 0xEF53 | 0x5846_5342),
+            "the temporary directory is neither on ext4 nor on XFS"
+        );
         fadvise(&file, 0, None, Advice::DontNeed).expect("its pages are dropped");
     }
     (0..nodes).for_each(|at| cluster.start_node(at));
@@ -99,11 +101,13 @@ fn only_readers_wait(nodes: usize) {
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn no_thread_that_serves_others_waits_for_the_disk_of_a_single_node() {
     only_readers_wait(1);
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn no_thread_that_serves_others_waits_for_the_disks_of_a_cluster() {
     only_readers_wait(3);
 }

@@ -1,7 +1,7 @@
 //! Each node collects tombstones by itself, also while one node is down.
 
 use crate::replicas::wait_until_nodes_agree;
-use std::time::Duration;
+use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{Cluster, wait_within};
 
 const ITEMS: usize = 50;
@@ -19,21 +19,20 @@ fn a_node_that_was_away_resurrects_no_item_whose_tombstone_was_collected() {
     for name in &names {
         client.delete(name, "sk", Some(&client.read(name, "sk").token)).expect(204);
     }
+    cluster.release_permit();
     for at in 0..2 {
         // It collects the tombstone itself, or follows the other node. That takes several comparisons, 20 seconds
         // apart.
-        wait_within(Duration::from_mins(3), "the deletions are forgotten", || {
-            match cluster.gauge(at, "tombstones") {
-                0 => Ok(()),
-                kept => Err(format!("node {at} keeps {kept}")),
-            }
+        wait_within(2 * TIMEOUT, "the deletions are forgotten", || match cluster.gauge(at, "tombstones") {
+            0 => Ok(()),
+            kept => Err(format!("node {at} keeps {kept}")),
         });
     }
     cluster.start_node(2);
     cluster.wait_until_served(2);
     for name in &names {
         for at in 0..3 {
-            let answer = cluster.client(at).get(name, "sk");
+            let answer = cluster.client(at).get(name, "sk").settled();
             assert_eq!(answer.status, 404, "{name} through node {at}: {answer}");
         }
     }

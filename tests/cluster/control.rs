@@ -1,14 +1,16 @@
 //! Buckets, keys and permissions, made at one node and used at another.
 
 use std::time::{Duration, Instant};
-use troupe_harness::{BUCKET, Client, Cluster, rounds, wait_until, wait_within};
+use troupe_harness::{BUCKET, Client, Cluster, promised, wait_until, wait_within};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
 
-/// Waits until the client's responses have this `status`, for at most [`SPREAD`].
+/// Waits until the client's responses have this `status`, within the promised [`SPREAD`].
 fn wait_for_change(client: &Client, status: u16) {
-    wait_within(SPREAD, "the change has spread", || client.put("pk", "sk", None, "x").with_status(status));
+    wait_within(promised(SPREAD), "the change has spread", || {
+        client.put("pk", "sk", None, "x").with_status(status)
+    });
 }
 
 #[test]
@@ -55,11 +57,8 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
 
 /// The node serves reads without a quorum, so only its copy of the key decides whether the key is accepted.
 #[test]
+#[ignore = "needs a minute"]
 fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
-    if rounds("CLUSTER_CUT_OFFS", 0) == 0 {
-        println!("skipped: it takes a minute, in which nothing happens: TROUPE_TEST_CLUSTER_CUT_OFFS=1");
-        return;
-    }
     let mut cluster = Cluster::start_with(3, "consistency_mode = \"degraded\"");
     cluster.client(0).put("pk", "sk", None, "x").expect(204);
     cluster.wait_until_compared(2);
@@ -79,15 +78,16 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     cluster.kill(0);
     cluster.kill(1);
     cluster.signal(2, "CONT");
-    let client = cluster.client(2);
-    assert_eq!(client.get("pk", "sk").status, 200, "the node has not received the deletion");
+    cluster.release_permit();
+    let client = cluster.client(2).once();
+    assert_eq!(client.get("pk", "sk").settled().status, 200, "the node has not received the deletion");
     let refusal = loop {
+        let asked_after = cut_off.elapsed();
         let answer = client.get("pk", "sk");
         if answer.status != 200 {
             break answer;
         }
-        // A minute, plus one polling interval.
-        assert!(cut_off.elapsed() < Duration::from_secs(61), "it still serves the key");
+        assert!(asked_after < Duration::from_secs(61), "it still serves the key");
         std::thread::sleep(Duration::from_millis(100));
     };
     assert_eq!(refusal.status, 503, "the node cannot know that the key is deleted: {refusal}");

@@ -97,14 +97,13 @@ fn with_two_copies_reads_go_on_without_a_node_and_writes_do_not() {
     cluster.kill(2);
     let mut refused = BTreeSet::new();
     for at in [0, 1] {
-        let client = cluster.client(at);
+        let client = cluster.client(at).once();
         for pk in partitions() {
             assert!(client.read(&pk, "sk").holds(&[Some("kept")]), "{pk} at node {at}");
         }
         let index = client.index(&[]).expect(200).json();
         assert_eq!(index["partitionKeys"].as_array().map(Vec::len), Some(partitions().count()), "{index}");
-        let range = client.poll_range("pk-0", &serde_json::json!({}));
-        assert_eq!(range.status, 200, "{range}");
+        client.poll_range("pk-0", &serde_json::json!({})).expect(200);
         for pk in partitions() {
             let answer = client.put(&pk, "more", None, "x");
             if answer.status != 204 {

@@ -19,16 +19,12 @@ struct Clocked {
 }
 
 impl Clocked {
-    /// `None` if the test is to be skipped.
-    fn start(nodes: usize) -> Option<Clocked> {
-        let Some(library) = faketime() else {
-            println!("skipped: expiry: libfaketime is not installed (Debian's package libfaketime)");
-            return None;
-        };
+    fn start(nodes: usize) -> Clocked {
+        let library = faketime().expect("libfaketime is installed");
         let mut clocked = Clocked { cluster: Cluster::start(nodes), clocks: Home::new(), library };
         (0..nodes).for_each(|at| clocked.restart(at, "+0"));
         (0..nodes).for_each(|at| clocked.cluster.wait_until_served(at));
-        Some(clocked)
+        clocked
     }
 
     fn restart(&mut self, at: usize, offset: &str) {
@@ -110,8 +106,9 @@ fn check_a_poll_receives_an_expiry(client: &Client) {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
-    let Some(clocked) = Clocked::start(1) else { return };
+    let clocked = Clocked::start(1);
     let client = clocked.cluster.client(0);
     put(&client, "live", "ttl", TTL_S);
     clocked.jump(0, AHEAD);
@@ -126,8 +123,9 @@ fn a_single_node_deletes_nothing_after_a_jump_until_an_operator_confirms_it() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
-    let Some(mut clocked) = Clocked::start(1) else { return };
+    let mut clocked = Clocked::start(1);
     put(&clocked.cluster.client(0), "live", "ttl", TTL_S);
     clocked.jump(0, AHEAD);
     for sk in ["before a restart", "after it"] {
@@ -147,8 +145,9 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_none() {
-    let Some(mut clocked) = Clocked::start(1) else { return };
+    let mut clocked = Clocked::start(1);
     let restart = |clocked: &mut Clocked, offset| {
         clocked.restart(0, offset);
         clocked.cluster.wait_until_served(0);
@@ -174,8 +173,9 @@ fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_non
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_rolling_restart_while_all_clocks_are_ahead_deletes_nothing_early() {
-    let Some(mut clocked) = Clocked::start(3) else { return };
+    let mut clocked = Clocked::start(3);
     let client = clocked.cluster.client(1);
     put(&client, "live", "ttl", TTL_S);
     (0..3).for_each(|at| clocked.jump(at, AHEAD));
@@ -192,8 +192,9 @@ fn a_rolling_restart_while_all_clocks_are_ahead_deletes_nothing_early() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn wrong_clocks_in_a_cluster_destroy_no_value() {
-    let Some(clocked) = Clocked::start(3) else { return };
+    let clocked = Clocked::start(3);
     let client = clocked.cluster.client(1);
     put(&client, "live", "ttl", TTL_S);
 

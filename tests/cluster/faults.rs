@@ -5,8 +5,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, Instant};
-use troupe_harness::{Cluster, rounds};
+use std::time::Duration;
+use troupe_harness::wait::TIMEOUT;
+use troupe_harness::{Cluster, promised, rounds, wait_until, wait_within};
 
 pub(crate) const WRITERS: usize = 8;
 
@@ -16,6 +17,7 @@ pub(crate) fn addrs(cluster: &Cluster) -> Vec<SocketAddr> {
 
 /// Stops the load, and checks its acknowledged writes at every node.
 pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
+    wait_for_writes(&load, 101, TIMEOUT);
     let promises = load.finish();
     for at in 0..cluster.members.len() {
         cluster.wait_until_served(at);
@@ -27,8 +29,16 @@ pub(crate) fn check_all(cluster: &Cluster, load: Load) -> Vec<Promises> {
     let acknowledged = sum(|p| p.acknowledged);
     let unknown = sum(|p| p.unknown);
     println!("{acknowledged} acknowledged, {unknown} unknown, {} reads", sum(|p| p.reads));
-    assert!(acknowledged > 100, "hardly anything was acknowledged: {acknowledged}");
     promises
+}
+
+/// Waits until so many writes were acknowledged in all.
+#[track_caller]
+fn wait_for_writes(load: &Load, count: u64, timeout: Duration) {
+    wait_within(timeout, &format!("{count} writes are acknowledged"), || match load.acknowledged() {
+        so_far if so_far >= count => Ok(()),
+        so_far => Err(so_far.to_string()),
+    });
 }
 
 /// Lets the load run for a random time.
@@ -61,15 +71,9 @@ fn a_node_that_hangs_holds_nobody_up_for_long_and_comes_back() {
     for _ in 0..rounds("CLUSTER_STOPS", 2) {
         for_a_while(&mut rng);
         cluster.signal(1, "STOP");
-        let before = load.acknowledged();
-        let stopped = Instant::now();
-        // The others form a majority: they go on within ten seconds.
-        while load.acknowledged() < before + 200 && stopped.elapsed() < Duration::from_secs(20) {
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        let waited = stopped.elapsed();
+        // The others form a majority.
+        wait_for_writes(&load, load.acknowledged() + 200, promised(Duration::from_secs(20)));
         cluster.signal(1, "CONT");
-        assert!(waited < Duration::from_secs(20), "the two others did not go on");
     }
     check_all(&cluster, load);
 }
@@ -103,7 +107,7 @@ fn a_node_with_an_older_copy_of_its_disk_costs_no_acknowledged_write() {
     copy_dir(&meta, &image);
     cluster.start_node(2);
     cluster.wait_until_served(2);
-    for_a_while(&mut rng);
+    wait_for_writes(&load, load.acknowledged() + 50, TIMEOUT);
     for_a_while(&mut rng);
     cluster.kill(2);
     std::fs::remove_dir_all(&meta).unwrap();
@@ -164,7 +168,7 @@ pub(crate) fn lose_disk(meta: &std::path::Path) {
 
 /// Waits until the node reports that its replicas are complete.
 pub(crate) fn wait_until_whole(cluster: &Cluster, at: usize) {
-    troupe_harness::wait_until("the node has everything again", || {
+    wait_until("the node has everything again", || {
         let left = cluster.gauge(at, "shards_recovering") + cluster.gauge(at, "shards_receiving");
         let status = cluster.command(at, &["status"]);
         if left == 0 && !status.contains("votes in no read") { Ok(()) } else { Err(status) }

@@ -17,6 +17,14 @@ fn count(cluster: &Cluster, at: usize, finding: &str) -> u64 {
     line.rsplit(' ').next().and_then(|number| number.parse().ok()).expect("a number")
 }
 
+/// Waits until the first node has no finding of this kind.
+fn wait_until_cleared(cluster: &Cluster, finding: &str) {
+    wait_until(&format!("`{finding}` is cleared"), || match count(cluster, 0, finding) {
+        0 => Ok(()),
+        left => Err(left.to_string()),
+    });
+}
+
 /// Waits until `status` at a node has a line with all of these words.
 fn wait_for_line(cluster: &Cluster, at: usize, words: &[&str]) -> String {
     wait_until(&format!("`status` of node {at} says {words:?}"), || {
@@ -46,6 +54,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
     assert_eq!(health["status"], "degraded", "{health}");
     cluster.command(0, &["healthcheck"]);
 
+    cluster.release_permit();
     // The node fetches single pages at intervals, not everything that is missing.
     let moved = || (0..3).map(|at| cluster.gauge(at, "anti_entropy_bytes_total")).sum::<u64>();
     let before = moved();
@@ -58,7 +67,7 @@ fn a_full_disk_is_named_everywhere_is_not_sent_repairs_in_vain_and_catches_up() 
     cluster.stop(2);
     cluster.start_node(2);
     cluster.wait_for_gauge(2, "items", 600);
-    assert_eq!(count(&cluster, 0, "disk_full"), 0);
+    wait_until_cleared(&cluster, "disk_full");
 }
 
 #[test]
@@ -163,8 +172,8 @@ fn what_follows_a_successful_healthcheck_succeeds_also_after_all_nodes_were_rest
                 if output.is_success() { Ok(()) } else { Err(output.err) }
             });
             let sk = format!("{round} at {at}");
-            cluster.client(at).get("pk", "sk").expect(200);
-            cluster.client(at).put("pk", &sk, None, "value").expect(204);
+            cluster.client(at).once().get("pk", "sk").expect(200);
+            cluster.client(at).once().put("pk", &sk, None, "value").expect(204);
         }
         (0..3).for_each(|at| wait_until_ready(&cluster, at));
     }
@@ -182,5 +191,5 @@ fn a_node_that_starts_without_the_others_reports_that_it_waits_and_what_to_do() 
     assert_eq!(count(&cluster, 0, "joining"), 1);
     (1..3).for_each(|at| cluster.start_node(at));
     cluster.wait_until_served(0);
-    assert_eq!(count(&cluster, 0, "joining"), 0);
+    wait_until_cleared(&cluster, "joining");
 }

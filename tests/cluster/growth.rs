@@ -3,7 +3,9 @@
 
 use crate::guide::{Machine, Site, Step, serves, set_up, steps_of};
 use std::collections::BTreeMap;
-use troupe_harness::{Client, Config, Credentials, Home, Node, RPC_SECRET, wait_for_text, wait_until};
+use troupe_harness::{
+    Client, ClusterPermit, Config, Credentials, Home, Node, RPC_SECRET, wait_for_text, wait_until,
+};
 
 pub(crate) const PAGES: &str =
     concat!(include_str!("../../docs/how-to/grow.md"), include_str!("../../docs/how-to/shrink.md"));
@@ -48,6 +50,7 @@ fn reads(machine: &Machine, credentials: &Credentials, key: &str, value: &str) {
 
 #[test]
 fn what_one_node_holds_lies_on_three_and_then_on_one_again() {
+    let _permit = ClusterPermit::take(3);
     let machines: Vec<Machine> = (1..=3).map(|number| Machine::new(Site::Growing, number)).collect();
     let (first, others) = machines.split_first().unwrap();
     let key = run_dev(first, |client| _ = client.put("fruit", "apple", None, "red").expect(204));

@@ -5,8 +5,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
-use troupe_harness::{Home, program, wait_within};
+use troupe_harness::{ClusterPermit, Home, program, wait_until};
 
 /// The guides, in the order in which one cluster goes through them.
 const PAGES: &str = concat!(
@@ -26,9 +25,6 @@ const PAGES: &str = concat!(
     include_str!("../../docs/how-to/scrub.md"),
 );
 const SECRET: &str = "TROUPE_RPC_SECRET=6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde\n";
-
-/// The timeout of every wait in the guide.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Machines that are no part of the cluster.
 const BY_ITSELF: &str = "a machine by itself";
@@ -170,7 +166,7 @@ impl Site {
 
 /// Waits, as an operator does before the next step, until the cluster serves and every replica is complete.
 pub(crate) fn serves(machine: &Machine) {
-    wait_within(TIMEOUT, "the cluster serves", || {
+    wait_until("the cluster serves", || {
         let shown = machine.run("troupe status || true; troupe healthcheck --wait 0s || echo unhealthy");
         // The disk of the machine that runs the tests may really be low.
         let shown = shown.replace("Warning: the disk of this node has", "");
@@ -201,6 +197,7 @@ fn every_guide_with_marked_steps_is_followed_by_a_test() {
 
 #[test]
 fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
+    let _permit = ClusterPermit::take(3);
     let mut machines: Vec<Machine> = (1..=3).map(|number| Machine::new(Site::Operating, number)).collect();
     let mut snapshot = String::new();
     let mut dead = String::new();
@@ -210,7 +207,7 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
             set_up(&new);
             dead = machines[2].id();
             machines[2] = new;
-            wait_within(TIMEOUT, "the first node sees the new one", || {
+            wait_until("the first node sees the new one", || {
                 let shown = machines[0].run("troupe status || true");
                 if shown.lines().any(|line| line.contains(&machines[2].id()) && line.contains(" up")) {
                     Ok(())
@@ -290,7 +287,7 @@ fn a_node_by_itself_is_set_up_by_one_command_or_step_by_step() {
     let rpc = format!("rpc_bind_addr = \"{}:3901\"", other.address());
     other.run(&format!("cat >/etc/troupe.toml <<'END'\n{rpc}\n{shipped}END"));
     other.run(&in_background("exec troupe -c /etc/troupe.toml server"));
-    wait_within(TIMEOUT, "the node runs", || {
+    wait_until("the node runs", || {
         let shown = other.run("[ ! -S /var/lib/troupe/admin.sock ] || echo up");
         if shown.trim().is_empty() { Err(shown) } else { Ok(()) }
     });

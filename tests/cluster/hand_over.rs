@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use troupe_harness::{Cluster, Connection, Request, base64, wait_for_status, wait_until, wait_within};
+use troupe_harness::{
+    Client, Cluster, Connection, Request, base64, wait_for_status, wait_until, wait_within,
+};
 
 const ITEMS: usize = 40;
 
@@ -25,8 +27,7 @@ fn with_two_dead_newcomers() -> Cluster {
     cluster
 }
 
-fn check_reads(cluster: &Cluster, at: usize) {
-    let client = cluster.client(at);
+fn check_reads(client: &Client) {
     for pk in (0..ITEMS).map(|at| format!("pk-{at}")) {
         assert!(client.read(&pk, "sk").holds(&[Some("kept")]));
         assert_eq!(client.poll_range(&pk, &json!({})).expect(200).json()["items"][0]["sk"], "sk");
@@ -47,7 +48,7 @@ fn check_writes(cluster: &Cluster) {
 #[test]
 fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
     let cluster = with_two_dead_newcomers();
-    (0..3).for_each(|at| check_reads(&cluster, at));
+    (0..3).for_each(|at| check_reads(&cluster.client(at).once()));
     let status = cluster.command(0, &["status"]);
     assert!(status.contains("troupe layout withdraw --version 2"), "{status}");
     for (arguments, words) in [(&["1", "--yes"][..], "cannot be withdrawn"), (&["2"], "loses its role")] {
@@ -60,7 +61,7 @@ fn a_version_whose_new_nodes_died_takes_nothing_offline_and_is_withdrawn() {
     cluster.command(0, &["layout", "withdraw", "--version", "2", "--yes"]);
     wait_until_settled(&cluster);
     check_writes(&cluster);
-    check_reads(&cluster, 1);
+    check_reads(&cluster.client(1));
 }
 
 /// Nothing happens for a minute of this test.
@@ -76,8 +77,8 @@ fn writes_go_on_without_an_operator_after_the_second_of_two_nodes_died_as_a_newc
     cluster.command(0, &["layout", "apply", "--version", "2", "--allow-down-nodes"]);
     client.put("pk-0", "refused", None, "new").expect(503);
 
+    cluster.release_permit();
     wait_within(Duration::from_secs(300), "the version is withdrawn", || {
-        std::thread::sleep(Duration::from_secs(1));
         if cluster.layout_version() == 3 { Ok(()) } else { Err("version 2".to_owned()) }
     });
     check_writes(&cluster);
@@ -98,7 +99,7 @@ fn a_version_whose_new_nodes_died_is_replaced_without_giving_up_data() {
     cluster.command(0, &["layout", "skip-dead-nodes", "--version", "3"]);
     wait_until_settled(&cluster);
     check_writes(&cluster);
-    check_reads(&cluster, 1);
+    check_reads(&cluster.client(1));
 }
 
 #[test]

@@ -2,19 +2,17 @@
 
 use crate::faults::lose_disk;
 use serde_json::json;
-use std::time::{Duration, Instant};
-use troupe_harness::{Cluster, wait_for_status, wait_until, wait_within};
+use std::time::Duration;
+use troupe_harness::{Cluster, promised, wait_for_status, wait_until, wait_within};
 
 /// How soon docs/reference/health.md promises that a lost or regained quorum is reported.
 const NOTICED: Duration = Duration::from_secs(10);
 
 fn wait_for(cluster: &Cluster, path: &str, status: u16, when: &str) {
-    let began = Instant::now();
-    wait_within(NOTICED, &format!("{path} is {status} {when}"), || {
+    wait_within(promised(NOTICED), &format!("{path} is {status} {when}"), || {
         let answer = cluster.admin(0).get(path, &[]);
         if answer.status == status { Ok(()) } else { Err(answer.to_string()) }
     });
-    println!("{path} is {status} {when}: after {} ms", began.elapsed().as_millis());
 }
 
 pub(crate) fn wait_until_ready(cluster: &Cluster, at: usize) {
@@ -50,8 +48,8 @@ fn check_that_a_node_can_be_spared(cluster: &mut Cluster, ready: [usize; 3]) {
     ready.into_iter().for_each(|at| wait_until_ready(cluster, at));
     cluster.stop(ready[1]);
     for pk in 0..20 {
-        cluster.client(ready[2]).get(&pk.to_string(), &pk.to_string()).expect(200);
-        cluster.client(ready[2]).put(&pk.to_string(), "later", None, "value").expect(204);
+        cluster.client(ready[2]).once().get(&pk.to_string(), &pk.to_string()).expect(200);
+        cluster.client(ready[2]).once().put(&pk.to_string(), "later", None, "value").expect(204);
     }
 }
 

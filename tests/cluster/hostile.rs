@@ -106,7 +106,7 @@ fn strangers_and_peers_that_send_garbage_are_disconnected_and_cost_nothing() {
     assert!(growth_kib < GROWTH_KIB_MAX, "{growth_kib} KiB more");
     cluster.client(0).put("pk", "after", None, "x").expect(204);
     for at in 0..3 {
-        assert_eq!(cluster.client(at).get("pk", "after").status, 200);
+        cluster.client(at).get("pk", "after").expect(200);
         assert!(!cluster.node(at).log().contains("panicked"), "{}", cluster.node(at).log());
     }
     cluster.stop(0);

@@ -10,17 +10,13 @@ const PARTITIONS: usize = 12;
 
 /// Creates a job in each partition and takes it. A request is repeated only if it was certainly not applied.
 fn pass_jobs(client: &Client, queue: &str) {
-    let insist = |request: &dyn Fn() -> _| {
-        let mut responses = (0..100).map(|_| client.call(request()));
-        responses
-            .find(|response| response.header("x-troupe-applied") != Some("no"))
-            .expect("a node serves it")
-    };
     for partition in (0..PARTITIONS).map(|number| format!("{queue} {number}")) {
-        insist(&|| client.put_request(&partition, "job", None, "work").with("if-none-match", "*"))
+        client
+            .call(client.put_request(&partition, "job", None, "work").with("if-none-match", "*"))
             .expect(204);
-        let taken =
-            insist(&|| client.request("POST", Some(&partition), &[("take", "")]).with_body("{}")).expect(200);
+        let taken = client
+            .call(client.request("POST", Some(&partition), &[("take", "")]).with_body("{}"))
+            .expect(200);
         assert_eq!(taken.json()["items"][0]["sk"], "job");
     }
 }

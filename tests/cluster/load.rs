@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use troupe_harness::percent::{encoded, query_of};
-use troupe_harness::{BUCKET, Connection, Credentials, Item, Request, Response};
+use troupe_harness::{BUCKET, Client, Connection, Credentials, Item, Request, Response};
 
 const KEYS_OF_A_WRITER: usize = 8;
 
@@ -110,10 +110,9 @@ impl Promises {
 
     /// Checks every key at one node.
     pub(crate) fn check(&self, addr: SocketAddr, credentials: &Credentials) {
+        let client = Client::new(addr, credentials.clone(), BUCKET);
         for (sk, key) in &self.keys {
-            let request = get(&self.pk, sk, addr);
-            let mut connection = Connection::open(addr).expect("the node takes connections");
-            let answer = connection.call(&credentials.sign(request)).expect("the node answers");
+            let answer = client.call(get(&self.pk, sk, addr)).settled();
             let values = match answer.status {
                 404 => BTreeSet::new(),
                 200 => values_of(&Item::of_answer(&answer)),

@@ -10,6 +10,7 @@ fn write_items(cluster: &Cluster) {
     for item in 0..ITEMS {
         cluster.client(item % 3).put(&format!("p{item}"), "sk", None, "kept").expect(204);
     }
+    (0..3).for_each(|at| cluster.wait_for_gauge(at, "items", ITEMS as u64));
 }
 
 fn missing(cluster: &Cluster, at: usize) -> Vec<usize> {

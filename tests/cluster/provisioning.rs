@@ -36,7 +36,7 @@ fn statuses(cluster: &Cluster, at: usize) -> BTreeMap<u16, usize> {
     let client = client(cluster, at);
     let mut statuses = BTreeMap::new();
     for item in 0..ITEMS {
-        *statuses.entry(client.get(&format!("p{item}"), "sk").status).or_default() += 1;
+        *statuses.entry(client.get(&format!("p{item}"), "sk").settled().status).or_default() += 1;
     }
     statuses
 }
@@ -86,8 +86,8 @@ fn what_was_revoked_stays_revoked_after_every_restart() {
     cluster.add_node();
     for at in 0..3 {
         // The default key may still read, which shows that its bucket is the one of before.
-        assert_eq!(client(&cluster, at).get("probe", "sk").status, 200);
-        assert_eq!(client(&cluster, at).put("probe", "sk", None, "x").status, 403, "at node {at}");
+        client(&cluster, at).get("probe", "sk").expect(200);
+        assert_eq!(client(&cluster, at).put("probe", "sk", None, "x").settled().status, 403, "at node {at}");
     }
 }
 

@@ -16,7 +16,7 @@ fn nodes_that_write_together_stop_at_the_quota_and_agree_on_what_is_held() {
     let mut next = 0..;
     let mut write = |at: usize| {
         let n: u32 = next.next().unwrap();
-        cluster.client(at).put(&format!("pk{n}"), "sk", None, "value")
+        cluster.client(at).put(&format!("pk{n}"), "sk", None, "value").settled()
     };
     // Each node refuses in the end, whichever node took the writes, and reports the usage that a full count shows.
     for at in 0..3 {

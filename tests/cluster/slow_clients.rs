@@ -22,7 +22,8 @@ fn a_hand_over_ends_while_a_body_arrives_and_an_answer_is_read() {
     let mut download = Connection::open_narrow(cluster.node(0).addr).unwrap();
     download.send(&client.credentials.sign(search).to_bytes()).unwrap();
     let mut download = download.into_stream();
-    let batch = client.request("POST", None, &[]).with_body(vec![b' '; 16 << 20]);
+    // At this pace, the body lasts longer than the wait below.
+    let batch = client.request("POST", None, &[]).with_body(vec![b' '; 32 << 20]);
     let mut upload = Connection::open_at(cluster.node(0).addr).unwrap();
     upload.send(&client.credentials.sign(batch).head()).unwrap();
     let mut trickle = move || {

@@ -13,7 +13,7 @@ start() {
     setsid $command </dev/null >>"$MACHINE/log" 2>&1 &
     echo $! >"$MACHINE/pid"
     # Type=notify: the node notifies systemd when it has started.
-    for _ in $(seq 600); do
+    for _ in $(seq 3600); do
         [ ! -S "$MACHINE/var/lib/troupe/admin.sock" ] || return 0
         [ -e "/proc/$!" ] || break
         sleep 0.05

@@ -55,7 +55,7 @@ fn the_secret_is_rotated_while_clients_are_served() {
         for at in 0..3 {
             cluster.stop(at);
             // This needs the link between the two others, which may be in different steps.
-            cluster.client((at + 1) % 3).put("pk", "sk", None, "x").expect(204);
+            cluster.client((at + 1) % 3).once().put("pk", "sk", None, "x").expect(204);
             cluster.start_node_under(at, environment);
             cluster.wait_until_all_are_linked();
             cluster.command(at, &["healthcheck", "--wait", "1m"]);

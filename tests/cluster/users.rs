@@ -18,7 +18,7 @@ fn limits_and_revocations_reach_a_node_that_was_down_and_each_node_counts_by_its
         let put = |prefix: &str| {
             let policy =
                 json!({ "expires": now_s() + 3600, "bucket": BUCKET, "prefix": prefix, "write": true });
-            cluster.client(at).delegated(&policy).put(prefix, "sk", None, [0; 10_000])
+            cluster.client(at).delegated(&policy).put(prefix, "sk", None, [0; 10_000]).settled()
         };
         for prefix in ["u/ann/", "u/bob/"] {
             check_error(

@@ -135,12 +135,9 @@ fn check_credentials(client: &Client, pk: &str, state: &Value) {
 
 /// Outcomes last for minutes, so the node's clock is set to the time of the recording.
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_repeated_request_gets_its_recorded_outcome_and_a_job_is_delivered() {
-    let Some(library) = faketime() else {
-        return println!(
-            "skipped: golden outcomes: libfaketime is not installed (Debian's package libfaketime)"
-        );
-    };
+    let library = faketime().expect("libfaketime is installed");
     for version in versions() {
         let (home, answers) = unpack(&version);
         let time = jiff::Timestamp::from_second(answers["time"].as_i64().unwrap() + 10).unwrap();

@@ -1,19 +1,15 @@
 //! The admin API over the node's Unix socket, as the commands use it.
 
 use crate::percent::query_of;
-use crate::wait::poll;
-use crate::{Credentials, Node, Request, Response, wait_within};
+use crate::response::Repeat;
+use crate::wait::{TIMEOUT, poll};
+use crate::{Credentials, Node, Request, Response, wait_until};
 use serde_json::{Value, json};
 use std::io::{self, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The timeout of a call. No correct call takes this long.
-const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The longest wait for a change to take effect.
-const SETTLED: Duration = Duration::from_secs(30);
 
 /// A client of the admin API.
 #[derive(Debug)]
@@ -39,7 +35,18 @@ impl Admin {
     }
 
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Response {
-        self.call(Request::new("GET", path, &query_of(query)))
+        self.read(Request::new("GET", path, &query_of(query)))
+    }
+
+    /// A read may need a quorum, and can be repeated. But the 503 of a probe, such as `/readyz`, is its answer.
+    fn read(&self, request: Request) -> Response {
+        let mut response = self.call(request.clone());
+        let is_probe = request.path.matches('/').count() == 1;
+        if response.status == 503 && !is_probe {
+            let admin = Admin::at(self.socket.clone());
+            response.repeat = Some(Repeat(Arc::new(move || admin.read(request.clone()))));
+        }
+        response
     }
 
     pub fn post(&self, path: &str, query: &[(&str, &str)], body: &Value) -> Response {
@@ -57,7 +64,7 @@ impl Admin {
         for other in self.others.iter().cloned().map(Admin::at) {
             let knows = || (other.knowledge(&changed) == self.knowledge(&changed)).then_some(());
             assert!(
-                poll(SETTLED, Duration::from_millis(5), knows).is_some(),
+                poll(TIMEOUT, Duration::from_millis(5), knows).is_some(),
                 "a node has not received {answer}"
             );
         }
@@ -67,7 +74,7 @@ impl Admin {
     fn knowledge(&self, changed: &Value) -> Vec<Value> {
         let mut known = vec![self.get("/v2/ListKeys", &[]).json(), self.get("/v2/ListBuckets", &[]).json()];
         if let Some(id) = changed["id"].as_str() {
-            let bucket = self.get("/v2/GetBucketInfo", &[("id", id)]).json();
+            let bucket = self.get("/v2/GetBucketInfo", &[("id", id)]).settled().json();
             known.extend(["globalAliases", "keys", "corsRules"].map(|field| bucket[field].clone()));
         }
         if let Some(id) = changed["accessKeyId"].as_str() {
@@ -149,7 +156,7 @@ impl Admin {
             body["prefix"] = prefix.into();
         }
         // The answer counts what the bucket holds: nodes that have just met may not reach a quorum for that yet.
-        let answer = wait_within(SETTLED, "a quorum answers", || match self.post(path, &[], &body) {
+        let answer = wait_until("a quorum answers", || match self.post(path, &[], &body) {
             answer if answer.status == 503 => Err(answer.to_string()),
             answer => Ok(answer),
         });
@@ -180,7 +187,7 @@ pub fn wait_for_pollers(node: &Node, count: u32) -> Duration {
 pub fn wait_until_pollers(node: &Node, is_wanted: impl Fn(u32) -> bool) -> Duration {
     let admin = node.admin();
     let begun = Instant::now();
-    wait_within(SETTLED, "the expected number of polls wait", || match admin.gauge("pollers") as u32 {
+    wait_until("the expected number of polls wait", || match admin.gauge("pollers") as u32 {
         waiting if is_wanted(waiting) => Ok(begun.elapsed()),
         waiting => Err(waiting.to_string()),
     })

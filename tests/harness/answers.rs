@@ -15,6 +15,7 @@ impl Item {
     /// Parses the JSON response to ReadItem or PollItem.
     #[track_caller]
     pub fn of_answer(response: &Response) -> Item {
+        let response = response.clone().settled();
         assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
         Item { token: response.token(), values: values_of(&response.json()) }
     }
@@ -58,7 +59,7 @@ fn values_of(list: &Value) -> Vec<Option<Vec<u8>>> {
 /// nothing of the server's internals.
 #[track_caller]
 pub fn check_error(response: &Response, status: u16, code: &str) -> String {
-    assert_eq!(response.status, status, "{response}");
+    let response = response.clone().expect(status);
     assert_eq!(response.header("content-type"), Some("application/json"), "{response}");
     let body = response.json();
     let fields: Vec<_> = body.as_object().expect("an object").keys().cloned().collect();

@@ -48,14 +48,13 @@ impl Cluster {
 
     /// Like [`Cluster::start_with`], with environment variables for each process.
     pub fn start_under(nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
-        let permit = ClusterPermit::take();
+        let permit = ClusterPermit::take(nodes);
         let mut cluster = Cluster::start_at_once(&program(), nodes, extra, environment);
         cluster.permit = Some(permit);
         cluster
     }
 
-    /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters run. A test with
-    /// several clusters could deadlock in that wait.
+    /// Like [`Cluster::start_under`], for any build, and without waiting until few other clusters run.
     pub fn start_at_once(program: &Path, nodes: usize, extra: &str, environment: &[(&str, &str)]) -> Cluster {
         let mut cluster = Cluster {
             members: (0..nodes).map(|_| Member::new(program)).collect(),
@@ -66,7 +65,8 @@ impl Cluster {
             environment: owned(environment),
             permit: None,
         };
-        (0..nodes).for_each(|at| cluster.start_node(at));
+        (0..nodes).for_each(|at| cluster.start_node_unawaited(at));
+        (0..nodes).for_each(|at| cluster.wait_until_it_responds(at));
         cluster.wait_until_all_are_linked();
         let assigned: Vec<usize> = (0..nodes).collect();
         cluster.assign(&assigned);
@@ -76,6 +76,11 @@ impl Cluster {
         admin.allow(&bucket, &cluster.credentials, &["read", "write", "owner"]);
         (0..nodes).for_each(|at| cluster.wait_until_served(at));
         cluster
+    }
+
+    /// Lets another test start its cluster, because this one mostly waits for a timer from now on.
+    pub fn release_permit(&mut self) {
+        self.permit = None;
     }
 
     /// Starts one more node that knows the others. It has no role yet.

@@ -1,8 +1,13 @@
 //! Configuration files, and free ports for them.
 
 use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+
+/// Below the ports that the kernel gives to outgoing connections.
+const PORTS: Range<u16> = 12_000..32_000;
+const BLOCK_PORTS: u16 = 100;
 
 /// The configuration of one node.
 #[derive(Clone, Debug)]
@@ -53,17 +58,23 @@ impl Config {
     }
 }
 
-/// An unused address, below the ports that the kernel gives to outgoing connections.
+/// An unused address. No other test process gets it, even while its node is down.
 pub fn free_address() -> SocketAddr {
-    static NEXT: Mutex<u16> = Mutex::new(0);
-    let mut next = NEXT.lock().unwrap_or_else(PoisonError::into_inner);
-    // Far from the ports of a process with the next id: one test starts this program again.
-    let first = 12_000 + u16::try_from(std::process::id().wrapping_mul(401) % 15_000).expect("below 15,000");
+    static RESERVED: Mutex<(Range<u16>, Vec<TcpListener>)> = Mutex::new((0..0, Vec::new()));
+    let (ports, locks) = &mut *RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        let addr = SocketAddr::from(([127, 0, 0, 1], first + *next));
-        *next += 1;
-        if TcpListener::bind(addr).is_ok() {
-            return addr;
+        if let Some(unused) = ports.find_map(listen) {
+            return unused.local_addr().expect("it is bound");
         }
+        // A process owns a block of ports for as long as it listens on the first.
+        let mut blocks = PORTS.step_by(BLOCK_PORTS.into());
+        let (first, lock) =
+            blocks.find_map(|first| Some((first, listen(first)?))).expect("a free block of ports");
+        *ports = first + 1..first + BLOCK_PORTS;
+        locks.push(lock);
     }
+}
+
+fn listen(port: u16) -> Option<TcpListener> {
+    TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], port))).ok()
 }

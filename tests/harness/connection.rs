@@ -1,17 +1,18 @@
+use crate::response::Repeat;
 use crate::topology::one_of;
+use crate::wait::TIMEOUT;
 use crate::{Request, Response};
 use socket2::{Domain, Socket, Type};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// The I/O timeout: a server that does not respond fails the test instead of hanging it.
-const TIMEOUT: Duration = Duration::from_secs(120);
-
-/// One TCP connection, to be used for one request after the other.
+/// One TCP connection, to be used for one request after the other. Its own requests are never repeated.
 #[derive(Debug)]
 pub struct Connection {
     reader: BufReader<TcpStream>,
+    /// Sends the request of [`Client::begin`](crate::Client::begin) again.
+    pub(crate) repeat: Option<Repeat>,
 }
 
 impl Connection {
@@ -45,7 +46,7 @@ impl Connection {
     }
 
     pub fn of(stream: TcpStream) -> Connection {
-        Connection { reader: BufReader::with_capacity(64 << 10, stream) }
+        Connection { reader: BufReader::with_capacity(64 << 10, stream), repeat: None }
     }
 
     /// The socket. Every response must have been read.
@@ -59,7 +60,9 @@ impl Connection {
     }
 
     pub fn receive(&mut self) -> io::Result<Response> {
-        Response::read(&mut self.reader, false)
+        let mut response = Response::read(&mut self.reader, false)?;
+        response.repeat = self.repeat.take().filter(|_| response.is_unapplied());
+        Ok(response)
     }
 
     pub fn call(&mut self, request: &Request) -> io::Result<Response> {

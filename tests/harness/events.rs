@@ -1,9 +1,9 @@
 //! A client of server-sent events that keeps a copy of what it watches, as an application would.
 
-use crate::{Client, Connection, Request, Response};
+use crate::{Client, Connection, Request, Response, wait_until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::net::TcpStream;
 
 /// The values of each item that has one, by partition key and sort key.
@@ -27,7 +27,18 @@ impl Client {
     }
 
     pub fn watch(&self, query: &[(&str, &str)]) -> Follower {
-        Follower::open(Connection::open(self.addr).unwrap(), &self.sign(self.watch_request(query)))
+        self.follow(self.watch_request(query))
+    }
+
+    /// Signs a watch, and repeats it while it [is unapplied](Response::is_unapplied).
+    pub fn follow(&self, request: Request) -> Follower {
+        let signed = self.sign(request);
+        let follower = wait_until("the watch is answered", || {
+            let follower = Follower::send(Connection::open(self.addr).unwrap(), &signed).unwrap();
+            if follower.head.is_unapplied() { Err(follower.head.to_string()) } else { Ok(follower) }
+        });
+        assert_eq!(follower.head.status, 200, "{}", follower.head);
+        follower
     }
 
     /// What reads return of the whole bucket.
@@ -51,13 +62,17 @@ impl Follower {
     }
 
     /// `None` if the request is refused.
-    pub fn try_open(mut connection: Connection, signed: &Request) -> Option<Follower> {
+    pub fn try_open(connection: Connection, signed: &Request) -> Option<Follower> {
+        Follower::send(connection, signed).ok().filter(|follower| follower.head.status == 200)
+    }
+
+    fn send(mut connection: Connection, signed: &Request) -> io::Result<Follower> {
         connection.send(&signed.to_bytes()).unwrap();
         let mut reader = connection.into_reader();
-        let head = Response::read(&mut reader, true).ok().filter(|head| head.status == 200)?;
+        let head = Response::read(&mut reader, true)?;
         let unparsed = Vec::new();
         let events = Vec::new();
-        Some(Follower { reader, unparsed, head, copy: Contents::new(), last_id: None, events })
+        Ok(Follower { reader, unparsed, head, copy: Contents::new(), last_id: None, events })
     }
 
     /// Disconnects, runs `meanwhile`, and resumes through `client`.
@@ -66,8 +81,7 @@ impl Follower {
         drop(reader);
         meanwhile();
         let request = client.watch_request(query).with("last-event-id", last_id.as_deref().unwrap());
-        let connection = Connection::open(client.addr).unwrap();
-        Follower { copy, last_id, ..Follower::open(connection, &client.sign(request)) }
+        Follower { copy, last_id, ..client.follow(request) }
     }
 
     /// Reads up to this event, and returns the events of that stretch.

@@ -21,12 +21,8 @@ pub struct Garage {
 impl Garage {
     pub const TOKEN: &str = "the-admin-token-of-garage";
 
-    /// `None` if the program `garage` is not on the path. The test is skipped then.
-    pub fn start() -> Option<Garage> {
-        if Command::new("garage").arg("--version").output().is_err() {
-            println!("skipped: the program `garage` is not installed");
-            return None;
-        }
+    /// Panics unless the program `garage` is on the path. Its tests are `#[ignore = "needs garage"]`.
+    pub fn start() -> Garage {
         let home = Home::new();
         let [rpc, s3_addr, k2v_addr, admin_addr] = [(); 4].map(|()| free_address());
         let folder = home.path().display();
@@ -44,7 +40,7 @@ impl Garage {
         garage.run("status");
         garage.run(&format!("layout assign -z a -c 1G {}", &garage.run("node id -q")[..16]));
         garage.run("layout apply --version 1");
-        Some(garage)
+        garage
     }
 
     /// Repeats a command of Garage until it succeeds.

@@ -1,6 +1,7 @@
 //! The K2V calls, one method each.
 
 use crate::percent::{encoded, query_of};
+use crate::response::Repeat;
 use crate::sign::Signing;
 use crate::topology::one_of;
 use crate::{Connection, Credentials, Item, Request, Response, page_items};
@@ -10,8 +11,12 @@ use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// A client with one bucket, one key, and one connection to each node that it uses.
+///
+/// A request that a busy node refuses unapplied is repeated as soon as the test [expects](Response::expect) another
+/// status. A test whose claim is that no request fails uses [`Client::once`].
 #[derive(Debug)]
 pub struct Client {
     pub addr: SocketAddr,
@@ -19,6 +24,7 @@ pub struct Client {
     pub bucket: String,
     /// Sent with temporary credentials.
     pub session_token: Option<String>,
+    repeats: bool,
     connections: RefCell<BTreeMap<SocketAddr, Connection>>,
 }
 
@@ -41,21 +47,28 @@ impl Client {
             credentials,
             bucket: bucket.to_owned(),
             session_token: None,
+            repeats: true,
             connections: RefCell::default(),
         }
+    }
+
+    /// A client that sends each request only once, as do the clients that are derived from it.
+    pub fn once(self) -> Client {
+        Client { repeats: false, ..self }
     }
 
     /// The same key and node, another bucket.
     pub fn in_bucket(&self, bucket: &str) -> Client {
         Client {
             session_token: self.session_token.clone(),
+            repeats: self.repeats,
             ..Client::new(self.addr, self.credentials.clone(), bucket)
         }
     }
 
     /// The same node and bucket, another key.
     pub fn with_key(&self, credentials: &Credentials) -> Client {
-        Client::new(self.addr, credentials.clone(), &self.bucket)
+        Client { repeats: self.repeats, ..Client::new(self.addr, credentials.clone(), &self.bucket) }
     }
 
     /// The same node and bucket, with temporary credentials that are derived from this client's secret.
@@ -103,11 +116,30 @@ impl Client {
 
     /// Signs a request and sends it on a new connection, without waiting for the response.
     pub fn begin(&self, request: Request) -> Connection {
-        Connection::sending(self.addr, &self.sign(request))
+        let request = self.sign(request);
+        let mut connection = Connection::sending(self.addr, &request);
+        connection.repeat = self.repetition(request);
+        connection
     }
 
-    /// Sends the request unchanged. Reconnects once if the server closed the idle connection.
+    /// Sends the request unchanged.
     pub fn exchange(&self, request: &Request) -> Response {
+        let mut response = self.send(request);
+        if response.is_unapplied() {
+            response.repeat = self.repetition(request.clone());
+        }
+        response
+    }
+
+    fn repetition(&self, request: Request) -> Option<Repeat> {
+        let addr = self.addr;
+        let credentials = self.credentials.clone();
+        let repeat = move || Client::new(addr, credentials.clone(), "").exchange(&request);
+        self.repeats.then(|| Repeat(Arc::new(repeat)))
+    }
+
+    /// Reconnects once if the server closed the idle connection.
+    fn send(&self, request: &Request) -> Response {
         let addr = one_of(self.addr);
         let mut connections = self.connections.borrow_mut();
         if let Some(mut connection) = connections.remove(&addr).filter(Connection::is_reusable)

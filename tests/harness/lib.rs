@@ -41,13 +41,14 @@ pub use garage::Garage;
 pub use home::Home;
 pub use k2v::{Client, base64};
 pub use node::{BUCKET, KEY, Node, PROVISIONED, address_of, dev_command};
+pub use permit::ClusterPermit;
 pub use process::{Process, Ran, faketime, run, run_with_input};
 pub use request::Request;
 pub use response::Response;
 pub use sign::{Credentials, Signing};
 pub use sign_raw::RawSigner;
 pub use topology::shared_node;
-pub use wait::{wait_for_status, wait_for_text, wait_until, wait_within};
+pub use wait::{promised, wait_for_status, wait_for_text, wait_until, wait_within};
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;

@@ -1,4 +1,4 @@
-use crate::wait::{TIMEOUT, poll};
+use crate::wait::{poll, promised};
 use std::fs;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -20,10 +20,11 @@ fn kib_while_running(pid: u32) -> Option<u64> {
     status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?.trim().trim_end_matches(" kB").parse().ok()
 }
 
-/// Waits up to a minute until a process uses at most `kib_max`. Returns its memory at that point.
+/// Waits for a [`promised`] minute until a process uses at most `kib_max`. Returns its memory at that point.
 pub fn settled_kib(pid: u32, kib_max: u64) -> u64 {
     let settled = || Some(anonymous_kib(pid)).filter(|kib| *kib <= kib_max);
-    poll(TIMEOUT, Duration::from_millis(100), settled).unwrap_or_else(|| anonymous_kib(pid))
+    poll(promised(Duration::from_secs(60)), Duration::from_millis(100), settled)
+        .unwrap_or_else(|| anonymous_kib(pid))
 }
 
 /// Samples the memory of a process every two milliseconds while it runs, and keeps the peak.

@@ -1,4 +1,7 @@
+use crate::wait::{TIMEOUT, poll};
 use std::io::{self, BufRead, Read};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// A response as it came over the wire, with the body's framing removed.
 #[derive(Clone, Debug)]
@@ -6,6 +9,18 @@ pub struct Response {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
+    /// Set if this is a 503 whose request may be sent again.
+    pub(crate) repeat: Option<Repeat>,
+}
+
+/// Sends a request again.
+#[derive(Clone)]
+pub(crate) struct Repeat(pub(crate) Arc<dyn Fn() -> Response + Send + Sync>);
+
+impl std::fmt::Debug for Repeat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Repeat")
+    }
 }
 
 impl Response {
@@ -26,7 +41,7 @@ impl Response {
             let (name, value) = line.split_once(':').ok_or_else(|| invalid("a header without a colon"))?;
             headers.push((name.to_owned(), value.trim().to_owned()));
         }
-        let mut response = Response { status, headers, body: Vec::new() };
+        let mut response = Response { status, headers, body: Vec::new(), repeat: None };
         if !has_no_body && status != 204 && status != 304 && status >= 200 {
             response.read_body(reader)?;
         }
@@ -112,11 +127,27 @@ impl Response {
         line.and_then(|number| number.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} among {self}"))
     }
 
-    /// Asserts the status and returns the response.
+    /// Whether this is a 503 after which nothing was stored. A node on a busy machine may rightly answer so at any time.
+    pub fn is_unapplied(&self) -> bool {
+        self.status == 503 && self.header("x-troupe-applied") == Some("no")
+    }
+
+    /// Repeats the request of a [`Client`](crate::Client) while its response [is unapplied](Response::is_unapplied), as
+    /// the client libraries do, and a read of an [`Admin`](crate::Admin) while it gets a 503. Returns the first other
+    /// response, or this one after [`TIMEOUT`].
+    pub fn settled(self) -> Response {
+        let Some(Repeat(repeat)) = &self.repeat else { return self };
+        let other = || Some(repeat()).filter(|response| response.repeat.is_none());
+        poll(TIMEOUT, Duration::from_millis(20), other).unwrap_or(self)
+    }
+
+    /// Asserts the status and returns the response. Unless the status is 503, that is the [settled](Response::settled)
+    /// response.
     #[track_caller]
     pub fn expect(self, status: u16) -> Response {
-        assert_eq!(self.status, status, "{self}");
-        self
+        let response = if status == 503 { self } else { self.settled() };
+        assert_eq!(response.status, status, "{response}");
+        response
     }
 }
 

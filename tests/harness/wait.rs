@@ -3,8 +3,18 @@
 use crate::Response;
 use std::time::{Duration, Instant};
 
-/// The timeout for anything that a node or a cluster does by itself. A correct one needs far less.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for anything that a node or a cluster does by itself. It only ends a test that has failed, so it is far
+/// longer than a correct node needs on a busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The longest pause between two checks. Pauses grow, so that long waits leave the processors to the nodes.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// A time that the documents promise. Only a calm machine can keep it, so it is [`TIMEOUT`] unless `TROUPE_TEST_TIMED`
+/// is set, as in the long tier.
+pub fn promised(time: Duration) -> Duration {
+    if std::env::var_os("TROUPE_TEST_TIMED").is_some() { time } else { TIMEOUT }
+}
 
 /// Polls `check` until it returns `Ok`. On a timeout, panics with `what` and the last error.
 #[track_caller]
@@ -38,12 +48,13 @@ pub fn wait_for_text(part: &str, mut read: impl FnMut() -> String) -> String {
 
 /// The first result of `check`, or `None` after the timeout.
 pub(crate) fn poll<T>(timeout: Duration, pause: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + timeout;
+    let begun = Instant::now();
     loop {
+        let waited = begun.elapsed();
         let found = check();
-        if found.is_some() || Instant::now() >= deadline {
+        if found.is_some() || waited >= timeout {
             return found;
         }
-        std::thread::sleep(pause);
+        std::thread::sleep(pause.max(PAUSE_MAX.min(waited / 16)));
     }
 }

@@ -60,14 +60,10 @@ pub(crate) struct Machine {
 }
 
 impl Image {
-    /// Stops a node of the cluster, and packs its folder. Prints a note and returns `None` without a kernel.
-    pub(crate) fn of(cluster: &mut Cluster, at: usize) -> Option<Image> {
-        let Some(kernel) = std::env::var_os("TROUPE_TEST_KERNEL") else {
-            println!(
-                "skipped: memory snapshots need QEMU and TROUPE_TEST_KERNEL, which `.ci/run long_tail` provides"
-            );
-            return None;
-        };
+    /// Stops a node of the cluster, and packs its folder.
+    pub(crate) fn of(cluster: &mut Cluster, at: usize) -> Image {
+        let kernel =
+            std::env::var_os("TROUPE_TEST_KERNEL").expect("`.ci/run long_tail` sets TROUPE_TEST_KERNEL");
         cluster.stop(at);
         let others = cluster.members.iter().filter(|other| other.id != cluster.members[at].id);
         // The host is the second address of each network.
@@ -84,7 +80,7 @@ impl Image {
             .current_dir(home.path());
         let packed = run(pack);
         assert!(packed.is_success(), "{packed:?}");
-        Some(Image(home))
+        Image(home)
     }
 
     /// Boots a machine, and waits until its node has started.

@@ -48,9 +48,10 @@ fn check_kept(client: &Client) {
 }
 
 #[test]
+#[ignore = "needs QEMU"]
 fn a_machine_that_is_reverted_to_a_memory_snapshot_ends_and_loses_no_write() {
     let mut cluster = Cluster::start(3);
-    let Some(image) = Image::of(&mut cluster, 2) else { return };
+    let image = Image::of(&mut cluster, 2);
     let (original, load) = outdate_snapshot(&cluster, &image);
     drop(original);
     // The peers must know from their files.
@@ -72,9 +73,10 @@ fn a_machine_that_is_reverted_to_a_memory_snapshot_ends_and_loses_no_write() {
 }
 
 #[test]
+#[ignore = "needs QEMU"]
 fn a_live_clone_ends_and_its_original_serves_on() {
     let mut cluster = Cluster::start(3);
-    let Some(image) = Image::of(&mut cluster, 2) else { return };
+    let image = Image::of(&mut cluster, 2);
     let (original, load) = outdate_snapshot(&cluster, &image);
     resume_until_it_refuses_to_start(&cluster, &image);
     writers::check(&cluster, &[0, 1], load);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use troupe_harness::{Client, Cluster, Connection, base64, unique, wait_until};
+use troupe_harness::{Client, Cluster, Connection, base64, unique, wait_within};
 
 const SURGE: Duration = Duration::from_secs(8);
 const SURGE_CLIENTS: usize = 300;
@@ -63,7 +63,7 @@ fn goodput_returns_after_a_surge_of_clients_that_give_up_and_retry() {
     println!("surge: {failed} of {} batches failed; {before} writes/s before it", batches.len());
     assert!(failed > 0, "the surge did not overload this machine: raise `SURGE_CLIENTS`");
 
-    wait_until("no write fails, and half of the goodput is back", || {
+    wait_within(Duration::from_secs(60), "no write fails, and half of the goodput is back", || {
         let since = end.elapsed();
         let (acknowledged, failed) = write_for_a_second(&cluster);
         let rate = acknowledged.len();

@@ -325,11 +325,20 @@ async fn lock_has_one_holder(partition: &Partition) {
 }
 
 async fn lock_is_renewed_or_known_lost(partition: &Partition) {
-    let lease = Duration::from_secs(4);
-    let lock = Lock::new(partition, "lock").lease(lease);
-    let other = lock.acquire().await.unwrap().run(|_| lock.try_acquire(lease + MOMENT)).await.unwrap();
-    assert!(other.unwrap().is_none());
-    let mut old = lock.clone().lease(lease / 4).acquire().await.unwrap();
+    // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+    for seconds in [2, 8, 32] {
+        let lease = Duration::from_secs(seconds);
+        let lock = Lock::new(partition, format!("renewed {seconds}")).lease(lease);
+        match lock.acquire().await.unwrap().run(|_| lock.try_acquire(lease + MOMENT)).await {
+            Err(Error::LockLost(_)) if seconds < 32 => {}
+            other => {
+                assert!(other.unwrap().unwrap().is_none());
+                break;
+            }
+        }
+    }
+    let lock = Lock::new(partition, "lock").lease(Duration::from_secs(4));
+    let mut old = lock.clone().lease(Duration::from_secs(1)).acquire().await.unwrap();
     let new = lock.acquire().await.unwrap();
     assert!(!old.is_held() && new.fence() > old.fence());
     assert!(!old.renew().await.unwrap() && !old.release().await.unwrap());

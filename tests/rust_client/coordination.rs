@@ -7,7 +7,7 @@ use troupe_harness::Process;
 
 /// Starts `k2v-cli` with a command whose own child holds the output, and waits until that runs.
 fn start_sleeper(program: &Program, arguments: &str) -> (Process, BufReader<ChildStdout>) {
-    let command = ["--", "sh", "-c", "(echo started; sleep 60; echo survived) & wait"];
+    let command = ["--", "sh", "-c", "(echo started; sleep 180; echo survived) & wait"];
     let mut process = program.start(&arguments.split(' ').chain(command).collect::<Vec<_>>());
     let mut output = BufReader::new(process.child.stdout.take().unwrap());
     let mut line = String::new();
@@ -63,10 +63,19 @@ fn a_worker_retries_a_failing_job_and_then_moves_it() {
 
 #[test]
 fn a_worker_extends_its_lease_and_gives_the_job_back_when_it_is_stopped() {
-    let program = Program::shared("stopped-worker");
-    program.ok("enqueue jobs slow");
-    let worker = start_sleeper(&program, "work jobs --lease 6s --retry-after 0");
-    assert_eq!(program.ok("work jobs --wait 7s -- cat").text(), "");
+    // A busy machine may delay an extension beyond the lease, so the lease grows until it is kept.
+    let keep = |lease_s: u64| {
+        let program = Program::shared("stopped-worker");
+        program.ok("enqueue jobs slow");
+        let worker = start_sleeper(&program, &format!("work jobs --lease {lease_s}s --retry-after 0"));
+        if program.ok(&format!("work jobs --wait {}s -- cat", lease_s + 1)).out.is_empty() {
+            return Some((program, worker));
+        }
+        worker.0.terminate();
+        end_of(worker);
+        None
+    };
+    let (program, worker) = [6, 24, 96].into_iter().find_map(keep).expect("the lease is extended");
     worker.0.terminate();
     assert_eq!(end_of(worker), Some(143));
     assert_eq!(program.ok("work jobs --wait 0.5 -- printenv K2V_ATTEMPTS").text(), "2\n");

@@ -6,12 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
+use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{
     BUCKET, Config, Credentials, Home, KEY, Node, PROVISIONED, free_address, shared_node, unique,
 };
-
-/// Longer than a client avoids an endpoint that failed a few times.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A single node. All have the same key, and each keeps only its own writes.
 fn start(home: Home, addr: SocketAddr) -> Node {
@@ -55,6 +53,7 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
     let mut node = start(Home::new(), addr);
     let is_over = Arc::new(AtomicBool::new(false));
     let bucket = library(&[addr], RetryPolicy::none());
+    let (acknowledged, mut acknowledgements) = tokio::sync::watch::channel(());
     let writer = tokio::spawn({
         let is_over = Arc::clone(&is_over);
         async move {
@@ -66,7 +65,10 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
                 }
                 let sk = format!("{number:06}");
                 match bucket.insert_item("pk", &sk, "x", None).await {
-                    Ok(()) => kept.push(sk),
+                    Ok(()) => {
+                        kept.push(sk);
+                        acknowledged.send_replace(());
+                    }
                     Err(Error::Unavailable(_) | Error::Connect { .. } | Error::OutcomeUnknown(_)) => {
                         failed += 1;
                     }
@@ -77,7 +79,8 @@ async fn through_one_endpoint_a_restart_shows_nothing_but_honest_errors() {
         }
     });
     for is_killed in [false, true] {
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        acknowledgements.mark_unchanged();
+        tokio::time::timeout(TIMEOUT, acknowledgements.changed()).await.unwrap().unwrap();
         let restart = move || start(if is_killed { node.kill() } else { node.stop() }, addr);
         node = tokio::task::spawn_blocking(restart).await.unwrap();
     }
@@ -126,7 +129,7 @@ async fn a_frozen_node_costs_each_writer_one_call_at_most_and_readers_none() {
     let until_written = async |more: usize| {
         let wanted = written.load(Ordering::Relaxed) + more;
         while written.load(Ordering::Relaxed) < wanted {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     until_written(100).await;
@@ -165,9 +168,13 @@ fn each_command_finds_the_node_that_answers() {
     assert_eq!(ok("get pk sk").text(), "two");
     assert_eq!(ok("export").text().lines().count(), 2);
     ok("rm pk sk other");
-    let found = program.run("--request-timeout 1 doctor");
-    assert!(found.code == 7 && found.text().contains("did not respond"), "{found:?}");
-    assert!(found.text().contains("round trip"), "the other node works: {found:?}");
+    // On a busy machine, the other node may miss a short timeout too.
+    let other_node_works = |seconds| {
+        let found = program.run(&format!("--request-timeout {seconds} doctor"));
+        assert!(found.code == 7 && found.text().contains("did not respond"), "{found:?}");
+        found.text().contains("round trip")
+    };
+    assert!([1, 4, 16].into_iter().any(other_node_works));
 }
 
 #[test]

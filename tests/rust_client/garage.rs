@@ -7,8 +7,9 @@ use troupe_harness::{Garage, Node, program};
 const PAGE: &str = include_str!("../../docs/how-to/migrate.md");
 
 #[test]
+#[ignore = "needs garage"]
 fn the_five_commands_of_the_page_move_a_bucket_to_troupe_and_back() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let node = Node::dev();
     let key = garage.create_key("app");
     garage.allow(&garage.create_bucket("mail"), &key, &[READ, WRITE, OWNER]);

@@ -52,10 +52,7 @@ fn every_command_has_help_a_completion_and_a_man_page() {
     for command in COMMANDS {
         let help = program.ok_args(&[command, "--help"]).text();
         assert!(help.contains("Usage: k2v-cli"), "{command}: {help}");
-        assert!(
-            offered.as_ref().is_none_or(|offered| offered.iter().any(|word| word == command)),
-            "{command}"
-        );
+        assert!(offered.iter().any(|word| word == command), "{command}");
         let page = std::fs::read_to_string(directory.join(format!("k2v-cli-{command}.1"))).unwrap();
         assert!(page.contains(".SH NAME"), "{command}");
     }
@@ -123,12 +120,12 @@ fn help_shows_the_commands_in_groups_those_of_people_first() {
 #[test]
 fn completions_are_a_script_that_bash_understands() {
     let program = Program::nowhere();
-    let ran = program.shell("if command -v bash >/dev/null; then k2v-cli completions bash | bash -n; fi");
+    let ran = program.shell("k2v-cli completions bash | bash -n");
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
 }
 
 /// What a real bash offers for the last word.
-fn completed(program: &Program, words: &[&str]) -> Option<Vec<String>> {
+fn completed(program: &Program, words: &[&str]) -> Vec<String> {
     let script = r#"
         source <(k2v-cli completions bash)
         COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1))
@@ -138,22 +135,18 @@ fn completed(program: &Program, words: &[&str]) -> Option<Vec<String>> {
         "$function" k2v-cli "${COMP_WORDS[last]}" "${COMP_WORDS[last - 1]}"
         printf '%s\n' "${COMPREPLY[@]}"
     "#;
-    if std::process::Command::new("bash").arg("--version").output().is_err() {
-        println!("skipped: there is no bash");
-        return None;
-    }
     let words: Vec<_> = words.iter().map(|word| format!("'{word}'")).collect();
     let line = format!("exec bash -c '{}' bash {}", script.replace('\'', "'\\''"), words.join(" "));
     let ran = program.shell(&line);
     assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran:?}");
-    Some(ran.text().lines().map(|word| word.trim_end().to_owned()).collect())
+    ran.text().lines().map(|word| word.trim_end().to_owned()).collect()
 }
 
 #[test]
 fn bash_completes_commands_options_and_values_after_a_command() {
     let program = Program::nowhere();
     let check = |words: &[&str], offered: &[&str], not_offered: &[&str]| {
-        let Some(found) = completed(&program, words) else { return };
+        let found = completed(&program, words);
         for word in offered {
             assert!(found.iter().any(|found| found == word), "{words:?} offers no {word}: {found:?}");
         }
@@ -182,7 +175,7 @@ fn tab_offers_the_profiles() {
         &["k2v-cli", "profile", "use", ""],
         &["k2v-cli", "copy", "--to-profile", ""],
     ] {
-        let Some(offered) = completed(&program, words) else { return };
+        let offered = completed(&program, words);
         assert!(
             ["home", "work"].iter().all(|name| offered.iter().any(|word| word == name)),
             "{words:?}: {offered:?}"

@@ -109,9 +109,13 @@ impl Program {
 
     /// Starts it; its output is read by the test.
     pub(crate) fn start(&self, arguments: &[&str]) -> Process {
+        self.start_with_input(arguments, Stdio::null())
+    }
+
+    pub(crate) fn start_with_input(&self, arguments: &[&str], input: Stdio) -> Process {
         let mut command = Command::new(binary());
         self.prepare(command.args(arguments));
-        Process::spawn(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()))
+        Process::spawn(command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::null()))
     }
 
     /// Gives a command this program's environment and directory.

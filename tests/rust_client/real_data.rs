@@ -5,11 +5,8 @@ use std::path::Path;
 use troupe_harness::Node;
 
 #[test]
+#[ignore = "needs Debian"]
 fn the_debian_package_list_comes_back_byte_for_byte() {
-    if !Path::new("/var/lib/dpkg/status").exists() {
-        println!("skipped: this is no Debian machine");
-        return;
-    }
     let node = Node::dev();
     // The lists of all installable packages are a hundred times as long, which is too slow for a test.
     let program = Program::at(&node, "another").with("DEBIAN_INSTALLED_ONLY", "1");

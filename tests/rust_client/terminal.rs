@@ -10,19 +10,14 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// `None` where there is no tmux to make one.
-    fn open(program: &Program, home: &Home, width: usize) -> Option<Self> {
-        if Command::new("tmux").arg("-V").output().is_err() {
-            println!("skipped: there is no tmux, so there is no terminal to try it in");
-            return None;
-        }
+    fn open(program: &Program, home: &Home, width: usize) -> Self {
         let script = home.write("environment.sh", &format!("{}PS1='ready> '\n", program.exports()));
         let terminal = Self { socket: home.path().join("tmux.sock").display().to_string() };
         let width = width.to_string();
         let shell = format!("ENV={} exec sh -i", script.display());
         terminal.tmux(&["-f", "/dev/null", "new-session", "-d", "-x", &width, "-y", "50", &shell]);
         terminal.wait_for("ready>");
-        Some(terminal)
+        terminal
     }
 
     fn tmux(&self, arguments: &[&str]) -> String {
@@ -31,7 +26,7 @@ impl Terminal {
             .args(["-S", &self.socket])
             .args(arguments)
             .output()
-            .unwrap();
+            .expect("tmux is installed");
         assert!(output.status.success(), "tmux {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -66,12 +61,13 @@ impl Drop for Terminal {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
     let program = Program::shared("table");
     let home = Home::new();
     program.ok_args(&["put", "pk", "key-1", &"wide ".repeat(100)]);
     program.ok_args(&["put", "pk", "key-2", "\x1b[31mred\x1b[0m\x07"]);
-    let Some(terminal) = Terminal::open(&program, &home, 60) else { return };
+    let terminal = Terminal::open(&program, &home, 60);
     terminal.enter("clear; k2v-cli ls pk; echo do\"\"ne");
     let screen = terminal.wait_for("done");
     let row = screen.lines().find(|line| line.starts_with("key-1")).expect("a row");
@@ -92,6 +88,7 @@ fn tables_fit_the_terminal_and_have_colours_unless_they_are_unwanted() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
     let program = Program::shared("wide");
     let home = Home::new();
@@ -100,7 +97,7 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
         program.ok_args(&["put", &key(last), &key(last), "x"]);
         program.ok_args(&["put", &key(last), &key(last), &"y".repeat(300), "--blind"]);
     }
-    let Some(terminal) = Terminal::open(&program, &home, 80) else { return };
+    let terminal = Terminal::open(&program, &home, 80);
     terminal.enter("clear; k2v-cli ls; k2v-cli du; k2v-cli conflicts ls; k2v-cli doctor; k2v-cli get nope nope; echo do\"\"ne");
     terminal.wait_for("done");
     // A line that was wrapped by the terminal would be joined again.
@@ -131,12 +128,13 @@ fn wide_output_is_cut_at_eighty_columns_and_whole_in_a_pipe() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn a_deletion_is_asked_for_at_a_terminal() {
     let program = Program::shared("ask");
     let home = Home::new();
     program.ok("put pk a x");
     program.ok("put pk b x");
-    let Some(terminal) = Terminal::open(&program, &home, 100) else { return };
+    let terminal = Terminal::open(&program, &home, 100);
     terminal.enter("k2v-cli rm pk --all");
     terminal.wait_for("Delete 2 items of pk? [y/N]");
     terminal.enter("n");
@@ -164,12 +162,13 @@ fn a_deletion_is_asked_for_at_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn a_conflict_is_resolved_by_an_answer_at_the_terminal() {
     let program = Program::shared("answer");
     let home = Home::new();
     program.ok("put pk sk pear");
     program.ok("put --blind pk sk apple");
-    let Some(terminal) = Terminal::open(&program, &home, 100) else { return };
+    let terminal = Terminal::open(&program, &home, 100);
     terminal.enter("unset VISUAL EDITOR; k2v-cli resolve pk sk; echo do\"\"ne");
     terminal.wait_for("Keep which one?");
     terminal.enter("2");
@@ -183,6 +182,7 @@ fn a_conflict_is_resolved_by_an_answer_at_the_terminal() {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
     let program = Program::shared("progress");
     let home = Home::new();
@@ -190,7 +190,7 @@ fn long_work_shows_its_progress_at_a_terminal_and_nowhere_else() {
         format!("{{\"pk\":\"p{}\",\"sk\":\"{number:06}\",\"v\":[\"{}\"]}}\n", number % 50, "A".repeat(400))
     };
     let file = home.write("items.jsonl", &(0..20_000).map(line).collect::<String>());
-    let Some(terminal) = Terminal::open(&program, &home, 100) else { return };
+    let terminal = Terminal::open(&program, &home, 100);
     terminal.enter(&format!("k2v-cli import {}", file.display()));
     let screen = terminal.wait_for("iB/s, ");
     let bar = screen.lines().find(|line| line.contains(" left")).unwrap();

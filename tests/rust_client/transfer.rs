@@ -3,8 +3,11 @@
 use crate::program::Program;
 use serde_json::json;
 use std::fs;
+use std::io::Write;
 use std::path::Path;
-use troupe_harness::{Home, Node, shared_node, unique};
+use std::process::Stdio;
+use std::time::Duration;
+use troupe_harness::{Home, Node, shared_node, unique, wait_for_text};
 
 /// Items of every sort: text, bytes, nothing, siblings, tombstones beside values, odd keys.
 fn variety(items: usize) -> String {
@@ -101,11 +104,10 @@ fn an_import_that_was_killed_goes_on_when_it_is_started_again() {
     let home = Home::new();
     let lines = variety(20_000);
     let file = home.write("items.jsonl", &lines);
-    let mut running = program.start(&["import", file.to_str().unwrap()]);
-    // Once an item exists, the import is under way.
-    while program.ok("ls -o raw").out.is_empty() {
-        assert!(running.child.try_wait().unwrap().is_none(), "it was too fast to be interrupted");
-    }
+    // The import cannot end, because half of its input never comes.
+    let mut running = program.start_with_input(&["import"], Stdio::piped());
+    running.child.stdin.as_mut().unwrap().write_all(&lines.as_bytes()[..lines.len() / 2]).unwrap();
+    wait_for_text("a//b", || program.ok("ls -o raw").text());
     drop(running);
     let before = program.ok("du -o json").json()["total"]["entries"].as_u64().unwrap();
     assert!(before < 20_000, "it was interrupted");
@@ -122,6 +124,7 @@ fn kill_within(program: &Program, file: &Path, more: &[&str]) {
     let mut running = program.start(&[&["export", "--file", file.to_str().unwrap()], more].concat());
     while !fs::metadata(&partial).is_ok_and(|partial| partial.len() > 0) {
         assert!(running.child.try_wait().unwrap().is_none(), "it was too fast to be interrupted");
+        std::thread::sleep(Duration::from_millis(1));
     }
     drop(running);
     assert!(!file.exists() && partial.exists());
@@ -192,10 +195,13 @@ fn two_exports_into_one_file_do_not_run_at_once() {
     let file = home.path().join("dump.jsonl");
     let arguments = ["export", "--file", file.to_str().unwrap()];
     let mut first = program.start(&arguments);
-    while !file.with_added_extension("partial").exists() {
+    while !fs::metadata(file.with_added_extension("partial")).is_ok_and(|partial| partial.len() > 0) {
         assert!(first.child.try_wait().unwrap().is_none(), "it was too fast");
+        std::thread::sleep(Duration::from_millis(1));
     }
+    first.signal("STOP");
     let second = program.run_args(&arguments);
+    first.signal("CONT");
     assert!(second.code == 1 && second.err.contains("another export is writing"), "{second:?}");
     assert!(first.child.wait().unwrap().success());
     assert_eq!(fs::read(&file).unwrap(), program.ok("export").out);

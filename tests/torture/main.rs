@@ -65,8 +65,7 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
         return volatile::server::run();
     }
     if let Some(why) = network::obstacle() {
-        println!("skipped: torture: {why}");
-        return;
+        panic!("this machine cannot run the suite: {why}");
     }
     network::sweep();
     match mode.as_str() {

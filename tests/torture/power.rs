@@ -19,7 +19,7 @@ use std::sync::Mutex;
 /// Runs the scenarios whose names begin with one of `TROUPE_TORTURE_SCENARIOS`, or all, and prints their table.
 pub(crate) fn run() {
     if let Some(why) = crate::volatile::obstacle() {
-        return println!("skipped: torture: {why}");
+        panic!("this machine cannot run the suite: {why}");
     }
     let seed = number("SEED", rand::random::<u32>().into());
     println!("TROUPE_TORTURE_SEED={seed} aims at the same flushes");

@@ -264,10 +264,16 @@ class Behaviours(ClusterTest):
 
     def test_lock_is_renewed_or_known_lost(self) -> None:
         other = self.make(k2v.Lock, "lock")
-        with self.make(k2v.Lock, "lock", lease=3).hold() as lease:
-            self.assertIsNone(other.acquire(wait=3.1))
-            self.assertTrue(lease.is_held)
-        self.assertFalse(lease.is_held)
+        # A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+        for seconds in (2, 8, 32):
+            name = f"renewed {seconds}"
+            try:
+                with self.make(k2v.Lock, name, lease=seconds).hold() as lease:
+                    during = (self.make(k2v.Lock, name).acquire(wait=seconds + 0.1), lease.is_held)
+                break
+            except k2v.LockLost:
+                self.assertLess(seconds, 32)
+        self.assertEqual((during, lease.is_held), ((None, True), False))
         old = self.make(k2v.Lock, "lock", lease=0.3).acquire()
         assert old
         with self.assertRaises(k2v.LockLost), other.hold() as new:

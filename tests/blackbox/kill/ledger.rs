@@ -93,18 +93,23 @@ impl Ledger {
     }
 
     /// Writes, reads back, and goes on until the node does not answer any more.
-    pub(super) fn write_until_the_node_dies(&mut self, client: &Client) {
+    pub(super) fn write_until_the_node_dies(&mut self, client: &Client, on_acknowledged: impl Fn()) {
         let Ok(mut connection) = Connection::open(client.addr) else { return };
         loop {
             let (request, outcome) = self.next_write(client);
             self.uncertain = outcome;
             let Ok(answer) = connection.call(&client.credentials.sign(request)) else { return };
+            if answer.status == 408 {
+                // The stopping node took the connection for idle.
+                return self.uncertain.clear();
+            }
             if answer.status == 503 {
                 // The node is stopping: the write may have happened or not, and nothing more is answered.
                 return;
             }
             assert!(matches!(answer.status, 200 | 204), "{answer}");
             self.acknowledged += 1;
+            on_acknowledged();
             let promised = std::mem::take(&mut self.uncertain);
             for (sk, values) in &promised {
                 // The write is acknowledged from here on, whether or not the reads below succeed.
@@ -113,7 +118,7 @@ impl Ledger {
             for sk in promised.into_keys() {
                 let read = client.request("GET", Some(&self.pk), &[("sort_key", &sk)]);
                 let Ok(answer) = connection.call(&client.credentials.sign(read)) else { return };
-                if answer.status == 503 {
+                if matches!(answer.status, 408 | 503) {
                     return;
                 }
                 let item = Item::of_answer(&answer.expect(200));

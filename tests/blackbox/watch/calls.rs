@@ -4,7 +4,7 @@ use super::{LISTED, WHOLE};
 use crate::index::in_own_bucket;
 use serde_json::{Value, json};
 use troupe_harness::events::Follower;
-use troupe_harness::{Client, Connection, base64, check_error, shared_node};
+use troupe_harness::{Client, base64, check_error, shared_node};
 
 fn delete(client: &Client, pk: &str, sk: &str) {
     client.delete(pk, sk, Some(&client.read(pk, sk).token)).expect(204);
@@ -148,8 +148,7 @@ fn a_watch_in_a_body_lists_the_longest_keys_and_resumes() {
     let keys: Vec<String> = (0..64).map(|number| format!("{number:02}{}", "\u{1}".repeat(1022))).collect();
     let request = |body: &Value| client.request("POST", None, &[("watch", "")]).with_body(body.to_string());
     let caught_up = |body: Value| {
-        let mut follower =
-            Follower::open(Connection::open(client.addr).unwrap(), &client.sign(request(&body)));
+        let mut follower = client.follow(request(&body));
         follower.until("ready");
         follower
     };

@@ -1,4 +1,4 @@
-//! Backups to a real S3 server. The tests are skipped unless the program `garage` is on the path.
+//! Backups to a real S3 server.
 
 use super::repository::{Repository, fill, items};
 use std::io::{Read, Write};
@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 use troupe_harness::{Cluster, Credentials, Garage, Home, KEY};
 
-fn s3_server() -> Option<(Garage, Repository)> {
-    let server = Garage::start()?;
+fn s3_server() -> (Garage, Repository) {
+    let server = Garage::start();
     let key = Credentials::of(KEY);
     server.run("bucket create backups");
     server.run(&format!("key import --yes {} {}", key.key_id, key.secret));
@@ -20,14 +20,14 @@ fn s3_server() -> Option<(Garage, Repository)> {
         ("AWS_SECRET_ACCESS_KEY", key.secret),
         ("NO_PROXY", "*,127.0.0.0/8".to_owned()),
     ];
-    Some((
+    (
         server,
         Repository {
             home: Home::new(),
             location: "s3://backups/a/prefix".to_owned(),
             environment: environment.into(),
         },
-    ))
+    )
 }
 
 /// A proxy that delays every piece, and drops every fourth of its at most 1,000 connections.
@@ -56,8 +56,9 @@ fn slow_link(server: SocketAddr) -> SocketAddr {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_harms_no_earlier_one() {
-    let Some((mut server, mut repository)) = s3_server() else { return };
+    let (mut server, mut repository) = s3_server();
     let cluster = Cluster::start(1);
     let client = cluster.client(0);
     let cli = &cluster.members[0].cli;
@@ -81,8 +82,9 @@ fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_h
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_node_ships_over_a_slow_link_beside_a_prune_and_serves_and_stops_while_the_store_hangs() {
-    let Some((server, mut repository)) = s3_server() else { return };
+    let (server, mut repository) = s3_server();
     let slow = format!("http://{}", slow_link(server.s3_addr));
     let direct = repository.environment.insert("AWS_ENDPOINT_URL", slow).unwrap();
     let mut cluster = Cluster::start_under(1, "", &repository.settings());

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use std::net::SocketAddr;
+use troupe_harness::wait::TIMEOUT;
 use troupe_harness::{
     BUCKET, Client, Cluster, Credentials, Garage, Home, run, wait_for_status, wait_for_text,
 };
@@ -34,8 +35,9 @@ fn bucket_and_key(garage: &Garage) -> (String, Credentials) {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_is_dead() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let token =
         garage.run("admin-token create --quiet --scope ListKeys,GetKeyInfo,ListBuckets,GetBucketInfo troupe");
     let mut cluster = following(3, garage.admin_addr, token.trim());
@@ -61,8 +63,9 @@ fn nodes_follow_each_kind_of_revocation_also_of_the_last_key_and_while_one_node_
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let (bucket, key) = bucket_and_key(&garage);
     let gone = garage.create_key("gone");
     let home = Home::new();
@@ -88,12 +91,16 @@ fn what_garage_has_deleted_since_a_backup_is_revoked_after_its_restore() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let cluster = following(1, garage.admin_addr, Garage::TOKEN);
     let bucket = garage.create_bucket("mail");
-    // Rounds read one key each, in order, so the turn of the last comes after these waits have ended.
-    let key = (0..40).map(|_| garage.create_key("app")).max_by_key(|key| key.key_id.clone()).unwrap();
+    // Rounds are two seconds apart and read one key each, in order, so the turn of the last comes after these waits have ended.
+    let key = (0..TIMEOUT.as_secs() * 2 / 3)
+        .map(|_| garage.create_key("app"))
+        .max_by_key(|key| key.key_id.clone())
+        .unwrap();
     let client = cluster.client(0).with_key(&key).in_bucket("mail");
     garage.allow(&bucket, &key, &["read", "write"]);
     wait_for_write(&client, 204);
@@ -106,8 +113,9 @@ fn grants_are_followed_by_bucket_where_keys_outnumber_buckets() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_does_not_show_them() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let mut cluster = following(1, garage.admin_addr, Garage::TOKEN);
     let (old, key) = bucket_and_key(&garage);
     wait_for_write(&cluster.client(0).with_key(&key).in_bucket("mail"), 204);
@@ -123,9 +131,10 @@ fn a_bucket_that_is_deleted_in_garage_keeps_its_items_and_a_new_one_of_its_name_
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_it_dies() {
-    let Some(garage) = Garage::start() else { return };
-    let cluster = Cluster::start(1);
+    let garage = Garage::start();
+    let mut cluster = Cluster::start(1);
     let home = Home::new();
     let (bucket, key) = bucket_and_key(&garage);
     let cli = &cluster.members[0].cli;
@@ -152,5 +161,6 @@ fn the_command_follows_outlasts_a_garage_that_hangs_and_leaves_an_alarm_only_if_
     let mut follower = home.start(garage.command(cli, "follow"));
     wait_for_text("troupe_garage_age_seconds", || cluster.admin(0).metrics());
     follower.kill();
+    cluster.release_permit();
     wait_for_alarm(&cluster, "may still work here");
 }

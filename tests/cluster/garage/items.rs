@@ -18,11 +18,11 @@ struct Move {
 }
 
 impl Move {
-    fn start() -> Option<Move> {
-        let garage = Garage::start()?;
+    fn start() -> Move {
+        let garage = Garage::start();
         let key = garage.create_key("app");
         garage.allow(&garage.create_bucket("mail"), &key, &[READ, WRITE]);
-        Some(Move { garage, node: Node::dev(), key })
+        Move { garage, node: Node::dev(), key }
     }
 
     /// Of Garage, and of Troupe.
@@ -68,8 +68,9 @@ fn replace(client: &Client, pk: &str, sk: &str, value: Option<&str>) {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn every_write_during_the_move_arrives_and_none_after_the_switch_is_undone() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.fill("p", &["changed", "deleted", "both", "late"]);
     old.fill("emptied", &["a"]);
@@ -118,8 +119,9 @@ fn every_write_during_the_move_arrives_and_none_after_the_switch_is_undone() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn cleaning_up_garage_after_the_switch_deletes_nothing_in_troupe_unless_that_is_asked_for() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.fill("p", &["a"]);
     moving.import("--yes", 0, &[SWITCH]);
@@ -133,8 +135,10 @@ fn cleaning_up_garage_after_the_switch_deletes_nothing_in_troupe_unless_that_is_
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn an_import_after_the_switch_undoes_no_denial_and_none_from_another_garage_revokes() {
-    let (Some(moving), Some(other)) = (Move::start(), Garage::start()) else { return };
+    let moving = Move::start();
+    let other = Garage::start();
     let [_, new] = moving.clients();
     moving.import("--yes", 0, &[SWITCH]);
     assert!(moving.node.cli.try_run(&["bucket", "deny", "mail", "--write", "--key", "app"]).is_success());
@@ -147,8 +151,9 @@ fn an_import_after_the_switch_undoes_no_denial_and_none_from_another_garage_revo
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn an_import_without_records_does_not_fill_a_bucket_that_is_in_use() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.fill("jobs", &["done"]);
     moving.import("--yes --no-items", 0, &[]);
@@ -159,8 +164,9 @@ fn an_import_without_records_does_not_fill_a_bucket_that_is_in_use() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn small_partitions_arrive_beside_large_ones_and_behind_many_tombstones() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     let small = (0..250).map(|n| json!({ "pk": format!("p{n:03}"), "sk": "z", "v": "" }));
     let large = (0..150).map(|n| json!({ "pk": "p120", "sk": n.to_string(), "v": "" }));
@@ -172,8 +178,9 @@ fn small_partitions_arrive_beside_large_ones_and_behind_many_tombstones() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_poller_misses_nothing_across_the_move() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.fill("p", &["a", "b"]);
     let token = old.read("p", "a").token;
@@ -193,8 +200,9 @@ fn a_poller_misses_nothing_across_the_move() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn the_plan_names_every_refusal_and_its_settings_admit_the_items() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.fill("p", &["", "z"]);
     old.fill("", &["a"]);
@@ -228,8 +236,9 @@ fn the_plan_names_every_refusal_and_its_settings_admit_the_items() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_bucket_without_a_name_or_a_writer_is_moved() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let bucket = moving.garage.admin("CreateBucket", &[], Some(&json!({})));
     let id = bucket["id"].as_str().unwrap();
     let [old, new] = moving.clients().map(|client| client.in_bucket(id));
@@ -242,8 +251,9 @@ fn a_bucket_without_a_name_or_a_writer_is_moved() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_wrong_port_is_refused_with_advice() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     assert_eq!(run(moving.garage.import(&moving.node.cli, moving.garage.k2v_addr, "--yes")).code, 2);
     let ports = format!("--garage-k2v http://{} --k2v http://{}", moving.garage.s3_addr, moving.node.addr);
     let ran = run(moving.garage.command(&moving.node.cli, &format!("import {ports}")));
@@ -251,8 +261,9 @@ fn a_wrong_port_is_refused_with_advice() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn an_interrupted_import_leaves_garage_as_it_was_and_resumes() {
-    let Some(moving) = Move::start() else { return };
+    let moving = Move::start();
     let [old, new] = moving.clients();
     old.insert_batch(&(0..2_100).map(|n| json!({ "pk": "p", "sk": n.to_string(), "v": "" })).collect())
         .expect(204);

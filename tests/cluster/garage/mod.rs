@@ -1,4 +1,4 @@
-//! Moving in from Garage, and living beside it. Most of these tests are skipped unless `garage` is on the path.
+//! Moving in from Garage, and living beside it.
 
 mod follow;
 mod items;

@@ -15,8 +15,9 @@ fn bucket_info(cluster: &Cluster, id: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn an_import_plans_first_and_brings_all_settings_but_quotas() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let cluster = Cluster::start(1);
     let bucket = garage.create_bucket("mail");
     let key = garage.create_key("");
@@ -68,8 +69,9 @@ fn an_import_plans_first_and_brings_all_settings_but_quotas() {
 }
 
 #[test]
+#[ignore = "needs garage"]
 fn a_name_that_troupe_has_given_fails_the_import_and_opens_nothing() {
-    let Some(garage) = Garage::start() else { return };
+    let garage = Garage::start();
     let cluster = Cluster::start(1);
     let key = garage.create_key("app");
     garage.allow(&garage.create_bucket(BUCKET), &key, &["read"]);

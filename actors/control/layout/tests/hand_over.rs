@@ -117,7 +117,7 @@ impl Cluster {
     }
 
     fn step(&mut self, random: &mut StdRng) {
-        let (node, other) = (node(random.random_range(1..=NODES)), node(random.random_range(1..=NODES)));
+        let [node, other] = [(); 2].map(|()| node(random.random_range(1..=NODES)));
         match random.random_range(0..100) {
             0..4 => {
                 let all = self.versions.len();

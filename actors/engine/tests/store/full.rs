@@ -98,26 +98,17 @@ fn a_full_map_refuses_what_grows_and_takes_deletions() {
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
-    /// `None` if this machine does not let the test mount one.
-    fn mount() -> Option<SmallDisk> {
+    fn mount() -> SmallDisk {
         SmallDisk::mount_of(6)
     }
 
-    fn mount_of(mib: u64) -> Option<SmallDisk> {
+    fn mount_of(mib: u64) -> SmallDisk {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"]).arg(dir.path());
-        match mount.output() {
-            Ok(output) if output.status.success() => Some(SmallDisk(dir)),
-            Ok(output) => {
-                println!("skipped: no small disk: {}", String::from_utf8_lossy(&output.stderr).trim());
-                None
-            }
-            Err(error) => {
-                println!("skipped: no small disk: {error}");
-                None
-            }
-        }
+        let output = mount.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        SmallDisk(dir)
     }
 }
 
@@ -130,15 +121,16 @@ impl Drop for SmallDisk {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_disk_refuses_what_grows_and_takes_deletions() {
-    if let Some(disk) = SmallDisk::mount() {
-        check(|| open(&disk.0.path().join("store"), &options(1)), &CommitError::DiskFull);
-    }
+    let disk = SmallDisk::mount();
+    check(|| open(&disk.0.path().join("store"), &options(1)), &CommitError::DiskFull);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let store = open(&disk.0.path().join("store"), &options(1));
     let mut model = Model::default();
     let writes: Vec<_> = (0..500).map(|n| model.put("p1", &format!("{n:03}"), Some(&VALUE))).collect();
@@ -158,8 +150,9 @@ fn a_disk_that_others_filled_takes_deletions_and_inserts_once_they_leave() {
 
 /// Regression: no space was reserved in the tree for acknowledged rows that waited in the journal.
 #[test]
+#[ignore = "needs root"]
 fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile() {
-    let Some(disk) = SmallDisk::mount_of(32) else { return };
+    let disk = SmallDisk::mount_of(32);
     let dir = disk.0.path().join("store");
     let filler = disk.0.path().join("stranger");
     let journal = JournalOptions { bytes_max: 4 << 20, ..JOURNAL };
@@ -192,8 +185,9 @@ fn what_was_acknowledged_reaches_the_tree_of_a_disk_that_others_fill_meanwhile()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_store_opens_on_a_disk_that_others_filled() {
-    let Some(disk) = SmallDisk::mount() else { return };
+    let disk = SmallDisk::mount();
     let dir = disk.0.path().join("store");
     drop(LmdbTree::open(&dir, &options(1)).unwrap());
     // Nothing is left but the reserve.

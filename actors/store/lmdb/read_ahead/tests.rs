@@ -24,9 +24,8 @@ fn scattered(turn: u32) -> u32 {
     turn * 7919 % ROWS
 }
 
-/// Rows written in random order, so that adjacent leaves lie apart. `None` on a file system without a page cache of its
-/// own, such as tmpfs.
-fn cold_tree(value_bytes: fn(u32) -> usize) -> Option<(LmdbTree, TempDir)> {
+/// Rows written in random order, so that adjacent leaves lie apart.
+fn cold_tree(value_bytes: fn(u32) -> usize) -> (LmdbTree, TempDir) {
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
     let options = LmdbOptions { map_size: 1 << 30, fresh_epoch: Epoch(1) };
     let tree = LmdbTree::open(dir.path(), &options).unwrap();
@@ -37,11 +36,9 @@ fn cold_tree(value_bytes: fn(u32) -> usize) -> Option<(LmdbTree, TempDir)> {
     fadvise(File::open(dir.path().join("data.mdb")).unwrap(), 0, None, Advice::DontNeed).unwrap();
     let before = pages_read();
     let tree = LmdbTree::open(dir.path(), &options).unwrap();
-    if pages_read() == before || tree.probe(&AtomicBool::new(false)).is_none() {
-        eprintln!("skipped: the file system cannot tell which pages are in memory");
-        return None;
-    }
-    Some((tree, dir))
+    let has_page_cache = pages_read() > before && tree.probe(&AtomicBool::new(false)).is_some();
+    assert!(has_page_cache, "the file system cannot tell which pages are in memory");
+    (tree, dir)
 }
 
 fn pages_read() -> u64 {
@@ -68,8 +65,9 @@ fn scan(view: &impl RowView, (low, high): (u32, u32), is_descending: bool, rows:
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
-    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let (tree, _dir) = cold_tree(|_| 200);
     let view = tree.view().unwrap();
     let before = pages_read();
     assert!(view.row(Keyspace::Items, &key(5000)).unwrap().is_some());
@@ -80,9 +78,10 @@ fn a_lookup_fetches_its_own_pages_and_a_short_range_few_more() {
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large_values() {
     for value_bytes in [(|_| 200) as fn(u32) -> usize, |_| 3000] {
-        let Some((tree, _dir)) = cold_tree(value_bytes) else { return };
+        let (tree, _dir) = cold_tree(value_bytes);
         let view = tree.view().unwrap();
         for (is_descending, next) in [(false, 400..420), (true, ROWS - 420..ROWS - 400)] {
             assert_eq!(scan(&view, (0, ROWS), is_descending, 400), 400);
@@ -94,11 +93,9 @@ fn a_scan_has_fetched_the_rows_that_come_next_in_either_direction_and_with_large
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
-    let Some((tree, _dir)) = cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8])
-    else {
-        return;
-    };
+    let (tree, _dir) = cold_tree(|row| [200, 200, 900, 200, 200, 2100, 200, 9000][row as usize % 8]);
     let faults = major_faults();
     let mut misses = 0;
     for turn in 0..300 {
@@ -127,8 +124,9 @@ fn neither_a_probe_nor_the_read_after_a_clean_probe_faults() {
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
-    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let (tree, _dir) = cold_tree(|_| 200);
     let has_missed = AtomicBool::new(false);
     let probes = |reads| (0..reads).filter_map(|_| tree.probe(&has_missed)).count();
     probes(CHECKED_READS_AFTER_MISS);
@@ -142,8 +140,9 @@ fn a_store_in_memory_checks_a_sample_of_its_reads_until_one_of_them_misses() {
 }
 
 #[test]
+#[ignore = "needs ext4 or XFS"]
 fn probes_of_a_cold_store_leave_most_reads_to_the_readers_and_still_find_a_hot_row() {
-    let Some((tree, _dir)) = cold_tree(|_| 200) else { return };
+    let (tree, _dir) = cold_tree(|_| 200);
     let has_missed = AtomicBool::new(false);
     let finds = |row| tree.probe(&has_missed).unwrap().row(Keyspace::Items, &key(row)).is_ok();
     let read = |row| check(tree.view().unwrap().row(Keyspace::Items, &key(row)).unwrap().unwrap());
