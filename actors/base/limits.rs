@@ -979,6 +979,14 @@ pub const CONNECT_MS_MAX: u64 = HANDSHAKE_MS_MAX + 1000;
 /// the 10 s within which reconnected nodes must serve.
 pub const DIAL_PAUSE_MS: std::ops::RangeInclusive<u64> = 200..=2_000;
 
+/// Milliseconds for which one address of a name is tried before the next one is tried as well: the value of RFC 8305. If
+/// the round trip is longer, that only costs a connection.
+pub const DIAL_HEAD_START_MS: u64 = 250;
+
+/// While a peer has no link, each configured address without a node id is dialed this often, in milliseconds, even if
+/// another node was found there. With the dial itself it stays below the 30 s within which a link is back.
+pub const DIAL_RECHECK_MS: u64 = 20_000;
+
 /// Milliseconds that the redundant one of two simultaneously dialed links stays open, so that its in-flight requests
 /// finish: much longer than most requests take. Requests still unanswered then fail as on any lost link.
 pub const RETIRED_LINK_MS: u64 = 2000;
@@ -987,7 +995,8 @@ pub const RETIRED_LINK_MS: u64 = 2000;
 /// at once.
 pub const DIAL_STAGGER_MS: u64 = 500;
 
-/// Peer addresses that a node keeps: more than a cluster has nodes. Further addresses are ignored.
+/// Peer addresses that a node keeps: more than a cluster has nodes. Further ones are ignored, unless they are
+/// configured.
 pub const PEER_ADDRS_MAX: usize = 8192;
 
 /// Stores that a peer may report; it has one. A peer that reports more is refused.

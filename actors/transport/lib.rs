@@ -28,5 +28,6 @@ pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret, VersionMi
 pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
 pub use link::{DiskState, Duplicate, Environment, Link, LinkState, NodeCondition};
 pub use ping_counts::PingCount;
+pub use roster::{AddrSource, KnownAddr};
 pub use service::{PeerService, PendingAnswer, Refusal, Services, Subsystem};
 pub use tcp::{NotAPeerAddr, PeerAddr};

@@ -1,9 +1,12 @@
 //! The known peers and addresses: when to dial each, and which of two connections to keep. It does no I/O.
 //!
 //! ```text
-//! address ──▶ due ──▶ dialed ──▶ link up ──▶ link down ─┐
-//!                └──▶ failed: later ◀───────────────────┘
+//! address ──▶ connecting ──▶ greeting ──▶ link up ──▶ link down ─┐
+//!                  └─────────────┴──▶ failed: later ◀────────────┘
 //! ```
+//!
+//! All addresses of a peer are dialed at once, so that a dead one delays no other. Only the first connection that reaches
+//! the peer sends a hello.
 //!
 //! If both sides dial at once, each independently keeps the link that the node with the smaller id dialed. The other
 //! link gets no new messages, and stays open briefly for those in flight. A newer process of a peer replaces the links
@@ -15,7 +18,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{DIAL_PAUSE_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX};
+use troupe_base::limits::{
+    DIAL_PAUSE_MS, DIAL_RECHECK_MS, DIAL_STAGGER_MS, PEER_ADDR_BYTES_MAX, PEER_ADDRS_MAX,
+};
+
+/// Where an address comes from. That decides when it is forgotten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AddrSource {
+    /// Another node passed it on. It may be stale, so it supersedes only earlier gossip.
+    Gossip,
+    /// The peer advertised it. It supersedes gossip, and what the peer advertised before.
+    Hello,
+    /// `node connect`. It may work where the advertised address does not, so only the next such call supersedes it.
+    Operator,
+    /// `bootstrap_peers`. Nothing supersedes it.
+    Configuration,
+}
+
+impl AddrSource {
+    fn supersedes(self, older: AddrSource) -> bool {
+        match self {
+            AddrSource::Hello => matches!(older, AddrSource::Hello | AddrSource::Gossip),
+            AddrSource::Gossip | AddrSource::Operator => older == self,
+            AddrSource::Configuration => false,
+        }
+    }
+}
+
+/// An address at which a node was found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KnownAddr {
+    pub node: NodeId,
+    /// As `host:port`.
+    pub addr: String,
+    pub source: AddrSource,
+}
 
 /// A connection to be made.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,6 +61,8 @@ pub(crate) struct Dial {
     /// The node that must answer there.
     pub(crate) expects: Option<NodeId>,
     pub(crate) link: Link,
+    /// How many dials in a row have failed before this one.
+    pub(crate) failures: u32,
 }
 
 /// A link that has completed its handshake.
@@ -95,7 +134,10 @@ struct DialTarget {
     pinned: Option<NodeId>,
     /// The node that was last seen there.
     learned: Option<NodeId>,
+    source: AddrSource,
     attempts: [Attempt; 2],
+    /// When it was last dialed.
+    dialed_at: Instant,
     problem: Option<DialError>,
 }
 
@@ -112,14 +154,35 @@ pub(crate) struct DialError {
 
 #[derive(Clone, Copy)]
 struct Attempt {
-    is_under_way: bool,
+    stage: DialStage,
     failures: u32,
     due: Instant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum DialStage {
+    Idle,
+    /// Name resolution, TCP and TLS.
+    Connecting,
+    /// The hellos. Two at once could reach the two sides in different orders, and each would end the other's link.
+    Greeting,
 }
 
 impl DialTarget {
     fn node(&self) -> Option<NodeId> {
         self.pinned.or(self.learned)
+    }
+
+    /// Whether it is configured for whichever node answers there.
+    fn is_for_any_node(&self) -> bool {
+        self.source == AddrSource::Configuration && self.pinned.is_none()
+    }
+
+    /// The node and the kinds of link for which hellos are being exchanged.
+    fn greetings(&self) -> impl Iterator<Item = (NodeId, Link)> {
+        let links =
+            Link::ALL.into_iter().filter(|link| self.attempts[*link as usize].stage == DialStage::Greeting);
+        links.filter_map(|link| Some((self.node()?, link)))
     }
 }
 
@@ -129,6 +192,12 @@ struct KnownPeer {
     /// The process that the links lead to.
     run: Option<PeerProcess>,
     state: LinkState,
+}
+
+impl KnownPeer {
+    fn is_up(&self) -> bool {
+        self.links[Link::Request as usize].is_some()
+    }
 }
 
 /// Peers and addresses.
@@ -146,23 +215,70 @@ impl Roster {
     }
 
     /// Adds an address to dial, with the node last seen there if known. Returns whether the address was new.
-    pub(crate) fn learn(&mut self, now: Instant, addr: &str, node: Option<NodeId>) -> bool {
+    pub(crate) fn learn(
+        &mut self,
+        now: Instant,
+        addr: &str,
+        node: Option<NodeId>,
+        source: AddrSource,
+    ) -> bool {
         if let Some(target) = self.targets.get_mut(addr) {
             target.learned = node.or(target.learned);
+            if source != AddrSource::Gossip && target.source != AddrSource::Configuration {
+                target.source = source;
+            }
             return false;
         }
         let is_removed = node.is_some_and(|node| self.removed.contains(&node));
         let is_usable = node != Some(self.own) && !is_removed && addr.len() <= PEER_ADDR_BYTES_MAX;
-        if !is_usable || self.targets.len() >= PEER_ADDRS_MAX {
+        let has_room = self.targets.len() < PEER_ADDRS_MAX || source == AddrSource::Configuration;
+        if !is_usable || !has_room {
             return false;
         }
-        let attempt = Attempt { is_under_way: false, failures: 0, due: now };
-        let target = DialTarget { pinned: None, learned: node, attempts: [attempt; 2], problem: None };
+        let attempt = Attempt { stage: DialStage::Idle, failures: 0, due: now };
+        let target = DialTarget {
+            pinned: None,
+            learned: node,
+            source,
+            attempts: [attempt; 2],
+            dialed_at: now,
+            problem: None,
+        };
         self.targets.insert(addr.to_owned(), target);
         if let Some(node) = node {
             self.peers.entry(node).or_default().state.addr.get_or_insert_with(|| addr.to_owned());
         }
         true
+    }
+
+    /// Records the address that `node` advertises in its hello, and forgets those that it supersedes.
+    pub(crate) fn advertised(&mut self, now: Instant, node: NodeId, addr: &str) {
+        self.supersede(node, addr, AddrSource::Hello);
+        self.learn(now, addr, Some(node), AddrSource::Hello);
+        self.note(node, |state| state.addr = Some(addr.to_owned()));
+    }
+
+    /// Records the address that gossip names for `node`, unless a linked node's own hello says more about either.
+    /// Returns whether the address was new.
+    pub(crate) fn gossiped(&mut self, now: Instant, node: NodeId, addr: &str) -> bool {
+        let owner = self.targets.get(addr).and_then(|target| self.peers.get(&target.node()?));
+        let is_taken = owner.is_some_and(|owner| owner.is_up() && owner.state.addr.as_deref() == Some(addr));
+        if is_taken || self.is_up(node) {
+            return false;
+        }
+        let is_new = self.learn(now, addr, Some(node), AddrSource::Gossip);
+        if is_new {
+            self.supersede(node, addr, AddrSource::Gossip);
+        }
+        is_new
+    }
+
+    /// Forgets the addresses of `node` that `addr` from `source` supersedes, except one that is just being greeted.
+    pub(crate) fn supersede(&mut self, node: NodeId, addr: &str, source: AddrSource) {
+        self.targets.retain(|other, target| {
+            let is_older = other != addr && target.node() == Some(node) && source.supersedes(target.source);
+            !is_older || target.greetings().next().is_some()
+        });
     }
 
     /// Accepts only `node` at the known address `addr`, or any node for `None`. Returns the previous pin.
@@ -182,7 +298,10 @@ impl Roster {
     pub(crate) fn retry_now(&mut self, now: Instant, addr: &str) {
         if let Some(target) = self.targets.get_mut(addr) {
             target.problem = None;
-            target.attempts.iter_mut().for_each(|attempt| attempt.due = now);
+            for attempt in &mut target.attempts {
+                attempt.due = now;
+                attempt.failures = 0;
+            }
         }
     }
 
@@ -200,7 +319,7 @@ impl Roster {
         let node = target.node()?;
         if node == self.own {
             // While a dial is in progress, a copy of this node may still answer.
-            return (!target.attempts[Link::Request as usize].is_under_way).then_some(Ok(node));
+            return (target.attempts[Link::Request as usize].stage == DialStage::Idle).then_some(Ok(node));
         }
         if self.removed.contains(&node) {
             let text = format!(
@@ -208,8 +327,11 @@ impl Roster {
             );
             return Some(Err(text));
         }
-        let is_up = self.peers.get(&node).is_some_and(|peer| peer.links[Link::Request as usize].is_some());
-        is_up.then_some(Ok(node))
+        self.is_up(node).then_some(Ok(node))
+    }
+
+    fn is_up(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(KnownPeer::is_up)
     }
 
     /// Accepts a removed node again.
@@ -220,39 +342,47 @@ impl Roster {
     /// Refuses `node` from now on. Returns the serials of its links, which the caller must end.
     pub(crate) fn remove(&mut self, node: NodeId) -> Vec<u64> {
         self.removed.insert(node);
-        self.targets.retain(|_, target| target.node() != Some(node));
+        self.targets.retain(|_, target| target.node() != Some(node) || target.is_for_any_node());
+        // Its successor may get the same name.
+        for target in self.targets.values_mut().filter(|target| target.learned == Some(node)) {
+            target.learned = None;
+        }
         let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
         links.into_iter().flatten().map(|up| up.serial).collect()
     }
 
     /// The dials that are due. Each must be followed by [`Roster::dialed`] or [`Roster::failed`].
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Dial> {
-        let mut busy = BTreeSet::new();
-        for target in self.targets.values() {
-            let links = Link::ALL.into_iter().filter(|link| target.attempts[*link as usize].is_under_way);
-            busy.extend(links.filter_map(|link| Some((target.node()?, link))));
-        }
+        let greetings: BTreeSet<_> = self.targets.values().flat_map(DialTarget::greetings).collect();
+        let is_any_peer_missing =
+            self.peers.iter().any(|(node, peer)| !peer.is_up() && !self.removed.contains(node));
         let mut dials = Vec::new();
         for (addr, target) in &mut self.targets {
-            let node = target.node();
+            // The missing peer may have taken over a name or an address at which another node was found.
+            let is_recheck_due = is_any_peer_missing
+                && target.is_for_any_node()
+                && now >= target.dialed_at + Duration::from_millis(DIAL_RECHECK_MS);
             for link in Link::ALL {
-                let attempt = &mut target.attempts[link as usize];
-                let is_wanted = match node {
+                let is_wanted = match target.node() {
+                    Some(node) if greetings.contains(&(node, link)) => false,
+                    Some(_) if is_recheck_due && link == Link::Request => true,
+                    Some(node) if node == self.own || self.removed.contains(&node) => false,
                     Some(node) => {
                         let links = self.peers.get(&node).map_or([None, None], |peer| peer.links);
-                        node != self.own
-                            && !self.removed.contains(&node)
-                            && is_missing(self.own, &links, link)
+                        is_missing(self.own, &links, link)
                     }
                     None => link == Link::Request,
                 };
-                if !is_wanted || attempt.is_under_way || attempt.due > now {
-                    continue;
-                }
-                // One address of a node at a time.
-                if node.is_none_or(|node| busy.insert((node, link))) {
-                    attempt.is_under_way = true;
-                    dials.push(Dial { addr: addr.clone(), expects: target.pinned, link });
+                let attempt = &mut target.attempts[link as usize];
+                if is_wanted && attempt.stage == DialStage::Idle && attempt.due <= now {
+                    attempt.stage = DialStage::Connecting;
+                    target.dialed_at = now;
+                    dials.push(Dial {
+                        addr: addr.clone(),
+                        expects: target.pinned,
+                        link,
+                        failures: attempt.failures,
+                    });
                 }
             }
         }
@@ -264,21 +394,26 @@ impl Roster {
         self.targets.is_empty() && self.peers.is_empty()
     }
 
-    /// Records that `peer` answered at the address of `dial`. Returns whether the link is needed.
+    /// Records that `peer` answered at the address of `dial`. Returns whether this connection is to become the link.
     pub(crate) fn found(&mut self, dial: &Dial, peer: NodeId) -> bool {
-        if let Some(target) = self.targets.get_mut(&dial.addr) {
-            target.learned = Some(peer);
+        debug_assert!(dial.expects.is_none_or(|expected| expected == peer), "another node was accepted");
+        let is_linked = self.peers.get(&peer).is_some_and(|peer| peer.links[dial.link as usize].is_some());
+        let is_greeted =
+            self.targets.values().flat_map(DialTarget::greetings).any(|greeted| greeted == (peer, dial.link));
+        let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
+        target.learned = Some(peer);
+        if is_linked || is_greeted || peer == self.own || self.removed.contains(&peer) {
+            return false;
         }
-        let is_linked =
-            |peer: &KnownPeer| peer.links[dial.link as usize].is_some_and(|up| up.dialer <= self.own);
-        peer != self.own && !self.removed.contains(&peer) && !self.peers.get(&peer).is_some_and(is_linked)
+        target.attempts[dial.link as usize].stage = DialStage::Greeting;
+        true
     }
 
     /// Records that a dial succeeded or was not needed.
     pub(crate) fn dialed(&mut self, dial: &Dial) {
         if let Some(target) = self.targets.get_mut(&dial.addr) {
             let attempt = &mut target.attempts[dial.link as usize];
-            attempt.is_under_way = false;
+            attempt.stage = DialStage::Idle;
             attempt.failures = 0;
             target.problem = None;
         }
@@ -288,7 +423,7 @@ impl Roster {
     pub(crate) fn failed(&mut self, now: Instant, dial: &Dial, problem: DialError, jitter: u32) -> bool {
         let Some(target) = self.targets.get_mut(&dial.addr) else { return false };
         let attempt = &mut target.attempts[dial.link as usize];
-        attempt.is_under_way = false;
+        attempt.stage = DialStage::Idle;
         attempt.due = now + pause(attempt.failures, jitter);
         attempt.failures = attempt.failures.saturating_add(1);
         let is_new = target.problem.as_ref() != Some(&problem);
@@ -298,8 +433,8 @@ impl Roster {
 
     /// The addresses at which a node rejected this one, with the reason.
     pub(crate) fn rejections(&self) -> Vec<(String, Goodbye)> {
-        let is_linked = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.links[0].is_some());
-        let apart = self.targets.iter().filter(|(_, target)| !target.node().is_some_and(is_linked));
+        let apart =
+            self.targets.iter().filter(|(_, target)| !target.node().is_some_and(|node| self.is_up(node)));
         apart.filter_map(|(addr, target)| Some((addr.clone(), target.problem.as_ref()?.goodbye?))).collect()
     }
 
@@ -327,10 +462,13 @@ impl Roster {
         link: Link,
         up: EstablishedLink,
     ) -> Result<LinkConflict, Goodbye> {
+        debug_assert_ne!(peer, self.own, "a node has no link to itself");
+        debug_assert!(up.dialer == self.own || up.dialer == peer, "one of the two ends has dialed");
         if self.removed.contains(&peer) {
             return Err(Goodbye::Removed);
         }
         let present = &mut self.peers.entry(peer).or_default().links[link as usize];
+        debug_assert!(present.is_none_or(|present| present.serial < up.serial), "serials ascend");
         let conflict =
             present.map_or(LinkConflict::First, |present| resolve_conflict(self.own, peer, present, up));
         if conflict != LinkConflict::Loses {
@@ -371,17 +509,16 @@ impl Roster {
     /// The published state of every peer.
     pub(crate) fn states(&self) -> BTreeMap<NodeId, LinkState> {
         let peers = self.peers.iter().filter(|(node, _)| !self.removed.contains(node));
-        let states = peers.map(|(node, peer)| {
-            let is_up = peer.links[Link::Request as usize].is_some();
-            (*node, LinkState { is_up, ..peer.state.clone() })
-        });
-        states.collect()
+        peers.map(|(node, peer)| (*node, LinkState { is_up: peer.is_up(), ..peer.state.clone() })).collect()
     }
 
     /// The addresses whose node is known.
-    pub(crate) fn addrs(&self) -> Vec<(NodeId, String)> {
-        let known = self.targets.iter().filter_map(|(addr, target)| Some((target.node()?, addr.clone())));
-        known.filter(|(node, _)| *node != self.own).collect()
+    pub(crate) fn addrs(&self) -> Vec<KnownAddr> {
+        let known = self.targets.iter().filter_map(|(addr, target)| {
+            let node = target.node().filter(|node| *node != self.own)?;
+            Some(KnownAddr { node, addr: addr.clone(), source: target.source })
+        });
+        known.collect()
     }
 
     /// Nodes that were removed.

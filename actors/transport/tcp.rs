@@ -23,8 +23,8 @@ pub use hub::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    DiskState, Duplicate, Environment, Goodbye, Link, LinkState, NotSent, OnOutcome, PingCount, RpcSecret,
-    Services, Subsystem, Transport,
+    AddrSource, DiskState, Duplicate, Environment, Goodbye, KnownAddr, Link, LinkState, NotSent, OnOutcome,
+    PingCount, RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -65,7 +65,7 @@ pub struct TcpOptions {
     /// The peers to dial. If an address has an id, no other node is accepted there.
     pub peers: Vec<PeerAddr>,
     /// The peers that the node was connected to before its restart.
-    pub remembered: Vec<PeerAddr>,
+    pub remembered: Vec<KnownAddr>,
     /// The nodes to refuse.
     pub removed: BTreeSet<NodeId>,
     /// The [`KnownPeers::ping_counts`] from before the restart.
@@ -87,7 +87,7 @@ pub enum TcpError {
 /// The peers that a node persists, to find the cluster again after a restart.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KnownPeers {
-    pub addrs: Vec<(NodeId, String)>,
+    pub addrs: Vec<KnownAddr>,
     pub removed: BTreeSet<NodeId>,
     /// How many pings the latest processes of each node have answered, the oldest process first.
     pub ping_counts: Vec<(NodeId, PingCount)>,
@@ -149,7 +149,7 @@ impl Tcp {
             if let Some(node) = peer.node {
                 roster.readmit(node);
             }
-            let is_new = roster.learn(now, &peer.addr, peer.node);
+            let is_new = roster.learn(now, &peer.addr, peer.node, AddrSource::Operator);
             let expected = peer.node.and_then(|node| roster.pin(&peer.addr, Some(node)));
             roster.retry_now(now, &peer.addr);
             (is_new, expected)
@@ -161,17 +161,22 @@ impl Tcp {
         let outcome = outcome.unwrap_or_else(|_| {
             Err(format!("no node answers there within {timeout:?}: this node's log has the reason"))
         });
-        if outcome.is_err() {
-            let mut roster = hub.roster();
-            if is_new {
-                roster.forget_addr(&peer.addr);
-            } else if peer.node.is_some() {
-                roster.pin(&peer.addr, expected);
+        let mut roster = hub.roster();
+        match &outcome {
+            Ok(node) => {
+                roster.supersede(*node, &peer.addr, AddrSource::Operator);
+                // Only the configuration reserves an address for good. Another node may be given this one later.
+                if peer.node.is_some() && expected.is_none() {
+                    roster.pin(&peer.addr, None);
+                }
             }
-            hub.publish(&roster);
-            drop(roster);
-            hub.changed();
+            Err(_) if is_new => roster.forget_addr(&peer.addr),
+            Err(_) if peer.node.is_some() => _ = roster.pin(&peer.addr, expected),
+            Err(_) => {}
         }
+        hub.publish(&roster);
+        drop(roster);
+        hub.changed();
         outcome
     }
 
@@ -221,15 +226,15 @@ impl Tcp {
         self.hub.roster().rejections()
     }
 
-    /// Keeps dialing `node` at `addr`, an address learned from another node.
+    /// Dials `node` also at `addr`, which another node has passed on, and no longer at the last such address.
     pub fn learn(&self, node: NodeId, addr: &str) {
-        if self.hub.roster().learn(clock::monotonic_now(), addr, Some(node)) {
+        if self.hub.roster().gossiped(clock::monotonic_now(), node, addr) {
             self.hub.changed();
             self.hub.want_dial();
         }
     }
 
-    /// Ends the links to `node`, drops its addresses and rejects it from now on.
+    /// Ends the links to `node`, drops its learned addresses and rejects it from now on.
     pub fn forget(&self, node: NodeId) {
         let serials = self.hub.roster().remove(node);
         self.hub.end(serials, node);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! boot 1763000000000           the number of the node's latest run
-//! peer <node id> <host:port>   where a node was found
+//! peer <node id> <host:port>   where a node was found; `gossip` or `operator` follows if that was the source
 //! removed <node id>            a node whose connections are refused
 //! pings <node id> <process id> <count> <checksum>   how many pings a process of that node has answered
 //! ```
@@ -17,8 +17,8 @@ use std::io::{self, Read};
 use std::path::Path;
 use troupe_base::ids::NodeId;
 use troupe_base::whole_file;
-use troupe_transport::PingCount;
 use troupe_transport::tcp::KnownPeers;
+use troupe_transport::{AddrSource, KnownAddr, PingCount};
 
 pub(super) const FILE: &str = "peers";
 
@@ -30,6 +30,13 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub(super) struct SavedPeers {
     pub(super) boot: u64,
     pub(super) peers: KnownPeers,
+}
+
+impl SavedPeers {
+    /// Whether both make the same file.
+    pub(super) fn is_saved_like(&self, other: &SavedPeers) -> bool {
+        text_of(self) == text_of(other)
+    }
 }
 
 /// Reads the file. Invalid lines are ignored, because a node can run without any of them.
@@ -51,8 +58,14 @@ pub(super) fn write(metadata_dir: &Path, saved_peers: &SavedPeers) -> io::Result
 fn text_of(saved_peers: &SavedPeers) -> String {
     let mut text = format!("boot {}\n", saved_peers.boot);
     // Writing into a string cannot fail.
-    for (node, addr) in &saved_peers.peers.addrs {
-        let _ = writeln!(text, "peer {node} {addr}");
+    for KnownAddr { node, addr, source } in &saved_peers.peers.addrs {
+        let source = match source {
+            AddrSource::Gossip => " gossip",
+            AddrSource::Operator => " operator",
+            // An address that has left the configuration must become one that can be superseded.
+            AddrSource::Hello | AddrSource::Configuration => "",
+        };
+        let _ = writeln!(text, "peer {node} {addr}{source}");
     }
     for node in &saved_peers.peers.removed {
         let _ = writeln!(text, "removed {node}");
@@ -74,8 +87,15 @@ fn parse(text: &str) -> SavedPeers {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
             ["boot", number] => saved_peers.boot = number.parse().unwrap_or(0),
-            ["peer", node, addr] => {
-                saved_peers.peers.addrs.extend(node.parse().ok().map(|node| (node, (*addr).to_owned())));
+            ["peer", node, addr, source @ ..] => {
+                let source = match source {
+                    [] => AddrSource::Hello,
+                    ["gossip"] => AddrSource::Gossip,
+                    ["operator"] => AddrSource::Operator,
+                    _ => continue,
+                };
+                let known = |node| KnownAddr { node, addr: (*addr).to_owned(), source };
+                saved_peers.peers.addrs.extend(node.parse().map(known));
             }
             ["removed", node] => saved_peers.peers.removed.extend(node.parse::<NodeId>().ok()),
             ["pings", node, run, pings, _] => {
@@ -96,7 +116,13 @@ mod tests {
     use super::*;
 
     fn saved_peers() -> SavedPeers {
-        let addrs = vec![(NodeId([1; 32]), "a:1".to_owned()), (NodeId([2; 32]), "[::1]:2".to_owned())];
+        let known =
+            |node, addr: &str, source| KnownAddr { node: NodeId([node; 32]), addr: addr.to_owned(), source };
+        let addrs = vec![
+            known(1, "a:1", AddrSource::Hello),
+            known(1, "b:1", AddrSource::Gossip),
+            known(2, "[::1]:2", AddrSource::Operator),
+        ];
         let ping_counts = vec![(NodeId([1; 32]), PingCount { run: 5, pings: 60 })];
         SavedPeers { boot: 7, peers: KnownPeers { addrs, removed: [NodeId([3; 32])].into(), ping_counts } }
     }
@@ -115,7 +141,7 @@ mod tests {
     fn the_format_is_stable_and_invalid_lines_are_ignored() {
         let one = "01".repeat(32);
         let text = format!(
-            "boot 7\npeer {one} a:1\npeer {} [::1]:2\nremoved {}\npings {one} 5 60 e820d399\n",
+            "boot 7\npeer {one} a:1\npeer {one} b:1 gossip\npeer {} [::1]:2 operator\nremoved {}\npings {one} 5 60 e820d399\n",
             "02".repeat(32),
             "03".repeat(32)
         );

@@ -75,7 +75,7 @@ impl Rpc {
             environments: Arc::new(move || published.load().to_vec()),
             disk: Arc::new(move || disk.state()),
             peers: config.rpc.bootstrap_peers.clone(),
-            remembered: saved_peers.addrs.into_iter().map(at).collect(),
+            remembered: saved_peers.addrs,
             removed: saved_peers.removed,
             ping_counts: saved_peers.ping_counts,
         };
@@ -228,10 +228,6 @@ impl Peering {
     }
 }
 
-fn at((node, addr): (NodeId, String)) -> PeerAddr {
-    PeerAddr { node: Some(node), addr }
-}
-
 fn listen(addr: &ListenAddr) -> Result<(TcpListener, SocketAddr), NodeError> {
     let ListenAddr::Tcp(addr) = addr else { return Err(NodeError::RpcAddr) };
     let cannot = |source| NodeError::Bind { what: "RPC", addr: addr.clone(), source };
@@ -331,7 +327,7 @@ impl PeersFile {
     }
 
     fn write(&self, saved_peers: &SavedPeers) -> std::io::Result<()> {
-        if known_peers::read(&self.metadata_dir)? == *saved_peers {
+        if known_peers::read(&self.metadata_dir)?.is_saved_like(saved_peers) {
             return Ok(());
         }
         known_peers::write(&self.metadata_dir, saved_peers)

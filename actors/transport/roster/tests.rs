@@ -1,3 +1,4 @@
+use super::AddrSource::{Configuration, Hello, Operator};
 use super::*;
 
 const A: NodeId = NodeId([1; 32]);
@@ -14,11 +15,15 @@ fn roster(own: NodeId) -> Roster {
 }
 
 fn dial(addr: &str, expects: Option<NodeId>, link: Link) -> Dial {
-    Dial { addr: addr.to_owned(), expects, link }
+    Dial { addr: addr.to_owned(), expects, link, failures: 0 }
 }
 
 fn up(serial: u64, dialer: NodeId) -> EstablishedLink {
     EstablishedLink { serial, dialer, run: 1 }
+}
+
+fn addrs_of(roster: &Roster, node: NodeId) -> Vec<String> {
+    roster.addrs().into_iter().filter(|known| known.node == node).map(|known| known.addr).collect()
 }
 
 fn refused() -> DialError {
@@ -29,8 +34,8 @@ fn refused() -> DialError {
 fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
     let mut roster = roster(A);
     let now = now();
-    assert!(roster.learn(now, "b:1", Some(B)));
-    assert!(!roster.learn(now, "b:1", Some(B)));
+    assert!(roster.learn(now, "b:1", Some(B), Hello));
+    assert!(!roster.learn(now, "b:1", Some(B), Hello));
     roster.pin("b:1", Some(B));
     let request = dial("b:1", Some(B), Link::Request);
     assert_eq!(roster.due(now), std::slice::from_ref(&request));
@@ -41,7 +46,7 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
     assert_eq!(roster.due(now), [dial("b:1", Some(B), Link::Bulk)]);
 
     let mut other = self::roster(B);
-    other.learn(now, "a:1", Some(A));
+    other.learn(now, "a:1", Some(A), Hello);
     assert_eq!(other.link_up(A, Link::Request, up(1, A)), Ok(LinkConflict::First));
     assert_eq!(other.due(now), [], "the side that connected makes the other link");
 }
@@ -50,12 +55,12 @@ fn a_peer_gets_its_request_link_first_and_its_bulk_link_from_the_same_side() {
 fn failures_are_retried_later_and_later_and_named_once() {
     let mut roster = roster(A);
     let start = now();
-    roster.learn(start, "b:1", None);
+    roster.learn(start, "b:1", None, Hello);
     let mut now = start;
     let mut pauses_ms = Vec::new();
     for attempt in 0..8 {
         let due = roster.due(now);
-        assert_eq!(due, [dial("b:1", None, Link::Request)]);
+        assert_eq!(due, [Dial { failures: attempt, ..dial("b:1", None, Link::Request) }]);
         assert_eq!(roster.failed(now, &due[0], refused(), 0), attempt == 0);
         let failed = now;
         while roster.due(now).is_empty() {
@@ -64,7 +69,7 @@ fn failures_are_retried_later_and_later_and_named_once() {
         pauses_ms.push(now.duration_since(failed).as_millis());
         roster.failed(now, &due[0], refused(), 0);
         roster.targets.get_mut("b:1").unwrap().attempts[0] =
-            Attempt { is_under_way: false, failures: attempt + 1, due: now };
+            Attempt { stage: DialStage::Idle, failures: attempt + 1, due: now };
     }
     assert_eq!(pauses_ms, [200, 400, 800, 1600, 2000, 2000, 2000, 2000]);
     assert!((200..300).contains(&pause(0, u32::MAX).as_millis()));
@@ -129,8 +134,8 @@ fn of_two_processes_with_one_key_the_one_that_has_run_longer_stays() {
 fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() {
     let mut roster = roster(A);
     let now = now();
-    roster.learn(now, "b:1", Some(B));
-    roster.learn(now, "c:1", Some(C));
+    roster.learn(now, "b:1", Some(B), Hello);
+    roster.learn(now, "c:1", Some(C), Hello);
     assert_eq!(roster.pin("b:1", Some(B)), None);
     assert_eq!(roster.states().len(), 2);
     roster.forget_addr("b:1");
@@ -144,7 +149,7 @@ fn an_address_that_is_forgotten_leaves_nothing_of_a_node_that_was_never_there() 
 fn a_rejection_is_reported_until_there_is_a_link() {
     let mut roster = roster(A);
     let now = now();
-    roster.learn(now, "b:1", Some(B));
+    roster.learn(now, "b:1", Some(B), Hello);
     let dial = roster.due(now).remove(0);
     let problem =
         DialError { text: "no".to_owned(), goodbye: Some(Goodbye::WrongSecret), is_from_node: true };
@@ -166,7 +171,7 @@ fn after_a_loss_the_smaller_id_connects_first() {
     let start = now();
     for (own, peer, is_at_once) in [(A, B, true), (B, A, false)] {
         let mut roster = roster(own);
-        roster.learn(start, "x:1", Some(peer));
+        roster.learn(start, "x:1", Some(peer), Hello);
         roster.link_up(peer, Link::Request, up(1, own)).unwrap();
         roster.link_down(start, peer, Link::Request, 1);
         assert_eq!(roster.due(start).len(), usize::from(is_at_once));
@@ -175,27 +180,125 @@ fn after_a_loss_the_smaller_id_connects_first() {
 }
 
 #[test]
-fn two_addresses_of_one_peer_are_not_both_used() {
+fn dead_addresses_of_a_peer_do_not_delay_the_one_that_works() {
     let mut roster = roster(A);
     let now = now();
-    roster.learn(now, "b:1", Some(B));
-    roster.learn(now, "b:2", Some(B));
-    assert_eq!(roster.due(now).len(), 1);
-    roster.learn(now, "nobody-knows:1", None);
+    (0..100).for_each(|number| _ = roster.learn(now, &format!("dead:{number}"), Some(B), Hello));
+    roster.learn(now, "live:1", Some(B), Hello);
+    let live = dial("live:1", None, Link::Request);
+    assert!(roster.due(now).contains(&live));
+    roster.failed(now, &live, refused(), 0);
+    assert_eq!(roster.due(now + SECOND), [Dial { failures: 1, ..live }], "the others still hang");
+}
+
+#[test]
+fn of_two_connections_to_a_peer_the_second_sends_a_hello_only_if_the_first_fails() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.learn(now, "b:1", Some(B), Hello);
+    roster.learn(now, "b:2", None, Configuration);
+    let [first, second] = roster.due(now).try_into().unwrap();
+    assert!(roster.found(&first, B));
+    assert!(!roster.found(&second, B));
+    roster.dialed(&second);
+    assert_eq!(roster.due(now), []);
+    roster.failed(now, &first, refused(), 0);
+    assert_eq!(roster.due(now), std::slice::from_ref(&second));
+    assert!(roster.found(&second, B));
+}
+
+#[test]
+fn a_node_that_keeps_moving_leaves_one_address_of_each_source() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.learn(now, "configured:1", Some(B), Configuration);
+    for number in 1..=3 {
+        let given = format!("given:{number}");
+        roster.learn(now, &given, Some(B), Operator);
+        roster.supersede(B, &given, Operator);
+        roster.advertised(now, B, &format!("advertised:{number}"));
+        assert!(roster.gossiped(now, B, &format!("gossiped:{number}")));
+    }
+    assert!(roster.gossiped(now, B, "gossiped:4"));
+    assert!(roster.gossiped(now, C, "c:1"));
+    assert_eq!(addrs_of(&roster, B), ["advertised:3", "configured:1", "given:3", "gossiped:4"]);
+    roster.advertised(now, B, "configured:1");
+    roster.advertised(now, B, "advertised:4");
+    assert_eq!(addrs_of(&roster, B), ["advertised:4", "configured:1", "given:3"]);
+    assert_eq!(addrs_of(&roster, C), ["c:1"]);
+}
+
+#[test]
+fn a_superseded_address_is_kept_if_the_link_was_just_made_through_it() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.advertised(now, B, "old:1");
+    let old = roster.due(now).remove(0);
+    assert!(roster.found(&old, B));
+    roster.advertised(now, B, "unreachable:1");
+    assert_eq!(addrs_of(&roster, B), ["old:1", "unreachable:1"]);
+}
+
+#[test]
+fn stale_gossip_changes_nothing_about_a_linked_node() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.link_up(B, Link::Request, up(1, B)).unwrap();
+    roster.advertised(now, B, "new:1");
+    assert!(!roster.gossiped(now, B, "old:1"));
+    assert!(!roster.gossiped(now, C, "new:1"));
+    assert_eq!(addrs_of(&roster, B), ["new:1"]);
+}
+
+#[test]
+fn a_missing_peer_is_found_under_a_configured_name_that_led_to_another_node() {
+    for earlier in [A, B] {
+        let mut roster = roster(A);
+        let start = now();
+        roster.learn(start, "name:1", None, Configuration);
+        let by_name = roster.due(start).remove(0);
+        roster.found(&by_name, earlier);
+        roster.dialed(&by_name);
+        roster.link_up(B, Link::Request, up(1, B)).unwrap();
+        roster.link_up(C, Link::Request, up(2, C)).unwrap();
+        let later = start + Duration::from_millis(DIAL_RECHECK_MS);
+        assert_eq!(roster.due(later), [], "no peer is missing");
+        roster.link_down(later, C, Link::Request, 2);
+        assert_eq!(roster.due(later), std::slice::from_ref(&by_name));
+        assert!(roster.found(&by_name, C));
+    }
+}
+
+#[test]
+fn the_configured_name_of_a_removed_node_is_dialed_for_its_successor() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.learn(now, "name:1", None, Configuration);
+    roster.advertised(now, B, "name:1");
+    roster.remove(B);
+    assert_eq!(roster.addrs(), []);
+    assert_eq!(roster.due(now), [dial("name:1", None, Link::Request)]);
+}
+
+#[test]
+fn a_connection_to_a_node_that_is_linked_already_is_dropped() {
+    let mut roster = roster(A);
+    let now = now();
+    roster.learn(now, "nobody-knows:1", None, Hello);
     let unknown = dial("nobody-knows:1", None, Link::Request);
     assert_eq!(roster.due(now), std::slice::from_ref(&unknown));
-    roster.link_up(B, Link::Request, up(1, A)).unwrap();
+    roster.link_up(B, Link::Request, up(1, B)).unwrap();
     assert!(!roster.found(&unknown, B), "there is a link already");
     roster.dialed(&unknown);
-    assert!(roster.due(now).iter().all(|dial| dial.link == Link::Bulk));
+    assert_eq!(roster.due(now), []);
 }
 
 #[test]
 fn the_own_address_is_left_alone_once_it_is_known_for_one() {
     let mut roster = roster(A);
     let now = now();
-    assert!(!roster.learn(now, "a:1", Some(A)));
-    roster.learn(now, "a:1", None);
+    assert!(!roster.learn(now, "a:1", Some(A), Hello));
+    roster.learn(now, "a:1", None, Hello);
     let own = roster.due(now).remove(0);
     assert!(!roster.found(&own, A));
     roster.dialed(&own);
@@ -207,21 +310,22 @@ fn the_own_address_is_left_alone_once_it_is_known_for_one() {
 fn an_address_at_which_another_node_answers_is_tried_again() {
     let mut roster = roster(A);
     let now = now();
-    roster.learn(now, "x:1", None);
+    roster.learn(now, "x:1", None, Hello);
     let dial = roster.due(now).remove(0);
     assert!(roster.found(&dial, B));
-    assert_eq!(roster.addrs(), [(B, "x:1".to_owned())]);
+    assert_eq!(addrs_of(&roster, B), ["x:1"]);
     roster.failed(now, &dial, refused(), 0);
     let again = roster.due(now + SECOND).remove(0);
     assert!(roster.found(&again, C));
-    assert_eq!(roster.addrs(), [(C, "x:1".to_owned())]);
+    assert_eq!(addrs_of(&roster, C), ["x:1"]);
+    assert_eq!(roster.addrs().len(), 1);
 }
 
 #[test]
 fn a_removed_node_is_rejected_until_it_is_readmitted() {
     let mut roster = roster(A);
     let now = now();
-    roster.learn(now, "b:1", Some(B));
+    roster.learn(now, "b:1", Some(B), Hello);
     roster.link_up(B, Link::Request, up(1, B)).unwrap();
     roster.link_up(B, Link::Bulk, up(2, B)).unwrap();
     assert_eq!(roster.remove(B), [1, 2]);
@@ -238,7 +342,8 @@ fn a_removed_node_is_rejected_until_it_is_readmitted() {
 fn addresses_are_bounded_in_length_and_number() {
     let mut roster = roster(A);
     let now = now();
-    assert!(!roster.learn(now, &"x".repeat(PEER_ADDR_BYTES_MAX + 1), None));
-    (0..PEER_ADDRS_MAX).for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None)));
-    assert!(!roster.learn(now, "one:more", None));
+    assert!(!roster.learn(now, &"x".repeat(PEER_ADDR_BYTES_MAX + 1), None, Hello));
+    (0..PEER_ADDRS_MAX).for_each(|number| assert!(roster.learn(now, &format!("x:{number}"), None, Hello)));
+    assert!(!roster.learn(now, "one:more", None, Hello));
+    assert!(roster.learn(now, "one:more", None, Configuration));
 }

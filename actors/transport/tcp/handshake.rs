@@ -9,6 +9,8 @@ use crate::frame::{self, Head, Read};
 use crate::hello::{ConnectionSide, Goodbye, HANDSHAKE_VERSION, Hello};
 use crate::roster::{Dial, PeerProcess};
 use crate::{Duplicate, Link, NodeCondition, Services};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -20,7 +22,7 @@ use tokio_rustls::TlsStream;
 use troupe_base::blocking;
 use troupe_base::clock;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
+use troupe_base::limits::{DIAL_HEAD_START_MS, HANDSHAKE_MS_MAX, RIVAL_ANSWER_MS_MAX};
 
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
@@ -96,10 +98,15 @@ impl Handshake {
         &self.hub
     }
 
-    /// Dials a peer. Returns `None` if a link already exists, or if the address is this process's own.
+    /// Dials a peer. Its name is resolved on every call. Returns `None` if the link is not needed.
     pub(super) async fn dial(&self, dial: &Dial) -> Result<Option<LinkTask>, HandshakeError> {
+        // Not part of the handshake's time: a resolver takes as long to skip one dead name server.
+        let mut addrs = resolve(&dial.addr).await?;
+        // One of a name's addresses may accept connections without being the peer.
+        let first = dial.failures as usize % addrs.len().max(1);
+        addrs.rotate_left(first);
         in_time(async {
-            let tcp = connect(&dial.addr).await?;
+            let tcp = connect(addrs).await?;
             tcp.set_nodelay(true)?;
             let there = tcp.peer_addr()?.ip();
             let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
@@ -339,14 +346,43 @@ async fn resolve(addr: &str) -> io::Result<Vec<SocketAddr>> {
     found.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Connects to the first of the host's addresses that accepts. The name is resolved on every call.
-async fn connect(addr: &str) -> Result<TcpStream, HandshakeError> {
-    let mut outcome = Err(HandshakeError::NoHost);
-    for addr in resolve(addr).await? {
-        match TcpStream::connect(addr).await {
-            Ok(tcp) => return Ok(tcp),
-            Err(error) => outcome = Err(error.into()),
+/// Connects to whichever of `addrs` accepts first. Each has a head start over the next, as in RFC 8305.
+async fn connect(addrs: Vec<SocketAddr>) -> Result<TcpStream, HandshakeError> {
+    // The last one must still have time for its handshake.
+    let head_start_ms = DIAL_HEAD_START_MS.min(HANDSHAKE_MS_MAX.div_ceil(2 * addrs.len().max(1) as u64));
+    let mut addrs = addrs.into_iter();
+    let mut connecting = FuturesUnordered::new();
+    let mut failure = HandshakeError::NoHost;
+    loop {
+        connecting.extend(addrs.next().map(TcpStream::connect));
+        match tokio::time::timeout(Duration::from_millis(head_start_ms), connecting.next()).await {
+            Ok(Some(Ok(tcp))) => return Ok(tcp),
+            Ok(Some(Err(error))) => failure = error.into(),
+            Ok(None) => return Err(failure),
+            Err(_) => {}
         }
     }
-    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use socket2::{Domain, Socket, Type};
+
+    #[tokio::test]
+    async fn a_name_is_reached_although_its_first_addresses_drop_packets() {
+        // The system drops the packets to a listener whose backlog is full.
+        let full = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        full.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        full.listen(0).unwrap();
+        let dead = full.local_addr().unwrap().as_socket().unwrap();
+        let _waiting = TcpStream::connect(dead).await.unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let live = listener.local_addr().unwrap();
+        let tcp = in_time(connect(vec![dead, dead, live])).await.unwrap();
+        assert_eq!(tcp.peer_addr().unwrap(), live);
+        drop(listener);
+        assert!(matches!(connect(vec![live]).await, Err(HandshakeError::Io(_))));
+        assert!(matches!(connect(Vec::new()).await, Err(HandshakeError::NoHost)));
+    }
 }

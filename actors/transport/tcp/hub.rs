@@ -6,7 +6,8 @@ use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
-    DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret, Services,
+    AddrSource, DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret,
+    Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -60,11 +61,11 @@ impl Hub {
     pub(super) fn new(options: TcpOptions) -> Hub {
         let now = clock::monotonic_now();
         let mut roster = Roster::new(options.node, options.removed);
-        for peer in options.remembered {
-            roster.learn(now, &peer.addr, peer.node);
+        for known in options.remembered {
+            roster.learn(now, &known.addr, Some(known.node), known.source);
         }
         for peer in options.peers {
-            roster.learn(now, &peer.addr, peer.node);
+            roster.learn(now, &peer.addr, peer.node, AddrSource::Configuration);
             if let Some(node) = peer.node {
                 roster.pin(&peer.addr, Some(node));
             }
@@ -314,12 +315,9 @@ impl Hub {
             state.boot = hello.boot;
             state.program = Some(hello.program);
             state.environments.clone_from(&hello.environments);
-            if let Some(addr) = &hello.public_addr {
-                state.addr = Some(addr.clone());
-            }
         });
         if let Some(addr) = &hello.public_addr {
-            roster.learn(clock::monotonic_now(), addr, Some(peer));
+            roster.advertised(clock::monotonic_now(), peer, addr);
         }
         match conflict {
             LinkConflict::First => {}

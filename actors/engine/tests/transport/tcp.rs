@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::ClusterId;
-use troupe_transport::{Link, NotSent, PeerAddr, Subsystem, Transport};
+use troupe_transport::{AddrSource, KnownAddr, Link, NotSent, PeerAddr, Subsystem, Transport};
 
 fn any_node_at(addr: &str) -> PeerAddr {
     PeerAddr { node: None, addr: addr.to_owned() }
@@ -259,7 +259,27 @@ async fn a_node_that_moved_is_found_at_its_advertised_address() {
     let second = TcpNode::start(NodeConfig { boot: 2, peers, ..NodeConfig::of(2) });
     first.node.wait_for_link(second.node.id, true).await;
     assert_eq!(first.tcp.links()[&second.node.id].addr, Some(second.addr.clone()));
-    assert!(first.tcp.known().addrs.contains(&(second.node.id, second.addr)));
+    let moved = KnownAddr { node: second.node.id, addr: second.addr, source: AddrSource::Hello };
+    assert_eq!(first.tcp.known().addrs, [moved], "the old address is forgotten");
+}
+
+/// Each dead address accepts connections and sends nothing. Trying them in turn would take over a minute.
+#[tokio::test]
+async fn a_peer_is_reached_however_many_dead_addresses_are_remembered() {
+    let first = TcpNode::start(NodeConfig::of(1));
+    let silent = [(); 16].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let dead = |listener: &TcpListener| KnownAddr {
+        node: first.node.id,
+        addr: listener.local_addr().unwrap().to_string(),
+        source: AddrSource::Hello,
+    };
+    let remembered = silent.iter().map(dead).collect();
+    let second = TcpNode::start(NodeConfig { remembered, ..NodeConfig::of(2) });
+    let by_name = PeerAddr { addr: first.addr.replace("127.0.0.1", "localhost"), ..first.at() };
+    assert_eq!(second.tcp.connect(&by_name).await, Ok(first.node.id));
+    second.reaches(first.node.id).await;
+    let known: Vec<String> = second.tcp.known().addrs.into_iter().map(|known| known.addr).collect();
+    assert_eq!(known, [first.addr, by_name.addr]);
 }
 
 #[tokio::test]

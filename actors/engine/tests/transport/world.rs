@@ -12,7 +12,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{
-    DiskState, Environment, Link, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem, Transport,
+    DiskState, Environment, KnownAddr, Link, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem,
+    Transport,
 };
 
 /// A timeout that no expected event reaches.
@@ -101,6 +102,7 @@ pub(crate) struct NodeConfig {
     pub(crate) advertises_addr: bool,
     pub(crate) trusts_peers: bool,
     pub(crate) peers: Vec<PeerAddr>,
+    pub(crate) remembered: Vec<KnownAddr>,
 }
 
 impl NodeConfig {
@@ -117,6 +119,7 @@ impl NodeConfig {
             advertises_addr,
             trusts_peers: true,
             peers: Vec::new(),
+            remembered: Vec::new(),
         }
     }
 }
@@ -153,7 +156,7 @@ impl TcpNode {
             environments: Arc::new(move || stores_of(number)),
             disk: Arc::new(DiskState::default),
             peers: config.peers,
-            remembered: Vec::new(),
+            remembered: config.remembered,
             removed: BTreeSet::new(),
             ping_counts: Vec::new(),
         };
