@@ -24,9 +24,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, ShardIndex};
 use troupe_base::limits::{
-    ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS, ANTI_ENTROPY_INBOX_MAX, ANTI_ENTROPY_KEYS_MAX,
-    ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX, ANTI_ENTROPY_RESTS_MAX,
-    ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS, ANTI_ENTROPY_YIELD_MS,
+    ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_BUSY_TICK_MS, ANTI_ENTROPY_IDLE_TICK_MS, ANTI_ENTROPY_INBOX_MAX,
+    ANTI_ENTROPY_KEYS_MAX, ANTI_ENTROPY_PAGE_YIELD_MS_MAX, ANTI_ENTROPY_PROGRESS_MS, ANTI_ENTROPY_READS_MAX,
+    ANTI_ENTROPY_RESTS_MAX, ANTI_ENTROPY_SLICE_BYTES, ANTI_ENTROPY_SLICE_ITEMS, ANTI_ENTROPY_TICK_MS,
+    ANTI_ENTROPY_YIELD_MS,
 };
 use troupe_control::layout::{CurrentLayout, LayoutUse, ShardSet};
 use troupe_garbage_collection::removal::remove;
@@ -365,7 +366,7 @@ impl AntiEntropyActor {
     fn ask(&self, ask: AskId, peer: NodeId, question: AntiEntropyRequest) {
         let body = question.encode();
         let sent = body.len() as u64;
-        let deadline = Duration::from_millis(AntiEntropyLimits::default().ask_ms);
+        let deadline = Duration::from_millis(ANTI_ENTROPY_ASK_MS);
         let asked = self.parts.peers.request(peer, Link::Bulk, Subsystem::AntiEntropy, body.into(), deadline);
         // The core compares a listing with the same spans here. Reading them meanwhile keeps it from waiting for the disk.
         let own_rows = matches!(question, AntiEntropyRequest::List(..)).then(|| self.read(question));

@@ -3,7 +3,7 @@
 use crate::round::ResponseLimits;
 use troupe_base::limits::{
     ANTI_ENTROPY_ASK_MS, ANTI_ENTROPY_FULL_PAUSE_MS, ANTI_ENTROPY_INTERVAL_MS, ANTI_ENTROPY_RECHECK_MS,
-    ANTI_ENTROPY_RETRY_MS, ANTI_ENTROPY_ROUNDS_BEGUN_MAX, ANTI_ENTROPY_ROUNDS_MAX,
+    ANTI_ENTROPY_RETRY_MS, ANTI_ENTROPY_ROUNDS_BEGUN_MAX, ANTI_ENTROPY_ROUNDS_MAX, LINK_TIMEOUT_MS,
 };
 
 /// The limits of anti-entropy. The simulator lowers them so that every run reaches them.
@@ -17,7 +17,7 @@ pub struct AntiEntropyLimits {
     pub recheck_ms: u64,
     /// How long a replica with a full disk is sent nothing.
     pub full_pause_ms: u64,
-    /// The timeout of a request.
+    /// The longest time that the transport takes to end a request, transit included.
     pub ask_ms: u64,
     /// Rounds that are active at the same time.
     pub rounds_max: usize,
@@ -36,7 +36,7 @@ impl Default for AntiEntropyLimits {
             retry_ms: ANTI_ENTROPY_RETRY_MS,
             recheck_ms: ANTI_ENTROPY_RECHECK_MS,
             full_pause_ms: ANTI_ENTROPY_FULL_PAUSE_MS,
-            ask_ms: ANTI_ENTROPY_ASK_MS,
+            ask_ms: ANTI_ENTROPY_ASK_MS + LINK_TIMEOUT_MS.end(),
             rounds_max: ANTI_ENTROPY_ROUNDS_MAX,
             running_max: ANTI_ENTROPY_ROUNDS_BEGUN_MAX,
             answers: ResponseLimits::default(),

@@ -87,10 +87,12 @@ pub const SHARD_WRITES_IN_FLIGHT_MAX: usize = 4096;
 pub const SHARD_BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
 
 /// How long a write waits for the disk, in seconds: longer than any disk takes that still works, shorter than most
-/// clients wait. Beyond it: 503, and the write may or may not be kept.
+/// clients wait. Its wait for other replicas starts anew while a link has a backlog ([`LINK_BACKLOG_MS`]). Beyond it: 503,
+/// and the write may or may not be kept.
 pub const WRITE_TIMEOUT_S: u64 = 30;
 
-/// Milliseconds between two ticks at which a shard checks the replicas that it waits for.
+/// Milliseconds between two ticks at which a shard checks the replicas that it waits for. A backlog on a link
+/// puts the tick off.
 pub const PEER_TICK_MS: u64 = 1000;
 
 /// Ticks within which a replica must answer a batch: as long as a client waits. After that the replica counts as "not
@@ -346,13 +348,13 @@ pub const PROPOSAL_REMINDER_TICKS: u32 = 3;
 /// coordinator can still report the outcome. Beyond it: 503, and the write may or may not be kept.
 pub const COORDINATE_TIMEOUT_S: u64 = WRITE_TIMEOUT_S + 2;
 
-/// How long a read waits for one replica before it continues without it, in seconds: much longer than any answer takes,
-/// shorter than clients wait. If too few other replicas answer: 503.
+/// How long a replica may work on a read, in seconds: much longer than any takes, shorter than clients wait. As with every
+/// request between nodes, the time in transit does not count. If too few other replicas answer: 503.
 pub const REPLICA_READ_TIMEOUT_S: u64 = 5;
 
 /// Bounds of the hedge delay in milliseconds, after which a read asks one more replica than it needs. The delay is the
 /// 95th percentile of recent response times. A lower bound would double requests at every hiccup, a higher one would
-/// expose one slow disk.
+/// expose one slow disk. The measured round trip is added to the upper bound.
 pub const HEDGE_MS: std::ops::RangeInclusive<u64> = 2..=200;
 
 /// The hedge delay before any response was timed.
@@ -767,7 +769,7 @@ pub const ANTI_ENTROPY_FULL_PAUSE_MS: u64 = 30_000;
 /// like differences for as long as a commit takes.
 pub const ANTI_ENTROPY_RECHECK_MS: u64 = 100;
 
-/// Timeout of one request to another replica, in milliseconds: more than a busy disk takes for a commit. Beyond it the
+/// How long another replica may work on one request, in milliseconds: more than a busy disk takes for a commit. Beyond it the
 /// round ends, and another one begins later.
 pub const ANTI_ENTROPY_ASK_MS: u64 = 30_000;
 
@@ -889,8 +891,13 @@ pub const CORRELATION_IDS_MAX: usize = MERGES_PER_MESSAGE_MAX;
 /// A node that works longer than this for another node's client logs it, in milliseconds. No such work waits on purpose.
 pub const PEER_REQUEST_SLOW_MS: u64 = 1000;
 
-/// Bytes of frames that are encoded ahead of a link's socket. More would only delay later, shorter messages.
-pub const LINK_WRITE_BYTES: usize = 4 * PIECE_BYTES_MAX;
+/// Longest body of a request or an answer that passes longer ones in a link's queue, in bytes. A request that names only
+/// keys is never longer, so the one-way message that withdraws it cannot pass it.
+pub const SMALL_MESSAGE_BYTES_MAX: usize = 8 << 10;
+
+/// Unsent bytes from which a link's socket takes no more (`TCP_NOTSENT_LOWAT`), because nothing can pass what is in the
+/// socket. Bytes in flight do not count, so this does not limit the rate of a distant link.
+pub const SOCKET_UNSENT_BYTES_MAX: u32 = 32 << 10;
 
 /// Bytes that one link reads before it yields to the other links of its thread.
 pub const LINK_READ_YIELD_BYTES: usize = 256 << 10;
@@ -898,10 +905,10 @@ pub const LINK_READ_YIELD_BYTES: usize = 256 << 10;
 /// Longest deadline of a request between nodes, in milliseconds. A longer one is clamped.
 pub const REQUEST_DEADLINE_MS_MAX: u64 = 86_400_000;
 
-/// Messages queued for one link, counted separately for short and long ones. Beyond it: not sent.
+/// Messages queued for one link, counted separately for small, medium and long ones. Beyond it: not sent.
 pub const LINK_QUEUE_MESSAGES_MAX: usize = 16_384;
 
-/// Bytes queued for one link, counted separately for short and long messages: the memory that a slow peer can cost.
+/// Bytes queued for one link, counted separately for small, medium and long messages: the memory that a slow peer can cost.
 /// Beyond it: not sent. A larger message is accepted when nothing else waits.
 pub const LINK_QUEUE_BYTES_MAX: usize = 32 << 20;
 
@@ -920,28 +927,50 @@ pub const LINK_SERVED_BYTES_MAX: usize = 64 << 20;
 /// refused as busy.
 pub const LINK_ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2 * 3;
 
+/// Default for `rpc_timeout_msec`: how much longer than its deadline a request may take while its link works, and the most
+/// that backlogs add to a wait for peers, in milliseconds. It is no estimate, only a bound for a link that moves and gets
+/// nowhere. Two full queues take about this long on an uplink of 2 Mbit/s. Beyond it: not sent, or outcome unknown.
+pub const TRANSFER_MS_DEFAULT: u64 = 300_000;
+
+/// The values that `rpc_timeout_msec` and `rpc_ping_timeout_msec` may have. A shorter time is below one retransmission of
+/// TCP. With a longer one, anti-entropy would give up before the transport.
+pub const LINK_TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1000..=600_000;
+
+/// A link whose socket has not kept up with its queue for this many milliseconds has a backlog. A fast link empties a full
+/// queue sooner, so that its bursts prolong no wait.
+pub const LINK_BACKLOG_MS: u64 = 1000;
+
 /// Milliseconds between two pings of a link.
 pub const PING_INTERVAL_MS: u64 = 1000;
 
 /// The same while a request waits for its answer.
 pub const PING_INTERVAL_BUSY_MS: u64 = 500;
 
-/// How long a ping may stay unanswered before the link counts as lost, in milliseconds. A peer that is only slow to
-/// serve requests still answers pings. With the wait for the next ping, a request fails within five seconds of a hang.
+/// Default for `rpc_ping_timeout_msec`: how long nothing may arrive after a ping before the link counts as lost, in
+/// milliseconds, plus [`LINK_ROUND_TRIPS`]. This part is for the pauses of a busy peer, which no round trip predicts. With
+/// the wait for the next ping, a request to a near peer fails within five seconds of a hang.
 pub const PING_TIMEOUT_MS: u64 = 4000;
 
-/// How long a link may be silent before it counts as lost, in milliseconds. It ends the links of a node that has hung
-/// itself, before that node reads requests that their senders have given up.
-pub const LINK_SILENCE_MS_MAX: u64 = 5000;
+/// How long a link with that timeout may be silent even if this node has sent no ping, in milliseconds, plus
+/// [`LINK_ROUND_TRIPS`]. It ends the links of a node that has hung itself, before that node reads requests that their
+/// senders have given up.
+pub const LINK_SILENCE_MS_MAX: u64 = PING_TIMEOUT_MS + PING_INTERVAL_MS;
 
-/// How long a ping may stay unanswered before other replicas are preferred, in milliseconds. The link stays up,
-/// so a wrong suspicion fails no request.
+/// How long nothing may arrive after a ping before the peer is suspected, in milliseconds, plus [`LINK_ROUND_TRIPS`]. Other
+/// replicas are then preferred, and requests that are past their deadlines fail. The link stays up.
 pub const LINK_SUSPECT_MS: u64 = 1500;
+
+/// Each wait for a sign of life is longer by this many times the link's latest round trip. A full modem queue both delays
+/// and drops packets, and TCP takes about three round trips to repeat one twice.
+pub const LINK_ROUND_TRIPS: u32 = 4;
+
+/// The longest round trip that counts for that, in milliseconds, so that one late pong cannot hide a dead peer for long.
+pub const LINK_ROUND_TRIP_MS_MAX: u64 = 5000;
 
 /// Milliseconds between two checks of a link's deadlines. A timeout may be reported this much late.
 pub const LINK_TICK_MS: u64 = 100;
 
-/// Incoming connections that are not authenticated yet. One more evicts one of them: see `transport/tcp/accept.rs`.
+/// Incoming connections that are not authenticated yet. One more evicts one of them: see `actors/transport/tcp/run.rs`.
 pub const HANDSHAKES_MAX: usize = 128;
 
 /// TLS handshakes that a node answers per second. Each costs the node a key exchange and a signature, while replaying a
@@ -949,12 +978,13 @@ pub const HANDSHAKES_MAX: usize = 128;
 /// [`HANDSHAKE_MS_MAX`].
 pub const HANDSHAKES_PER_SECOND_MAX: u32 = 200;
 
-/// How long a connection may take to authenticate, in milliseconds.
+/// How long a connection may take to authenticate, in milliseconds. A constant, because nothing is measured yet, and a
+/// stranger must not choose it. The three round trips of a handshake may take 1.6 s each. Beyond it: dialed again.
 pub const HANDSHAKE_MS_MAX: u64 = 5000;
 
 /// How long a peer's process has to answer a ping when another process with the same key connects, in milliseconds.
-/// Much longer than a round trip, and short enough that a machine returning from a power cut is admitted within its
-/// handshake timeout.
+/// A constant, so that a machine returning from a power cut is admitted within [`HANDSHAKE_MS_MAX`]. A process that
+/// answers later only loses its link: it dials again, and stays if it is the older one.
 pub const RIVAL_ANSWER_MS_MAX: u64 = 1500;
 
 /// How long a duplicate node stays reported, in milliseconds. A service manager that restarts the copy renews the
@@ -988,11 +1018,11 @@ pub const DIAL_HEAD_START_MS: u64 = 250;
 pub const DIAL_RECHECK_MS: u64 = 20_000;
 
 /// Milliseconds that the redundant one of two simultaneously dialed links stays open, so that its in-flight requests
-/// finish: much longer than most requests take. Requests still unanswered then fail as on any lost link.
+/// finish, plus [`LINK_ROUND_TRIPS`]. Requests still unanswered then fail as on any lost link.
 pub const RETIRED_LINK_MS: u64 = 2000;
 
 /// Milliseconds that the node with the larger id waits before it redials, so that a pair seldom opens two connections
-/// at once.
+/// at once. If the handshake takes longer, that only costs a connection.
 pub const DIAL_STAGGER_MS: u64 = 500;
 
 /// Peer addresses that a node keeps: more than a cluster has nodes. Further ones are ignored, unless they are

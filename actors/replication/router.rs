@@ -118,10 +118,7 @@ impl Router {
 
     /// How long a read waits before it asks one more replica: the 95th percentile of the two nearest candidates.
     pub(super) fn hedge_delay(&self, candidates: &[NodeId]) -> Duration {
-        let links = self.peers.links();
-        let usual = candidates.iter().take(2).filter_map(|node| links.get(node)?.answer_p95_us);
-        let usual_ms = usual.max().map_or(HEDGE_MS_DEFAULT, |time_us| time_us.div_ceil(1000));
-        Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), *HEDGE_MS.end()))
+        hedge_delay(candidates, &self.peers.links())
     }
 
     /// Waits briefly for the row check of this node's replica, if this node is among `nodes`.
@@ -131,7 +128,7 @@ impl Router {
         }
     }
 
-    /// Sends a read request to another node. It fails after [`REPLICA_READ_TIMEOUT_S`].
+    /// Sends a read request to another node. That node may work on it for [`REPLICA_READ_TIMEOUT_S`].
     pub(super) fn ask(
         &self,
         node: NodeId,
@@ -239,6 +236,14 @@ impl Drop for ServedCall<'_> {
     fn drop(&mut self) {
         self.0.served().remove(&self.1);
     }
+}
+
+fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Duration {
+    let nearest = || candidates.iter().take(2).filter_map(|node| links.get(node));
+    let round_trip_ms = nearest().filter_map(|link| link.round_trip_us).max().unwrap_or(0) / 1000;
+    let usual_us = nearest().filter_map(|link| link.answer_p95_us).max();
+    let usual_ms = usual_us.map_or(round_trip_ms + HEDGE_MS_DEFAULT, |time_us| time_us.div_ceil(1000));
+    Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
 }
 
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One
@@ -365,5 +370,18 @@ mod tests {
                 conditions_failed: 1
             }
         );
+    }
+
+    #[test]
+    fn a_distant_replica_is_not_hedged_before_it_can_have_answered() {
+        let delay_ms = |round_trip_us, answer_p95_us| {
+            let link =
+                LinkState { round_trip_us: Some(round_trip_us), answer_p95_us, ..LinkState::default() };
+            hedge_delay(&[NodeId([1; 32])], &[(NodeId([1; 32]), link)].into()).as_millis()
+        };
+        assert_eq!(delay_ms(100, Some(900_000)), 200);
+        assert_eq!(delay_ms(300_000, Some(310_000)), 310);
+        assert_eq!(delay_ms(300_000, Some(900_000)), 500);
+        assert_eq!(delay_ms(300_000, None), 350);
     }
 }

@@ -24,15 +24,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, ready};
-use std::time::Duration;
 use std::{fmt, task};
 use tokio::sync::{Notify, mpsc, oneshot};
 use troupe_base::account::{Account, FairQueue};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{ItemKey, NodeId, PartitionHash, ShardIndex, SortKey};
 use troupe_base::limits::{
-    ITEM_COST, LANE_BYTES_MAX, PEER_TICK_MS, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX,
-    SHARD_YIELD_BYTES, SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
+    ITEM_COST, LANE_BYTES_MAX, SHARD_BYTES_IN_FLIGHT_MAX, SHARD_REQUESTS_MAX, SHARD_YIELD_BYTES,
+    SHARD_YIELD_MESSAGES, SMALL_WRITE_COST_MAX,
 };
 use troupe_base::request_context::TimedWrite;
 use troupe_store::integrity::row_check::Repair;
@@ -446,10 +445,13 @@ impl ShardActor {
                     self.sender.answer(answer, outcome.map(|()| receipts));
                 }
             }
-            Effect::ScheduleTick => self.send_to_self(async {
-                tokio::time::sleep(Duration::from_millis(PEER_TICK_MS)).await;
-                Tick
-            }),
+            Effect::ScheduleTick => {
+                let tick = self.sender.peer_tick();
+                self.send_to_self(async {
+                    tick.await;
+                    Tick
+                });
+            }
             Effect::Wake { poll } => {
                 if let Some(signal) = self.polls.get(&poll) {
                     signal.notify_one();

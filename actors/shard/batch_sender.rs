@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use troupe_base::ids::{NodeId, ShardIndex, WriterId};
 use troupe_base::limits::{
-    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
+    MERGE_BULK_BYTES_MIN, MERGES_PER_MESSAGE_MAX, PEER_TICK_MS, PIECE_BYTES_MAX, UNSHARED_WRITERS_MERGES_MAX,
     WRITE_TIMEOUT_S,
 };
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::RequestContext;
 use troupe_causality::Context;
 use troupe_store::lane::{Batch, LaneHandle};
-use troupe_transport::{Link, OnOutcome, Peers, Subsystem};
+use troupe_transport::{Link, OnOutcome, Peers, Subsystem, wait_for_peers};
 
 /// Another replica has stored a batch, or has failed to.
 #[derive(Message)]
@@ -82,6 +82,14 @@ impl BatchSender {
             batches: RefCell::default(),
             replies: RefCell::default(),
             is_flush_scheduled: Cell::new(false),
+        }
+    }
+
+    /// Resolves when peers have had one more tick to answer. Time in which a link works off a backlog does not count.
+    pub(super) fn peer_tick(&self) -> impl Future<Output = ()> + use<> {
+        let peers = Arc::clone(&self.sender.peers);
+        async move {
+            wait_for_peers(&*peers, Duration::from_millis(PEER_TICK_MS), std::future::pending::<()>()).await;
         }
     }
 

@@ -46,7 +46,7 @@ use troupe_store::totals::Growth;
 use troupe_store::{
     FailureCause, Position, ShardMeta, Snapshot, Store, StoreError, StoreSnapshot, outcomes, rehearse_writes,
 };
-use troupe_transport::Peers;
+use troupe_transport::{Peers, wait_for_peers};
 
 /// The shards of this node. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
@@ -66,6 +66,7 @@ struct ShardsInner {
     status_changed: watch::Sender<()>,
     store: Arc<dyn Store>,
     lane: LaneHandle,
+    peers: Peers,
     pollers: Arc<AtomicUsize>,
     next_poll: AtomicU64,
     change_logs: Arc<ChangeLogs>,
@@ -128,6 +129,7 @@ impl Shards {
             arbiters: threads.clone(),
             store: Arc::clone(&store),
             lane: lane.clone(),
+            peers: Arc::clone(&peers),
             pollers: Arc::default(),
             status_changed: watch::Sender::default(),
             next_poll: AtomicU64::new(0),
@@ -245,7 +247,7 @@ impl Shards {
             });
         }
         drop(plan);
-        let outcomes = tally.outcomes().await;
+        let outcomes = tally.outcomes(&*self.inner.peers).await;
         if let Some(timing) = timing {
             timing.answered();
         }
@@ -324,7 +326,7 @@ impl Shards {
         for ((shard, states), answer) in merges.into_iter().zip(answers) {
             self.send_or_refuse(shard, answer, |answer| ShardRequest::Merge { states, answer });
         }
-        tally.outcomes().await.into_iter().map(|outcome| outcome.map(drop)).collect()
+        tally.outcomes(&*self.inner.peers).await.into_iter().map(|outcome| outcome.map(drop)).collect()
     }
 
     /// Replaces damaged rows of one shard in one transaction, and returns once that is durable.
@@ -377,10 +379,10 @@ impl Shards {
     async fn commit(&self, shard: ShardIndex, request: impl FnOnce(ReplyTo) -> ShardRequest) -> WriteOutcome {
         let (answer, answered) = oneshot::channel();
         self.send_or_refuse(shard, answer.into(), request);
-        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
-            Err(_) => Err(WriteError::Unknown(UnknownCause::Timeout)),
+        match wait_for_peers(&*self.inner.peers, Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+            Some(Ok(outcome)) => outcome,
+            Some(Err(_)) => Err(WriteError::Unknown(UnknownCause::Stopping)),
+            None => Err(WriteError::Unknown(UnknownCause::Timeout)),
         }
     }
 

@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
 use troupe_base::account::Account;
 use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
@@ -22,6 +21,7 @@ use troupe_store::range::KeyRange;
 use troupe_store::schedule::ScheduleKey;
 use troupe_store::segments::SegmentSet;
 use troupe_store::totals::Growth;
+use troupe_transport::{Transport, wait_for_peers};
 
 /// A request to a shard, with the channel for its answer if it has one.
 pub(super) enum ShardRequest {
@@ -166,10 +166,10 @@ impl Tally {
         (Tally(tally), (0..parts).map(part))
     }
 
-    /// The outcome of each part, in order. Waits for at most the write timeout.
-    pub(super) async fn outcomes(mut self) -> Vec<WriteOutcome> {
+    /// The outcome of each part, in order. Waits for the write timeout, and for backlogs of `peers`.
+    pub(super) async fn outcomes(mut self, peers: &dyn Transport) -> Vec<WriteOutcome> {
         // Only the parts that time out have an unknown outcome.
-        let _ = timeout(Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
+        wait_for_peers(peers, Duration::from_secs(WRITE_TIMEOUT_S), &mut self).await;
         let outcomes = std::mem::take(&mut self.0.parts().outcomes);
         let late = || Err(WriteError::Unknown(UnknownCause::Timeout));
         outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(late)).collect()
@@ -224,12 +224,13 @@ impl Drop for TallySlot {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
+    use troupe_test_kit::no_peers::NoPeers;
 
     #[tokio::test(start_paused = true)]
     async fn each_part_has_its_own_outcome_and_the_last_one_ends_the_wait() {
         let (tally, answers) = Tally::new(3);
         let mut answers: Vec<ReplyTo> = answers.collect();
-        let mut outcomes = Box::pin(tally.outcomes());
+        let mut outcomes = Box::pin(tally.outcomes(&NoPeers));
         answers.remove(1).send(Err(WriteError::Overloaded));
         answers.remove(0).send(Ok(vec![]));
         assert!(outcomes.as_mut().now_or_never().is_none(), "one is open");
@@ -244,12 +245,12 @@ mod tests {
         let mut answers: Vec<ReplyTo> = answers.collect();
         answers.remove(0).send(Ok(vec![]));
         let late = Err(WriteError::Unknown(UnknownCause::Timeout));
-        assert_eq!(tally.outcomes().await, [Ok(vec![]), late]);
+        assert_eq!(tally.outcomes(&NoPeers).await, [Ok(vec![]), late]);
         answers.remove(0).send(Ok(vec![]));
     }
 
     #[tokio::test]
     async fn a_tally_without_parts_is_ready_at_once() {
-        assert_eq!(Tally::new(0).0.outcomes().await, []);
+        assert_eq!(Tally::new(0).0.outcomes(&NoPeers).await, []);
     }
 }

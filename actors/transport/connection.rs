@@ -3,26 +3,31 @@
 //! ```text
 //! frames ──▶ receive ──▶ effect        tick ──▶ ping, expired requests, silence
 //! ```
+//!
+//! Every byte that arrives is a sign of life, since a pong may wait behind other bytes. The peer enforces the deadlines of
+//! requests, and replies to each one. So a request on a working link needs no estimate of how long its bytes will take.
 
 use super::frame::{self, Frame, FrameError, Head};
 use super::hello::Goodbye;
 use super::outbox::{Encoded, OutgoingMessage, Pending};
-use super::{Environment, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome};
+use super::{
+    Environment, LinkTimeouts, NodeCondition, NotSent, Refusal, RequestError, Subsystem, UnknownOutcome,
+};
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 use troupe_base::format::{FormatVersion, SUPPORTED};
 use troupe_base::ids::ClusterId;
 use troupe_base::limits::{
-    LINK_ANSWER_BYTES_MAX, LINK_SERVED_BYTES_MAX, LINK_SERVED_MAX, LINK_SILENCE_MS_MAX, LINK_SUSPECT_MS,
-    MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX, PEER_ENVIRONMENTS_MAX, PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS,
-    PING_INTERVAL_MS, PING_TIMEOUT_MS,
+    LINK_ANSWER_BYTES_MAX, LINK_BACKLOG_MS, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LINK_SERVED_BYTES_MAX,
+    LINK_SERVED_MAX, LINK_SUSPECT_MS, MESSAGE_BYTES_MAX, MESSAGE_HEAD_BYTES_MAX, PEER_ENVIRONMENTS_MAX,
+    PIECE_BYTES_MAX, PING_INTERVAL_BUSY_MS, PING_INTERVAL_MS,
 };
 use troupe_base::request_context::RequestOrigin;
 
 /// The action that a frame causes. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Effect<A> {
-    /// Serve a request, then call `LinkProtocol::served` with its size. The peer waits at most `deadline`.
+    /// Serve a request, then call `LinkProtocol::served` with its size. It is given up after `deadline`.
     Serve {
         id: u64,
         subsystem: Subsystem,
@@ -77,9 +82,8 @@ pub enum LinkError {
     /// The peer closed the link with a reason.
     #[error("{0}")]
     Goodbye(Goodbye),
-    /// The peer was silent for too long, or answered no ping.
-    #[error("the peer answered no ping for {PING_TIMEOUT_MS} ms, or was silent for {LINK_SILENCE_MS_MAX} ms")]
-    Silent,
+    #[error("the peer answered no ping, and has been silent for {} ms", .0.as_millis())]
+    Silent(Duration),
 }
 
 /// The work that is due at a tick.
@@ -93,12 +97,15 @@ pub(crate) struct Due<A> {
 /// The protocol state of one link.
 pub struct LinkProtocol<A> {
     version: u8,
+    timeouts: LinkTimeouts,
     opened: Instant,
     last_received: Instant,
     pinged: Option<Instant>,
     ticked: Instant,
-    /// When the oldest unanswered ping was sent, plus the time for which this node has been paused since.
+    /// When the first ping after `last_received` was sent, plus the time for which this node has been paused since.
     unanswered: Option<Instant>,
+    /// Since when the socket has not kept up with the queue.
+    blocked: Option<Instant>,
     pending: Pending<A>,
     round_trip: RoundTrip,
     /// The pieces of a long message received so far.
@@ -112,14 +119,16 @@ pub struct LinkProtocol<A> {
 
 impl<A> LinkProtocol<A> {
     /// A link on which both sides have agreed on the format version `version`.
-    pub fn new(now: Instant, version: u8) -> LinkProtocol<A> {
+    pub fn new(now: Instant, version: u8, timeouts: LinkTimeouts) -> LinkProtocol<A> {
         LinkProtocol {
             version,
+            timeouts,
             opened: now,
             last_received: now,
             pinged: None,
             ticked: now,
             unanswered: None,
+            blocked: None,
             pending: Pending::new(),
             round_trip: RoundTrip::default(),
             assembly: Vec::new(),
@@ -144,6 +153,20 @@ impl<A> LinkProtocol<A> {
         &self.round_trip
     }
 
+    /// Records that bytes have arrived, whether or not they complete a frame.
+    pub(crate) fn heard(&mut self, now: Instant) {
+        debug_assert!(now >= self.last_received, "time goes forward");
+        self.last_received = now;
+        self.unanswered = None;
+    }
+
+    /// Records whether the socket has left anything unwritten. Returns whether the link is working off a backlog.
+    pub(crate) fn wrote(&mut self, now: Instant, is_blocked: bool) -> bool {
+        self.blocked = is_blocked.then(|| self.blocked.unwrap_or(now));
+        let is_lasting = |since| now >= since + Duration::from_millis(LINK_BACKLOG_MS);
+        self.blocked.is_some_and(is_lasting) && !self.is_suspected(now)
+    }
+
     /// Handles a frame. `answer_bytes` is the size of the answers that wait to be sent.
     pub fn receive(
         &mut self,
@@ -151,7 +174,6 @@ impl<A> LinkProtocol<A> {
         frame: Frame<'_>,
         answer_bytes: usize,
     ) -> Result<Option<Effect<A>>, LinkError> {
-        self.last_received = now;
         // The peer switches as soon as it learns that the cluster's version has risen.
         let has_risen = frame.version > self.version && SUPPORTED.contains(FormatVersion(frame.version));
         if frame.version != self.version && !has_risen {
@@ -172,12 +194,6 @@ impl<A> LinkProtocol<A> {
         self.message(now, head, body, answer_bytes)
     }
 
-    /// Handles a frame of a kind that this version does not know.
-    pub fn receive_unknown(&mut self, now: Instant, kind: u8) -> Effect<A> {
-        self.last_received = now;
-        Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
-    }
-
     fn message(
         &mut self,
         now: Instant,
@@ -193,6 +209,7 @@ impl<A> LinkProtocol<A> {
             }
             Head::Answer { id } => Ok(self.ended(now, id, Ok(body()))),
             Head::Refused { id, refusal } => Ok(self.ended(now, id, Err(refusal.into()))),
+            Head::Expired { id } => Ok(self.ended(now, id, Err(UnknownOutcome::Deadline.into()))),
             Head::Tell { subsystem } => {
                 Ok(Subsystem::from_number(subsystem)
                     .map(|subsystem| Effect::Tell { subsystem, body: body() }))
@@ -204,16 +221,13 @@ impl<A> LinkProtocol<A> {
             }
             Head::Pong { sent_us, pings } => {
                 let sent = self.opened + Duration::from_micros(sent_us.min(self.micros(now)));
-                self.unanswered = None;
                 self.round_trip.pong(now.saturating_duration_since(sent));
                 Ok(Some(Effect::Measured { sent_us, pings }))
             }
             Head::NotUnderstood { kind } => Ok(Some(Effect::NotUnderstood { kind })),
             Head::Goodbye(goodbye) => {
-                // A stopping peer has answered every request that it began, unless the deadline passed. It counts
-                // deadlines in whole milliseconds.
-                if goodbye == Goodbye::Stopping && !self.pending.is_any_due_by(now + Duration::from_millis(1))
-                {
+                // A stopping peer has replied to every request that it began.
+                if goodbye == Goodbye::Stopping {
                     self.unanswered_error = Refusal::Stopping.into();
                 }
                 Err(LinkError::Goodbye(goodbye))
@@ -250,10 +264,12 @@ impl<A> LinkProtocol<A> {
         if !is_answered {
             self.served -= 1;
         }
+        debug_assert!(self.served > 0 || self.served_bytes == [0; 2], "bytes are held for no request");
     }
 
     /// Records that queued messages were encoded as frames.
     pub(crate) fn record_encoded(&mut self, encoded: &Encoded<A>) {
+        debug_assert!(encoded.answers <= self.served, "an answer without a request");
         self.served -= encoded.answers;
     }
 
@@ -273,26 +289,40 @@ impl<A> LinkProtocol<A> {
         let paused = since(std::mem::replace(&mut self.ticked, now))
             .saturating_sub(Duration::from_millis(PING_INTERVAL_MS));
         self.unanswered = self.unanswered.map(|sent| sent + paused);
-        if self.unanswered.is_some_and(|sent| since(sent) >= Duration::from_millis(PING_TIMEOUT_MS))
-            || since(self.last_received) >= Duration::from_millis(LINK_SILENCE_MS_MAX)
+        let timeout = self.timeouts.ping + self.allowance();
+        if self.unanswered.is_some_and(|sent| since(sent) >= timeout)
+            || since(self.last_received) >= timeout + Duration::from_millis(PING_INTERVAL_MS)
         {
-            return Err(LinkError::Silent);
+            return Err(LinkError::Silent(since(self.last_received)));
         }
         let is_busy = self.pending.is_any_waiting();
         let interval = Duration::from_millis(if is_busy { PING_INTERVAL_BUSY_MS } else { PING_INTERVAL_MS });
         let is_due = self.pinged.is_none_or(|pinged| since(pinged) >= interval);
         let ping = is_due.then(|| self.ping(now));
-        Ok(Due { ping, expired: self.pending.expired(now).collect() })
+        let grace = self.grace(now);
+        Ok(Due { ping, expired: self.pending.expired(now, grace).collect() })
     }
 
-    /// Whether a ping has been unanswered for [`LINK_SUSPECT_MS`].
+    /// What every wait for a sign of life adds for the distance. It follows the latest round trip and not an average, because
+    /// a modem's queue fills within seconds, and a peer's pause must be forgotten as quickly.
+    pub(crate) fn allowance(&self) -> Duration {
+        self.round_trip.latest.min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX)) * LINK_ROUND_TRIPS
+    }
+
+    /// How long past their deadlines requests may wait for their turn or for their reply.
+    pub(crate) fn grace(&self, now: Instant) -> Duration {
+        if self.is_suspected(now) { Duration::ZERO } else { self.timeouts.transfer }
+    }
+
+    /// Whether nothing has arrived after a ping for [`LINK_SUSPECT_MS`] and the allowance.
     pub(crate) fn is_suspected(&self, now: Instant) -> bool {
         self.unanswered
-            .is_some_and(|sent| now.saturating_duration_since(sent) >= Duration::from_millis(LINK_SUSPECT_MS))
+            .is_some_and(|sent| now >= sent + Duration::from_millis(LINK_SUSPECT_MS) + self.allowance())
     }
 
     /// Records a ping and returns its number. The numbers ascend.
     pub(crate) fn ping(&mut self, now: Instant) -> u64 {
+        debug_assert!(self.pinged.is_none_or(|pinged| pinged <= now), "the numbers of pings ascend");
         self.pinged = Some(now);
         self.unanswered.get_or_insert(now);
         self.micros(now)
@@ -308,11 +338,13 @@ impl<A> LinkProtocol<A> {
     }
 }
 
-/// The error for a request that timed out in the queue.
-pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
+/// The action for a frame of a kind that this version does not know.
+pub(crate) fn not_understood<A>(kind: u8) -> Effect<A> {
+    Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind }))
+}
 
-#[cfg(test)]
-mod tests;
+/// The error for a request that timed out in the queue, or found too many in flight.
+pub(crate) const LATE: RequestError = RequestError::NotSent(NotSent::QueueFull);
 
 /// The window of the percentile: an eighth of a second at a thousand requests per second.
 const ANSWERS: usize = 128;
@@ -320,6 +352,7 @@ const ANSWERS: usize = 128;
 /// The response times of one link.
 #[derive(Default)]
 pub(crate) struct RoundTrip {
+    latest: Duration,
     smoothed_us: Option<u64>,
     answers_us: Vec<u32>,
     oldest: usize,
@@ -328,6 +361,7 @@ pub(crate) struct RoundTrip {
 impl RoundTrip {
     /// A pong came after `time`.
     fn pong(&mut self, time: Duration) {
+        self.latest = time;
         let time_us = micros(time);
         self.smoothed_us = Some(match self.smoothed_us {
             None => time_us,
@@ -364,3 +398,6 @@ impl RoundTrip {
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+mod tests;

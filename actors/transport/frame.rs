@@ -26,7 +26,7 @@ pub enum Head {
     Hello(Box<Hello>),
     /// The last frame of a side that rejects the other.
     Goodbye(Goodbye),
-    /// A request, with a body. The sender waits `deadline_ms` for the answer, on behalf of `origin`.
+    /// A request, with a body. The receiver may work on it for `deadline_ms`, on behalf of `origin`.
     Request {
         id: u64,
         deadline_ms: u32,
@@ -65,10 +65,14 @@ pub enum Head {
     NotUnderstood {
         kind: u8,
     },
+    /// The request with this id was given up at its deadline, and may be partly executed.
+    Expired {
+        id: u64,
+    },
 }
 
 /// How many variants [`Head`] has.
-const KINDS: u8 = 10;
+const KINDS: u8 = 11;
 
 impl Head {
     fn has_body(&self) -> bool {
@@ -80,7 +84,8 @@ impl Head {
             | Head::Refused { .. }
             | Head::Ping { .. }
             | Head::Pong { .. }
-            | Head::NotUnderstood { .. } => false,
+            | Head::NotUnderstood { .. }
+            | Head::Expired { .. } => false,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::request_context::TimedPeerRequest;
 
@@ -56,8 +57,9 @@ pub trait Transport: Send + Sync + 'static {
     /// Sends a request to `subsystem` of node `to`, and calls `on_outcome` once with the outcome. If the transport
     /// fails, `on_outcome` is dropped instead.
     ///
-    /// After `deadline` the outcome is unknown, and the peer stops working on the answer. Messages on one link may be
-    /// reordered. The peer serves the request with the account and the ids of the caller's
+    /// The peer may work on it for `deadline`, and then the outcome is unknown. Time in queues and in transit does not
+    /// count while the link works, up to [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer). Messages on one link
+    /// may be reordered. The peer serves the request with the account and the ids of the caller's
     /// [`RequestContext`](troupe_base::request_context::RequestContext).
     ///
     /// # Errors
@@ -104,6 +106,31 @@ pub trait Transport: Send + Sync + 'static {
 
     /// A cheap snapshot of every known peer and the state of its request link.
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>>;
+
+    /// What is left of the `limit` of a wait for peers that has lasted for `waited`. The limit starts anew while a link
+    /// works off a backlog, up to [`LinkTimeouts::transfer`](crate::LinkTimeouts::transfer).
+    fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
+        limit.saturating_sub(waited)
+    }
+}
+
+/// Awaits `work`, which sends requests through `peers`, until [`Transport::time_left`] of `limit` is zero. A plain timeout
+/// would fail every large write on a thin link.
+pub async fn wait_for_peers<T>(
+    peers: &dyn Transport,
+    limit: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let began = Instant::now();
+    let mut work = std::pin::pin!(work);
+    let mut left = limit;
+    while !left.is_zero() {
+        if let Ok(outcome) = timeout(left, &mut work).await {
+            return Some(outcome);
+        }
+        left = peers.time_left(began.elapsed(), limit);
+    }
+    None
 }
 
 /// A shared handle to the transport.

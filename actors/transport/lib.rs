@@ -25,8 +25,8 @@ mod service;
 pub mod tcp;
 
 pub use hello::{ConnectionSide, Goodbye, Hello, HelloCheck, RpcSecret, VersionMismatch};
-pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome};
-pub use link::{DiskState, Duplicate, Environment, Link, LinkState, NodeCondition};
+pub use interface::{NotSent, OnOutcome, Peers, RequestError, Transport, UnknownOutcome, wait_for_peers};
+pub use link::{DiskState, Duplicate, Environment, Link, LinkState, LinkTimeouts, NodeCondition};
 pub use ping_counts::PingCount;
 pub use roster::{AddrSource, KnownAddr};
 pub use service::{PeerService, PendingAnswer, Refusal, Services, Subsystem};

@@ -1,7 +1,10 @@
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use troupe_base::format::FormatRange;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::{DUPLICATES_REPORTED_MAX, LOCATION_BYTES_MAX};
+use troupe_base::limits::{
+    DUPLICATES_REPORTED_MAX, LOCATION_BYTES_MAX, PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
+};
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -14,6 +17,24 @@ pub enum Link {
 
 impl Link {
     pub const ALL: [Link; 2] = [Link::Request, Link::Bulk];
+}
+
+/// The configurable timeouts of all links.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LinkTimeouts {
+    /// See [`PING_TIMEOUT_MS`].
+    pub ping: Duration,
+    /// See [`TRANSFER_MS_DEFAULT`].
+    pub transfer: Duration,
+}
+
+impl Default for LinkTimeouts {
+    fn default() -> LinkTimeouts {
+        LinkTimeouts {
+            ping: Duration::from_millis(PING_TIMEOUT_MS),
+            transfer: Duration::from_millis(TRANSFER_MS_DEFAULT),
+        }
+    }
 }
 
 /// One store of a node: its random id and its newest commit.
@@ -31,7 +52,7 @@ pub struct Environment {
 pub struct LinkState {
     /// Whether the request link is up.
     pub is_up: bool,
-    /// Whether a ping has been unanswered for [`troupe_base::limits::LINK_SUSPECT_MS`].
+    /// Whether nothing has arrived after a ping for [`troupe_base::limits::LINK_SUSPECT_MS`].
     pub is_suspected: bool,
     /// The peer's address as `host:port`. `None` if the peer connects to this node and advertises no address.
     pub addr: Option<String>,

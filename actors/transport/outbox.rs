@@ -1,9 +1,10 @@
-//! The send queue of a link. Long messages are sent one at a time, with short messages between their pieces.
+//! The send queue of a link, and its requests that await their answers. Each of three sizes of messages has its own
+//! queue and gets a turn in every round, so that a small message waits for one round at most.
 //!
 //! ```text
-//! short  ▪▪▪▪▪▪▪ ─┐
-//!                 ├─▶ ▪▪▪▪▪▪▪ [piece] ▪▪ [piece] ▪▪▪ [piece] ─▶
-//! long   ▬▬▬ ▬▬ ──┘
+//! small   ▪▪▪▪▪▪▪ ─┐
+//! medium  ▬ ▬ ▬ ───┼─▶ ▪▪▪▪ ▬ ▬ [piece] │ ▪▪▪ ▬ [piece] │ [piece] ─▶
+//! long    ▬▬▬ ▬▬ ──┘
 //! ```
 
 use super::frame::{self, Head};
@@ -12,8 +13,8 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use troupe_base::limits::{
-    LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MESSAGES_MAX, LINK_REQUESTS_IN_FLIGHT_MAX, LINK_WRITE_BYTES,
-    MESSAGE_BYTES_MAX, PIECE_BYTES_MAX,
+    LINK_QUEUE_BYTES_MAX, LINK_QUEUE_MESSAGES_MAX, LINK_REQUESTS_IN_FLIGHT_MAX, MESSAGE_BYTES_MAX,
+    PIECE_BYTES_MAX, SMALL_MESSAGE_BYTES_MAX,
 };
 use troupe_base::request_context::RequestOrigin;
 
@@ -23,11 +24,12 @@ const MESSAGE_OVERHEAD_BYTES: usize = 128;
 /// A message to be sent. `A` is the recipient of a request's outcome.
 #[derive(PartialEq, Eq, Debug)]
 pub enum OutgoingMessage<A> {
-    /// A request, which is not sent after `until`.
+    /// A request that was made at `asked`, and on which the peer may work for `deadline`.
     Request {
         subsystem: u8,
         body: Bytes,
-        until: Instant,
+        asked: Instant,
+        deadline: Duration,
         recipient: A,
         origin: RequestOrigin,
     },
@@ -59,9 +61,35 @@ impl<A> OutgoingMessage<A> {
         self.body_bytes() + MESSAGE_OVERHEAD_BYTES
     }
 
-    fn is_long(&self) -> bool {
-        self.body_bytes() > PIECE_BYTES_MAX
+    fn size(&self) -> Size {
+        match self.body_bytes() {
+            bytes if bytes > PIECE_BYTES_MAX => Size::Long,
+            // One-way messages that fit into a frame keep their order.
+            _ if matches!(self, OutgoingMessage::Tell { .. }) => Size::Small,
+            bytes if bytes > SMALL_MESSAGE_BYTES_MAX => Size::Medium,
+            _ => Size::Small,
+        }
     }
+
+    /// Whether it is a request whose deadline has passed by `grace`.
+    fn is_overdue(&self, now: Instant, grace: Duration) -> bool {
+        matches!(self, OutgoingMessage::Request { asked, deadline, .. } if *asked + *deadline + grace <= now)
+    }
+
+    fn into_recipient(self) -> Option<A> {
+        match self {
+            OutgoingMessage::Request { recipient, .. } => Some(recipient),
+            OutgoingMessage::Answer { .. } | OutgoingMessage::Tell { .. } | OutgoingMessage::Link(_) => None,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Size {
+    Small,
+    Medium,
+    /// Sent in pieces, one message at a time.
+    Long,
 }
 
 /// A long message that is partly encoded.
@@ -75,17 +103,16 @@ struct PartialMessage {
 
 /// The queue of one link.
 pub(crate) struct Outbox<A> {
-    short: VecDeque<OutgoingMessage<A>>,
-    long: VecDeque<OutgoingMessage<A>>,
+    /// By [`Size`].
+    queues: [VecDeque<OutgoingMessage<A>>; 3],
+    /// By [`Size`]. A long message counts until its last piece is encoded.
+    loads: [QueueLoad; 3],
     partial: Option<PartialMessage>,
-    short_load: QueueLoad,
-    long_load: QueueLoad,
     answer_bytes: usize,
     refuses: Option<NotSent>,
 }
 
-/// The queued volume of short or of long messages. The limits are separate, so that a long message does not block short
-/// ones.
+/// The queued volume of one size. The limits are separate, so that larger messages do not keep smaller ones out.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 struct QueueLoad {
     bytes: usize,
@@ -106,12 +133,17 @@ impl QueueLoad {
     fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.messages -= 1;
+        debug_assert_eq!(
+            self.bytes == 0,
+            self.messages == 0,
+            "a message is released at the cost that it took"
+        );
     }
 }
 
 /// The result of encoding queued messages.
 pub(crate) struct Encoded<A> {
-    /// Requests that were not sent in time.
+    /// Requests that were not sent, because too many are in flight.
     pub(crate) late: Vec<A>,
     /// The number of answers that are fully encoded.
     pub(crate) answers: usize,
@@ -122,11 +154,9 @@ impl<A> Outbox<A> {
     /// An empty queue.
     pub(crate) fn new() -> Outbox<A> {
         Outbox {
-            short: VecDeque::new(),
-            long: VecDeque::new(),
+            queues: Default::default(),
+            loads: Default::default(),
             partial: None,
-            short_load: QueueLoad::default(),
-            long_load: QueueLoad::default(),
             answer_bytes: 0,
             refuses: None,
         }
@@ -140,8 +170,7 @@ impl<A> Outbox<A> {
         if message.body_bytes() > MESSAGE_BYTES_MAX {
             return Err(NotSent::TooLong);
         }
-        let load = if message.is_long() { self.long_load } else { self.short_load };
-        if !load.has_capacity_for(message.cost_bytes()) {
+        if !self.loads[message.size() as usize].has_capacity_for(message.cost_bytes()) {
             return Err(NotSent::QueueFull);
         }
         self.push_always(message);
@@ -157,17 +186,14 @@ impl<A> Outbox<A> {
         if let OutgoingMessage::Answer { .. } = message {
             self.answer_bytes += message.cost_bytes();
         }
-        let (queue, load) = match message.is_long() {
-            true => (&mut self.long, &mut self.long_load),
-            false => (&mut self.short, &mut self.short_load),
-        };
-        load.take(message.cost_bytes());
-        queue.push_back(message);
+        let size = message.size() as usize;
+        self.loads[size].take(message.cost_bytes());
+        self.queues[size].push_back(message);
     }
 
     /// Whether every message is encoded, also the last piece of a long one.
     pub(crate) fn is_empty(&self) -> bool {
-        self.short.is_empty() && self.long.is_empty() && self.partial.is_none()
+        self.queues.iter().all(VecDeque::is_empty) && self.partial.is_none()
     }
 
     /// Bytes of the queued answers.
@@ -175,7 +201,8 @@ impl<A> Outbox<A> {
         self.answer_bytes
     }
 
-    /// Appends frames to `to` until it holds [`LINK_WRITE_BYTES`] or the queue is empty.
+    /// Appends one round of frames to `to`: about [`PIECE_BYTES_MAX`] of each size. It appends nothing only if the queue is
+    /// empty afterwards.
     pub(crate) fn fill(
         &mut self,
         now: Instant,
@@ -184,24 +211,29 @@ impl<A> Outbox<A> {
         to: &mut Vec<u8>,
     ) -> Encoded<A> {
         let mut encoded = Encoded { late: Vec::new(), answers: 0, frames: 0 };
-        while to.len() < LINK_WRITE_BYTES {
-            let round_end = to.len() + PIECE_BYTES_MAX;
-            while to.len() < round_end {
-                let Some(message) = self.short.pop_front() else { break };
-                self.short_load.release(message.cost_bytes());
+        for size in [Size::Small, Size::Medium] {
+            let turn_end = to.len() + PIECE_BYTES_MAX;
+            while to.len() < turn_end {
+                let Some(message) = self.queues[size as usize].pop_front() else { break };
+                self.loads[size as usize].release(message.cost_bytes());
                 if let Some((head, body)) = self.send(now, pending, message, &mut encoded) {
                     frame::write(to, version, &head, &body);
                     encoded.frames += 1;
                 }
             }
-            if !self.write_piece(now, version, pending, to, &mut encoded) && self.short.is_empty() {
-                break;
-            }
         }
+        if let Some(partial) = self.partial.take().or_else(|| self.begin_long(now, pending, &mut encoded)) {
+            self.write_piece(partial, version, to, &mut encoded);
+        }
+        debug_assert!(encoded.frames > 0 || self.is_empty(), "the link would go idle with messages queued");
+        debug_assert!(
+            !self.is_empty() || (self.loads, self.answer_bytes) == Default::default(),
+            "a load has leaked"
+        );
         encoded
     }
 
-    /// The head and body of a message that is sent now. `None` for a request that is too late.
+    /// The head and body of a message that is sent now. `None` for a request beyond the limit of those in flight.
     fn send(
         &mut self,
         now: Instant,
@@ -211,14 +243,13 @@ impl<A> Outbox<A> {
     ) -> Option<(Head, Bytes)> {
         let cost_bytes = message.cost_bytes();
         match message {
-            OutgoingMessage::Request { recipient, until, .. } if until <= now || !pending.has_capacity() => {
+            OutgoingMessage::Request { recipient, .. } if !pending.has_capacity() => {
                 encoded.late.push(recipient);
                 None
             }
-            OutgoingMessage::Request { subsystem, body, until, recipient, origin } => {
-                let left_ms = until.duration_since(now).as_millis();
-                let deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
-                let id = pending.ask(now, until, recipient);
+            OutgoingMessage::Request { subsystem, body, asked, deadline, recipient, origin } => {
+                let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
+                let id = pending.ask(now, asked + deadline, recipient);
                 Some((Head::Request { id, deadline_ms, subsystem, origin }, body))
             }
             OutgoingMessage::Answer { id, answer } => {
@@ -234,30 +265,41 @@ impl<A> Outbox<A> {
         }
     }
 
-    /// Writes the next piece of a long message. Returns whether there was a long message.
-    fn write_piece(
+    fn begin_long(
         &mut self,
         now: Instant,
-        version: u8,
         pending: &mut Pending<A>,
+        encoded: &mut Encoded<A>,
+    ) -> Option<PartialMessage> {
+        loop {
+            let message = self.queues[Size::Long as usize].pop_front()?;
+            let cost_bytes = message.cost_bytes();
+            let answers_before = encoded.answers;
+            let Some((head, body)) = self.send(now, pending, message, encoded) else {
+                self.loads[Size::Long as usize].release(cost_bytes);
+                continue;
+            };
+            // An answer counts as encoded with its last piece.
+            let answers = std::mem::replace(&mut encoded.answers, answers_before) - answers_before;
+            return Some(PartialMessage {
+                head: frame::head_bytes(&head),
+                body,
+                done_bytes: 0,
+                cost_bytes,
+                answers,
+            });
+        }
+    }
+
+    fn write_piece(
+        &mut self,
+        mut partial: PartialMessage,
+        version: u8,
         to: &mut Vec<u8>,
         encoded: &mut Encoded<A>,
-    ) -> bool {
-        let mut partial = match self.partial.take() {
-            Some(partial) => partial,
-            None => {
-                let Some(message) = self.long.pop_front() else { return false };
-                let cost_bytes = message.cost_bytes();
-                let answers_before = encoded.answers;
-                let Some((head, body)) = self.send(now, pending, message, encoded) else {
-                    self.long_load.release(cost_bytes);
-                    return true;
-                };
-                // An answer counts as encoded with its last piece.
-                let answers = std::mem::replace(&mut encoded.answers, answers_before) - answers_before;
-                PartialMessage { head: frame::head_bytes(&head), body, done_bytes: 0, cost_bytes, answers }
-            }
-        };
+    ) {
+        debug_assert!(partial.done_bytes < partial.body.len(), "a finished message was kept");
+        debug_assert_eq!(partial.head.is_empty(), partial.done_bytes > 0, "the head is in the first piece");
         let end = partial.body.len().min(partial.done_bytes + PIECE_BYTES_MAX);
         let is_last = end == partial.body.len();
         let mut piece = std::mem::take(&mut partial.head);
@@ -266,24 +308,22 @@ impl<A> Outbox<A> {
         encoded.frames += 1;
         partial.done_bytes = end;
         if is_last {
-            self.long_load.release(partial.cost_bytes);
+            self.loads[Size::Long as usize].release(partial.cost_bytes);
             encoded.answers += partial.answers;
         } else {
             self.partial = Some(partial);
         }
-        true
     }
 
-    /// Removes the requests that timed out.
-    pub(crate) fn expired(&mut self, now: Instant) -> Vec<A> {
+    /// Removes the requests whose deadlines have passed by `grace`.
+    pub(crate) fn expired(&mut self, now: Instant, grace: Duration) -> Vec<A> {
         let mut expired = Vec::new();
-        let short = (&mut self.short, &mut self.short_load);
-        for (queue, load) in [short, (&mut self.long, &mut self.long_load)] {
+        for (queue, load) in self.queues.iter_mut().zip(&mut self.loads) {
             for _ in 0..queue.len() {
                 match queue.pop_front() {
-                    Some(OutgoingMessage::Request { recipient, until, body, .. }) if until <= now => {
-                        load.release(body.len() + MESSAGE_OVERHEAD_BYTES);
-                        expired.push(recipient);
+                    Some(message) if message.is_overdue(now, grace) => {
+                        load.release(message.cost_bytes());
+                        expired.extend(message.into_recipient());
                     }
                     Some(message) => queue.push_back(message),
                     None => break,
@@ -295,18 +335,11 @@ impl<A> Outbox<A> {
 
     /// Refuses all further messages, and returns the recipients of the queued requests.
     pub(crate) fn close(&mut self, why: NotSent) -> Vec<A> {
-        self.refuses.get_or_insert(why);
-        let queued = self.short.drain(..).chain(self.long.drain(..));
-        let recipients = queued.filter_map(|message| match message {
-            OutgoingMessage::Request { recipient, .. } => Some(recipient),
-            OutgoingMessage::Answer { .. } | OutgoingMessage::Tell { .. } | OutgoingMessage::Link(_) => None,
-        });
-        recipients.collect()
+        let closed = Outbox { refuses: self.refuses.or(Some(why)), ..Outbox::new() };
+        let queued = std::mem::replace(self, closed).queues.into_iter().flatten();
+        queued.filter_map(OutgoingMessage::into_recipient).collect()
     }
 }
-
-#[cfg(test)]
-mod tests;
 
 /// Pending requests by id. `A` is the recipient of a request's outcome.
 pub struct Pending<A> {
@@ -336,13 +369,9 @@ impl<A> Pending<A> {
         !self.waiting.is_empty()
     }
 
-    /// Whether the deadline of any request is at or before `moment`.
-    pub(crate) fn is_any_due_by(&self, moment: Instant) -> bool {
-        self.waiting.values().any(|waiting| waiting.until <= moment)
-    }
-
     /// Registers a request that is sent now, and returns its id.
     pub fn ask(&mut self, now: Instant, until: Instant, recipient: A) -> u64 {
+        debug_assert!(self.has_capacity(), "too many requests are in flight");
         self.last_id += 1;
         self.waiting.insert(self.last_id, PendingRequest { recipient, sent: now, until });
         self.last_id
@@ -354,9 +383,9 @@ impl<A> Pending<A> {
         Some((waiting.recipient, now.saturating_duration_since(waiting.sent)))
     }
 
-    /// Removes the requests that timed out.
-    pub(crate) fn expired(&mut self, now: Instant) -> impl Iterator<Item = A> + use<'_, A> {
-        let expired = self.waiting.extract_if(.., move |_, waiting| waiting.until <= now);
+    /// Removes the requests whose deadlines have passed by `grace`.
+    pub(crate) fn expired(&mut self, now: Instant, grace: Duration) -> impl Iterator<Item = A> + use<'_, A> {
+        let expired = self.waiting.extract_if(.., move |_, waiting| waiting.until + grace <= now);
         expired.map(|(_, waiting)| waiting.recipient)
     }
 
@@ -365,3 +394,6 @@ impl<A> Pending<A> {
         self.waiting.into_values().map(|waiting| waiting.recipient)
     }
 }
+
+#[cfg(test)]
+mod tests;

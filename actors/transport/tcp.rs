@@ -23,8 +23,8 @@ pub use hub::Traffic;
 
 use super::outbox::OutgoingMessage;
 use super::{
-    AddrSource, DiskState, Duplicate, Environment, Goodbye, KnownAddr, Link, LinkState, NotSent, OnOutcome,
-    PingCount, RpcSecret, Services, Subsystem, Transport,
+    AddrSource, DiskState, Duplicate, Environment, Goodbye, KnownAddr, Link, LinkState, LinkTimeouts,
+    NotSent, OnOutcome, PingCount, RpcSecret, Services, Subsystem, Transport,
 };
 use bytes::Bytes;
 use handshake::Handshake;
@@ -58,6 +58,7 @@ pub struct TcpOptions {
     pub run: u64,
     /// The advertised address as `host:port`, if one is configured.
     pub public_addr: Option<String>,
+    pub timeouts: LinkTimeouts,
     /// Returns the current state of the node's stores. Called for every ping.
     pub environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     /// Returns the current state of the node's disk. Called for every ping.
@@ -328,10 +329,11 @@ impl Transport for Tcp {
         deadline: Duration,
         recipient: OnOutcome,
     ) -> Result<(), NotSent> {
-        let until = clock::monotonic_now() + deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
+        let asked = clock::monotonic_now();
+        let deadline = deadline.min(Duration::from_millis(REQUEST_DEADLINE_MS_MAX));
         let subsystem = subsystem as u8;
         let origin = RequestOrigin::current();
-        let request = OutgoingMessage::Request { subsystem, body, until, recipient, origin };
+        let request = OutgoingMessage::Request { subsystem, body, asked, deadline, recipient, origin };
         self.hub.route(to, link)?.send(request)
     }
 
@@ -342,6 +344,10 @@ impl Transport for Tcp {
 
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
         self.hub.states()
+    }
+
+    fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
+        self.hub.time_left(waited, limit)
     }
 }
 

@@ -20,8 +20,8 @@ pub(crate) enum RepairTime {
     Background,
 }
 
-/// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, after [`READ_REPAIR_TIMEOUT_MS`] at
-/// the latest. They may still become durable later.
+/// Asks the replica `node` to merge filled states. Resolves to whether they are durable there, for which it has
+/// [`READ_REPAIR_TIMEOUT_MS`]. They may still become durable later.
 pub(crate) fn read_repair<'a>(
     router: &Router,
     node: NodeId,

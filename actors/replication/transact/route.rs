@@ -21,7 +21,7 @@ use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::{RequestOrigin, current_account};
 use troupe_control::layout::Layout;
 use troupe_shard::{UnknownCause, WriteError};
-use troupe_transport::{Link, RequestError, Subsystem};
+use troupe_transport::{Link, RequestError, Subsystem, wait_for_peers};
 
 /// Routes transactions. Dropping one of its futures withdraws a transaction that is not proposed yet.
 #[derive(Clone, Copy)]
@@ -81,9 +81,9 @@ impl TransactionRouter<'_> {
                 self.takes.enqueue(router, self.leaders, transaction, query, waits_for_disk)?
             }
         };
-        match timeout(Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
-            Ok(outcome) => outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))),
-            Err(_) => Err(WriteError::Unknown(UnknownCause::Replicas)),
+        match wait_for_peers(&**router.peers(), Duration::from_secs(WRITE_TIMEOUT_S), answered).await {
+            Some(outcome) => outcome.unwrap_or(Err(WriteError::Unknown(UnknownCause::Stopping))),
+            None => Err(WriteError::Unknown(UnknownCause::Replicas)),
         }
     }
 

@@ -1,6 +1,8 @@
 use super::*;
 use crate::outbox::Outbox;
-use troupe_base::limits::{LINK_TICK_MS, PIECE_BYTES_MAX};
+use troupe_base::limits::{
+    LINK_SILENCE_MS_MAX, LINK_TICK_MS, PIECE_BYTES_MAX, PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
+};
 
 type Conn = LinkProtocol<&'static str>;
 
@@ -12,10 +14,11 @@ struct Linked {
 impl Linked {
     fn new() -> Linked {
         let now = troupe_base::clock::monotonic_now();
-        Linked { connection: LinkProtocol::new(now, 1), now }
+        Linked { connection: LinkProtocol::new(now, 1, LinkTimeouts::default()), now }
     }
 
     fn receive(&mut self, head: Head, body: &[u8]) -> Result<Option<Effect<&'static str>>, LinkError> {
+        self.connection.heard(self.now);
         self.connection.receive(self.now, Frame { version: 1, head, body, bytes: 0 }, 0)
     }
 
@@ -38,6 +41,14 @@ impl Linked {
             }
         }
         Ok(())
+    }
+
+    /// Receives a pong after this round trip.
+    fn measure(&mut self, time_ms: u64) {
+        let sent_us = self.connection.ping(self.now);
+        self.now += Duration::from_millis(time_ms);
+        self.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
+        self.connection.tick(self.now).unwrap();
     }
 
     fn with_a_waiting_request() -> Linked {
@@ -75,7 +86,7 @@ fn what_is_not_known_is_refused_and_the_link_stays() {
     let mut linked = Linked::new();
     assert_eq!(linked.request(99, b""), refused(Refusal::NotServed));
     assert_eq!(linked.receive(Head::Tell { subsystem: 99 }, b""), Ok(None));
-    let effect = linked.connection.receive_unknown(linked.now, 42);
+    let effect = not_understood::<()>(42);
     assert_eq!(effect, Effect::Reply(OutgoingMessage::Link(Head::NotUnderstood { kind: 42 })));
 }
 
@@ -117,19 +128,19 @@ fn pieces_make_up_a_message_between_others() {
     let mut sender = Linked::new();
     let body = Bytes::from((0..=255).cycle().take(3 * PIECE_BYTES_MAX).collect::<Vec<u8>>());
     let mut outbox = Outbox::new();
-    let until = sender.now + Duration::from_secs(1);
     outbox
         .push(OutgoingMessage::Request {
             subsystem: 5,
             body: body.clone(),
-            until,
+            asked: sender.now,
+            deadline: Duration::from_secs(1),
             recipient: "x",
             origin: RequestOrigin::default(),
         })
         .unwrap();
     outbox.push(OutgoingMessage::Tell { subsystem: 2, body: Bytes::from_static(b"told") }).unwrap();
     let mut bytes = Vec::new();
-    outbox.fill(sender.now, 1, sender.connection.pending(), &mut bytes);
+    while outbox.fill(sender.now, 1, sender.connection.pending(), &mut bytes).frames > 0 {}
     let mut receiver = Linked::new();
     let mut rest = bytes.as_slice();
     let mut effects = Vec::new();
@@ -190,28 +201,60 @@ fn a_link_pings_more_often_while_a_request_waits_and_is_lost_in_silence() {
         linked.now += Duration::from_millis(LINK_TICK_MS);
         waited_ms += LINK_TICK_MS;
     };
-    assert_eq!((silent, waited_ms), (LinkError::Silent, PING_TIMEOUT_MS));
-    assert_eq!(pings, [0, 500_000, 1_000_000, 2_000_000, 3_000_000]);
+    assert_eq!(
+        (silent, waited_ms),
+        (LinkError::Silent(Duration::from_millis(PING_TIMEOUT_MS)), PING_TIMEOUT_MS)
+    );
+    assert_eq!(pings, [0, 500_000, 1_000_000, 1_500_000, 2_500_000, 3_500_000]);
     assert_eq!(expired, ["late"]);
 }
 
 #[test]
-fn a_link_is_lost_if_the_peer_sends_but_answers_no_ping() {
-    let mut linked = Linked::new();
-    let step = Duration::from_millis(PING_INTERVAL_MS);
-    for second in 0..20 {
-        assert!(linked.connection.tick(linked.now).is_ok(), "{second} s");
-        let sent_us = linked.connection.micros(linked.now);
-        linked.receive(Head::Pong { sent_us, pings: 1 }, b"").unwrap();
-        linked.now += step;
-    }
-    let lost = (0..).find(|_| {
-        linked.receive(Head::Tell { subsystem: 2 }, b"").unwrap();
-        let is_lost = linked.connection.tick(linked.now).is_err();
-        linked.now += step;
-        is_lost
+fn while_bytes_arrive_a_link_needs_no_pong_and_a_request_waits_for_the_transfer_timeout() {
+    let mut linked = Linked::with_a_waiting_request();
+    let expired_after_s = (0..1000).find(|_| {
+        let due = linked.connection.tick(linked.now).unwrap();
+        linked.now += Duration::from_secs(1);
+        linked.connection.heard(linked.now);
+        due.expired == ["asker"]
     });
-    assert_eq!(lost, Some(4));
+    assert_eq!(expired_after_s, Some(60 + TRANSFER_MS_DEFAULT / 1000));
+}
+
+#[test]
+fn the_peer_ends_a_request_at_its_deadline() {
+    let mut linked = Linked::with_a_waiting_request();
+    let ended = Effect::Ended { recipient: "asker", outcome: Err(UnknownOutcome::Deadline.into()) };
+    assert_eq!(linked.receive(Head::Expired { id: 1 }, b""), Ok(Some(ended)));
+}
+
+#[test]
+fn the_wait_for_a_sign_of_life_follows_the_setting_and_the_latest_round_trip() {
+    for (ping_ms, round_trips_ms, lost_after_ms) in [
+        (4000, &[0][..], 4500),
+        (10_000, &[0], 10_500),
+        (4000, &[0, 1000], 8000),
+        (4000, &[3000, 0], 4500),
+        (4000, &[60_000], 24_000),
+    ] {
+        let mut linked = Linked::new();
+        linked.connection.timeouts.ping = Duration::from_millis(ping_ms);
+        linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(600), "asker");
+        round_trips_ms.iter().for_each(|time_ms| linked.measure(*time_ms));
+        assert_eq!(linked.run(60_000, false), Err(lost_after_ms), "{round_trips_ms:?}");
+    }
+}
+
+#[test]
+fn a_backlog_is_a_socket_that_stays_behind_while_the_peer_lives() {
+    let mut linked = Linked::new();
+    let start = linked.now;
+    let at = |ms| start + Duration::from_millis(ms);
+    let link = &mut linked.connection;
+    assert!(!link.wrote(at(0), true) && !link.wrote(at(900), false) && !link.wrote(at(1000), true));
+    assert!(link.wrote(at(1000 + LINK_BACKLOG_MS), true));
+    link.ping(at(3000));
+    assert!(!link.wrote(at(3000 + LINK_SUSPECT_MS), true));
 }
 
 #[test]
@@ -261,14 +304,10 @@ fn a_lost_link_ends_its_requests_as_unknown() {
 }
 
 #[test]
-fn what_a_stopping_peer_has_not_answered_was_not_executed_unless_its_deadline_passed() {
-    for (deadline, expected) in [(1, Refusal::Stopping.into()), (0, UnknownOutcome::LinkLost.into())] {
-        let mut linked = Linked::new();
-        linked.connection.pending().ask(linked.now, linked.now + Duration::from_secs(deadline), "asker");
-        linked.receive(Head::Goodbye(Goodbye::Stopping), b"").unwrap_err();
-        let expected: RequestError = expected;
-        assert_eq!(linked.connection.close().1, expected);
-    }
+fn what_a_stopping_peer_has_not_replied_to_was_not_executed() {
+    let mut linked = Linked::with_a_waiting_request();
+    linked.receive(Head::Goodbye(Goodbye::Stopping), b"").unwrap_err();
+    assert_eq!(linked.connection.close().1, RequestError::Refused(Refusal::Stopping));
 }
 
 #[test]

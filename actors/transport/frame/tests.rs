@@ -59,6 +59,7 @@ fn the_bytes_of_every_kind_of_frame_stay_as_they_are() {
     check(Head::Pong { sent_us: 9, pings: 2 }, b"", "0000000401070902");
     check(Head::Piece { is_last: true }, b"hi", "000000050108016869");
     check(Head::NotUnderstood { kind: 200 }, b"", "000000030109c8");
+    check(Head::Expired { id: 1 }, b"", "00000003010a01");
 }
 
 #[test]
@@ -74,7 +75,7 @@ fn a_whole_piece_fits_into_a_frame_with_the_longest_head() {
 
 #[test]
 fn kinds_are_counted() {
-    let last = head_bytes(&Head::NotUnderstood { kind: 0 });
+    let last = head_bytes(&Head::Expired { id: 0 });
     assert_eq!(last[0] + 1, KINDS);
     assert_eq!(read(&[0, 0, 0, 3, 1, KINDS, 9]), Ok(Read::Unknown { kind: KINDS, bytes: 7 }));
 }

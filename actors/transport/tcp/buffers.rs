@@ -76,6 +76,7 @@ impl Unsent {
 
     /// The cleared buffer for the next frames. Call it only when all is written.
     pub(super) fn next(&mut self) -> &mut Vec<u8> {
+        debug_assert!(self.is_empty(), "frames would be lost");
         self.frames.clear();
         self.written_bytes = 0;
         &mut self.frames

@@ -107,7 +107,7 @@ impl Handshake {
         addrs.rotate_left(first);
         in_time(async {
             let tcp = connect(addrs).await?;
-            tcp.set_nodelay(true)?;
+            minimise_delay(&tcp)?;
             let there = tcp.peer_addr()?.ip();
             let (stream, peer, session) = self.tls.handshake(ConnectionSide::Dialer, tcp).await?;
             if dial.expects.is_some_and(|expected| expected != peer) {
@@ -152,7 +152,7 @@ impl Handshake {
 
     /// Does the work that an unauthenticated client can cause: TLS, and the check of the proof.
     pub(super) async fn verify(&self, tcp: TcpStream) -> Result<ProvenConnection, HandshakeError> {
-        tcp.set_nodelay(true)?;
+        minimise_delay(&tcp)?;
         let from = tcp.peer_addr()?;
         let (stream, peer, session) = self.tls.handshake(ConnectionSide::Listener, tcp).await?;
         let mut opened = TlsSession { stream, incoming: Incoming::default() };
@@ -334,6 +334,14 @@ pub(super) async fn in_time<T>(
 ) -> Result<T, HandshakeError> {
     let outcome = tokio::time::timeout(Duration::from_millis(HANDSHAKE_MS_MAX), handshake).await;
     outcome.unwrap_or(Err(HandshakeError::TooSlow))
+}
+
+/// Keeps short messages from waiting in the socket, for more bytes or behind long messages.
+fn minimise_delay(tcp: &TcpStream) -> io::Result<()> {
+    // Some sandboxes lack the option. Links work without it.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(tcp).set_tcp_notsent_lowat(troupe_base::limits::SOCKET_UNSENT_BYTES_MAX);
+    tcp.set_nodelay(true)
 }
 
 /// Resolves `host:port`. A lookup may take seconds, so it runs on a thread of its own.

@@ -6,8 +6,8 @@ use crate::hello::{ConnectionSide, Goodbye, Hello, HelloCheck};
 use crate::ping_counts::PingCounts;
 use crate::roster::{EstablishedLink, LinkConflict, PeerProcess, Roster};
 use crate::{
-    AddrSource, DiskState, Duplicate, Environment, Link, LinkState, NodeCondition, NotSent, RpcSecret,
-    Services,
+    AddrSource, DiskState, Duplicate, Environment, Link, LinkState, LinkTimeouts, NodeCondition, NotSent,
+    RpcSecret, Services,
 };
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -31,6 +31,9 @@ pub(super) struct Hub {
     /// The random id of this process.
     run: u64,
     started: Instant,
+    timeouts: LinkTimeouts,
+    /// The last moment at which a link was working off a backlog.
+    backlog: Mutex<Option<Instant>>,
     environments: Arc<dyn Fn() -> Vec<Environment> + Send + Sync>,
     disk: Arc<dyn Fn() -> DiskState + Send + Sync>,
     /// The duplicate nodes that this node saw, with the time of the last sighting.
@@ -78,6 +81,8 @@ impl Hub {
             boot: options.boot,
             run: options.run,
             started: now,
+            timeouts: options.timeouts,
+            backlog: Mutex::default(),
             environments: options.environments,
             disk: options.disk,
             duplicates: Mutex::default(),
@@ -101,6 +106,22 @@ impl Hub {
 
     pub(super) fn own(&self) -> NodeId {
         self.own
+    }
+
+    pub(super) fn timeouts(&self) -> LinkTimeouts {
+        self.timeouts
+    }
+
+    pub(super) fn record_backlog(&self, now: Instant) {
+        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+    }
+
+    /// See [`crate::Transport::time_left`].
+    pub(super) fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
+        let backlog = *self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let since_backlog = backlog.map_or(waited, |at| clock::monotonic_now().saturating_duration_since(at));
+        let excused = waited.saturating_sub(since_backlog).min(self.timeouts.transfer);
+        (limit + excused).saturating_sub(waited)
     }
 
     pub(super) fn traffic(&self) -> &Counters {

@@ -4,12 +4,13 @@
 use super::buffers::{Incoming, Unsent};
 use super::handle::LinkHandle;
 use super::hub::Hub;
-use crate::connection::{Effect, LATE, LinkError, LinkProtocol};
+use crate::connection::{Effect, LATE, LinkError, LinkProtocol, not_understood};
 use crate::frame::{self, Head, Read};
 use crate::hello::{Goodbye, agree};
 use crate::outbox::OutgoingMessage;
 use crate::{Link, NotSent, OnOutcome, PendingAnswer, PingCount, Refusal, Services, UnknownOutcome};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use std::io;
@@ -93,6 +94,7 @@ impl LinkTask {
         socket: LinkSocket,
     ) -> LinkTask {
         let LinkSocket { stream, incoming, unsent } = socket;
+        let connection = Some(LinkProtocol::new(clock::monotonic_now(), version, hub.timeouts()));
         LinkTask {
             hub,
             services,
@@ -100,7 +102,7 @@ impl LinkTask {
             link,
             handle,
             stream,
-            connection: Some(LinkProtocol::new(clock::monotonic_now(), version)),
+            connection,
             incoming,
             unsent,
             serving: FuturesUnordered::new(),
@@ -176,7 +178,8 @@ impl LinkTask {
             for recipient in due.expired {
                 recipient(Err(UnknownOutcome::Deadline.into()));
             }
-            let late = self.handle.outbox().expired(now);
+            let grace = self.connection()?.grace(now);
+            let late = self.handle.outbox().expired(now, grace);
             late.into_iter().for_each(|recipient| recipient(Err(LATE)));
             if let Some(sent_us) = due.ping {
                 self.ping(sent_us);
@@ -185,7 +188,8 @@ impl LinkTask {
                 self.hub.roster().note(self.peer, |state| state.is_suspected = true);
                 self.hub.publish_soon();
             }
-            if self.retires.is_some_and(|end| end <= Instant::now()) {
+            let allowance = self.connection()?.allowance();
+            if self.retires.is_some_and(|end| end + allowance <= Instant::now()) {
                 return Err(LinkEnd::Replaced);
             }
             // Deadlines need a finer tick than pings.
@@ -196,7 +200,7 @@ impl LinkTask {
         Ok(())
     }
 
-    /// Moves the next tick forward, because a request with a deadline is pending.
+    /// Moves the next tick forward, because a request with a deadline is pending or a backlog may begin.
     fn tick_soon(&mut self) {
         let soon = Instant::now() + Duration::from_millis(LINK_TICK_MS);
         if self.tick.deadline() > soon {
@@ -227,6 +231,7 @@ impl LinkTask {
 
     fn take_frames(&mut self) -> Result<(), LinkEnd> {
         let now = clock::monotonic_now();
+        self.connection()?.heard(now);
         let mut incoming = std::mem::take(&mut self.incoming);
         let answer_bytes = self.handle.outbox().answer_bytes();
         let mut frames = 0;
@@ -238,7 +243,7 @@ impl LinkTask {
                 Read::Incomplete => break,
                 Read::Unknown { kind, bytes } => {
                     incoming.take(bytes);
-                    Some(connection.receive_unknown(now, kind))
+                    Some(not_understood(kind))
                 }
                 Read::Frame(frame) => {
                     let bytes = frame.bytes;
@@ -266,7 +271,7 @@ impl LinkTask {
                     false => self.services.serve(self.peer, subsystem, origin, body),
                 };
                 let started = match answer {
-                    Ok(answer) => ServingRequest::start(id, body_bytes, deadline, answer),
+                    Ok(answer) => ServingRequest::start(&self.hub, id, body_bytes, deadline, answer),
                     Err(refusal) => Ok(FinishedRequest::refused(id, body_bytes, refusal)),
                 };
                 match started {
@@ -322,35 +327,47 @@ impl LinkTask {
         if let Some(connection) = &mut self.connection {
             connection.served(done.body_bytes, done.answer.is_some());
         }
-        if let Some(answer) = done.answer {
-            self.send(OutgoingMessage::Answer { id: done.id, answer });
-        }
+        self.send(match done.answer {
+            Some(answer) => OutgoingMessage::Answer { id: done.id, answer },
+            None => OutgoingMessage::Link(Head::Expired { id: done.id }),
+        });
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
-        loop {
+        let is_blocked = loop {
+            // Nothing is encoded before the socket has taken the last round, so that later messages can still pass.
+            if self.unsent.poll_write(&mut self.stream, cx)?.is_pending() {
+                break true;
+            }
+            self.encode_round()?;
             if self.unsent.is_empty() {
-                let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
-                let cluster = self.hub.format().max(Some(FormatVersion(connection.version())));
-                let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
-                    .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
-                let now = clock::monotonic_now();
-                let frames = self.unsent.next();
-                let encoded = self.handle.outbox().fill(now, version, connection.pending(), frames);
-                connection.record_encoded(&encoded);
-                if encoded.frames > 0 {
-                    self.hub.traffic().sent(encoded.frames, frames.len());
-                }
-                encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
-                if connection.pending().is_any_waiting() {
-                    self.tick_soon();
-                }
+                break false;
             }
-            let is_idle = self.unsent.is_empty();
-            if self.unsent.poll_write(&mut self.stream, cx)?.is_pending() || is_idle {
-                return Ok(());
-            }
+        };
+        let now = clock::monotonic_now();
+        if self.connection()?.wrote(now, is_blocked) {
+            self.hub.record_backlog(now);
         }
+        if is_blocked || self.connection()?.pending().is_any_waiting() {
+            self.tick_soon();
+        }
+        Ok(())
+    }
+
+    fn encode_round(&mut self) -> Result<(), LinkEnd> {
+        let Some(connection) = &mut self.connection else { return Err(LinkEnd::Closed) };
+        let cluster = self.hub.format().max(Some(FormatVersion(connection.version())));
+        let FormatVersion(version) = agree(cluster, SUPPORTED, self.handle.program())
+            .map_err(|mismatch| LinkError::Goodbye(Goodbye::OtherVersion(mismatch)))?;
+        let frames = self.unsent.next();
+        let encoded =
+            self.handle.outbox().fill(clock::monotonic_now(), version, connection.pending(), frames);
+        connection.record_encoded(&encoded);
+        if encoded.frames > 0 {
+            self.hub.traffic().sent(encoded.frames, frames.len());
+        }
+        encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
+        Ok(())
     }
 }
 
@@ -388,12 +405,13 @@ struct ServingRequest {
     id: u64,
     body_bytes: usize,
     answer: PendingAnswer,
-    time_is_up: Pin<Box<Sleep>>,
+    time_is_up: BoxFuture<'static, ()>,
 }
 
 impl ServingRequest {
     /// Starts serving a request. One that finishes at once needs no slot and no timer.
     fn start(
+        hub: &Arc<Hub>,
         id: u64,
         body_bytes: usize,
         deadline: Duration,
@@ -402,13 +420,21 @@ impl ServingRequest {
         // The caller polls a pending request again with a real waker.
         match answer.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(answer) => Ok(FinishedRequest { id, body_bytes, answer: Some(answer) }),
-            Poll::Pending => Err(ServingRequest {
-                id,
-                body_bytes,
-                answer,
-                time_is_up: Box::pin(tokio::time::sleep(deadline)),
-            }),
+            Poll::Pending => {
+                let time_is_up = time_is_up(Arc::clone(hub), deadline).boxed();
+                Err(ServingRequest { id, body_bytes, answer, time_is_up })
+            }
         }
+    }
+}
+
+/// A request may wait for other peers in turn, as a forwarded write does.
+async fn time_is_up(hub: Arc<Hub>, deadline: Duration) {
+    let began = Instant::now();
+    let mut left = deadline;
+    while !left.is_zero() {
+        tokio::time::sleep(left).await;
+        left = hub.time_left(began.elapsed(), deadline);
     }
 }
 

@@ -65,6 +65,7 @@ impl NodeUnderTest {
             boot: 1,
             run: 1,
             public_addr: None,
+            timeouts: LinkTimeouts::default(),
             environments: Arc::new(Vec::new),
             disk: Arc::new(DiskState::default),
             peers: Vec::new(),

@@ -87,12 +87,15 @@ impl Tls {
             ConnectionSide::Dialer => {
                 // The name is not checked: a node is identified by its key.
                 let name = ServerName::try_from("node.invalid").map_err(io::Error::other)?;
-                let stream = self.connector.connect(name, tcp).await?;
+                let mut stream = self.connector.connect(name, tcp).await?;
+                // A link bounds its writes itself. The default limit would split each into several system calls.
+                stream.get_mut().1.set_buffer_limit(None);
                 let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Client(stream), node, session))
             }
             ConnectionSide::Listener => {
-                let stream = self.acceptor.accept(tcp).await?;
+                let mut stream = self.acceptor.accept(tcp).await?;
+                stream.get_mut().1.set_buffer_limit(None);
                 let (node, session) = peer_identity(stream.get_ref().1)?;
                 Ok((TlsStream::Server(stream), node, session))
             }

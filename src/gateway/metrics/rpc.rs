@@ -122,4 +122,8 @@ impl Transport for CountedPeers {
     fn links(&self) -> Arc<BTreeMap<NodeId, LinkState>> {
         self.peers.links()
     }
+
+    fn time_left(&self, waited: Duration, limit: Duration) -> Duration {
+        self.peers.time_left(waited, limit)
+    }
 }

@@ -1,14 +1,18 @@
-//! Links over a network that silently drops traffic.
+//! Links over a network that is slow, or silently drops traffic.
 
 use crate::world::{NodeConfig, TIMEOUT, TcpNode};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use troupe_base::clock::monotonic_now;
-use troupe_transport::{Link, NotSent, PeerAddr, RequestError, Subsystem, Transport, UnknownOutcome};
+use troupe_transport::{
+    Link, LinkTimeouts, NotSent, PeerAddr, Refusal, RequestError, Subsystem, Transport, UnknownOutcome,
+    wait_for_peers,
+};
 
 /// The directions in which traffic is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +30,8 @@ struct Network {
 }
 
 impl Network {
-    async fn to(server: String) -> Network {
+    /// Each 4 KiB take at least `pause`.
+    async fn to(server: String, pause: Duration) -> Network {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let addr = listener.local_addr().expect("it is bound").to_string();
         let (dropped, watched) = watch::channel(Dropped::Nothing);
@@ -36,8 +41,20 @@ impl Network {
                 let dialer = Arc::new(dialer);
                 let server = Arc::new(server);
                 let to_server = [Dropped::ToServer, Dropped::Both];
-                tokio::spawn(carry(Arc::clone(&dialer), Arc::clone(&server), watched.clone(), to_server));
-                tokio::spawn(carry(server, dialer, watched.clone(), [Dropped::ToDialer, Dropped::Both]));
+                tokio::spawn(carry(
+                    Arc::clone(&dialer),
+                    Arc::clone(&server),
+                    watched.clone(),
+                    to_server,
+                    pause,
+                ));
+                tokio::spawn(carry(
+                    server,
+                    dialer,
+                    watched.clone(),
+                    [Dropped::ToDialer, Dropped::Both],
+                    pause,
+                ));
             }
         });
         Network { addr, dropped }
@@ -50,6 +67,7 @@ async fn carry(
     to: Arc<TcpStream>,
     mut dropped: watch::Receiver<Dropped>,
     cut: [Dropped; 2],
+    pause: Duration,
 ) {
     let mut bytes = [0; 4096];
     loop {
@@ -67,8 +85,11 @@ async fn carry(
         }
         let mut rest = &bytes[..count];
         if rest.is_empty() {
+            // The other end may have closed already.
+            let _ = socket2::SockRef::from(&*to).shutdown(std::net::Shutdown::Write);
             return;
         }
+        tokio::time::sleep(pause).await;
         while !rest.is_empty() {
             if to.writable().await.is_err() {
                 return;
@@ -85,7 +106,7 @@ async fn carry(
 /// Both nodes notice a cut within seconds, and are linked again soon after it ends.
 async fn check_cut(dropped: Dropped) {
     let mut server = TcpNode::start(NodeConfig { advertises_addr: false, ..NodeConfig::of(1) });
-    let network = Network::to(server.addr.clone()).await;
+    let network = Network::to(server.addr.clone(), Duration::ZERO).await;
     let peers = vec![PeerAddr { node: None, addr: network.addr.clone() }];
     let mut dialer = TcpNode::start(NodeConfig { advertises_addr: false, peers, ..NodeConfig::of(2) });
     dialer.node.wait_for_link(server.node.id, true).await;
@@ -119,4 +140,33 @@ async fn a_network_that_carries_nothing_is_noticed_and_its_return_too() {
 #[tokio::test]
 async fn a_network_that_carries_nothing_to_one_side_is_noticed_by_both() {
     tokio::join!(check_cut(Dropped::ToServer), check_cut(Dropped::ToDialer));
+}
+
+/// At 200 kB/s at most, the two long requests take several times as long as their deadlines and the wait for them.
+#[tokio::test]
+async fn on_a_thin_link_long_requests_outlast_their_deadlines_and_a_small_one_passes_them() {
+    let timeouts = LinkTimeouts { transfer: 3 * TIMEOUT, ..LinkTimeouts::default() };
+    let config = |number| NodeConfig { advertises_addr: false, timeouts, ..NodeConfig::of(number) };
+    let server = TcpNode::start(config(1));
+    let network = Network::to(server.addr.clone(), Duration::from_millis(20)).await;
+    let dialer =
+        TcpNode::start(NodeConfig { peers: vec![PeerAddr { node: None, addr: network.addr }], ..config(2) });
+    dialer.reaches(server.node.id).await;
+
+    // The subsystem is not served, so that the reply is short.
+    let ask = |bytes| {
+        let deadline = Duration::from_secs(1);
+        dialer.tcp.request(server.node.id, Link::Request, Subsystem::Control, vec![0; bytes].into(), deadline)
+    };
+    let refused = Err(RequestError::Refused(Refusal::NotServed));
+    let mut first = ask(1 << 20);
+    let second = ask(768 << 10);
+    while dialer.tcp.traffic().bytes_sent < 100_000 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(ask(1).await, refused);
+    assert_eq!((&mut first).now_or_never(), None, "the small request has passed");
+    assert_eq!(wait_for_peers(&*dialer.tcp, Duration::from_secs(3), first).await, Some(refused.clone()));
+    assert_eq!(second.await, refused);
+    assert_eq!(dialer.tcp.time_left(5 * TIMEOUT, TIMEOUT), Duration::ZERO, "a backlog excuses only so much");
 }

@@ -12,8 +12,8 @@ use troupe_base::ids::{ClusterId, NodeId};
 use troupe_test_kit::network::MemoryNetwork;
 use troupe_transport::tcp::{Tcp, TcpOptions};
 use troupe_transport::{
-    DiskState, Environment, KnownAddr, Link, PeerAddr, Peers, RequestError, RpcSecret, Services, Subsystem,
-    Transport,
+    DiskState, Environment, KnownAddr, Link, LinkTimeouts, PeerAddr, Peers, RequestError, RpcSecret,
+    Services, Subsystem, Transport,
 };
 
 /// A timeout that no expected event reaches.
@@ -101,6 +101,7 @@ pub(crate) struct NodeConfig {
     pub(crate) cluster: Option<u8>,
     pub(crate) advertises_addr: bool,
     pub(crate) trusts_peers: bool,
+    pub(crate) timeouts: LinkTimeouts,
     pub(crate) peers: Vec<PeerAddr>,
     pub(crate) remembered: Vec<KnownAddr>,
 }
@@ -118,6 +119,7 @@ impl NodeConfig {
             cluster: None,
             advertises_addr,
             trusts_peers: true,
+            timeouts: LinkTimeouts::default(),
             peers: Vec::new(),
             remembered: Vec::new(),
         }
@@ -153,6 +155,7 @@ impl TcpNode {
             boot: config.boot,
             run: config.run,
             public_addr: config.advertises_addr.then(|| addr.clone()),
+            timeouts: config.timeouts,
             environments: Arc::new(move || stores_of(number)),
             disk: Arc::new(DiskState::default),
             peers: config.peers,
