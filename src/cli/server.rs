@@ -15,7 +15,7 @@ use troupe_config::{Config, Secret, cleaned, variable};
 use troupe_control::layout::StagedRole;
 use troupe_control::{Alias, Command, Control};
 use troupe_gateway::watchdog;
-use troupe_node::{Node, NodeError};
+use troupe_node::{Node, NodeError, await_bind_addrs};
 
 #[derive(Debug, Args)]
 pub(super) struct ServerArgs {
@@ -81,6 +81,9 @@ pub(super) async fn run(config: Config, args: ServerArgs, program: Program) -> R
     let key = default_key(args.default_key, args.default_key_file, may_be_open)?;
     if args.default_access_key && key.is_none() {
         return Err(CliError::DefaultKeyMissing { prefix: "GARAGE" });
+    }
+    if !await_bind_addrs(&config).await? {
+        return Ok(());
     }
     let mut node = Node::prepare(&config, program).await?;
     warn_if_empty_beside_garage(&config, &node);

@@ -77,6 +77,7 @@ use view::{Sample, StoreView};
 pub use admin::reachable;
 pub use error::NodeError;
 pub use new_cluster::NewClusterPlan;
+pub use servers::await_bind_addrs;
 pub use threads::{StopSignals, end_with_vital_threads};
 
 /// A running node.

@@ -1,9 +1,11 @@
 //! Runs the servers of a node. If one of them fails, the node stops.
 
-use super::NodeError;
 use super::availability::Prober;
+use super::{NodeError, StopSignals};
 use actix_web::dev::Server;
 use std::cell::RefCell;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,10 +13,10 @@ use std::time::Duration;
 use tokio::signal::unix::Signal;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use tokio::time::{interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use troupe_base::blocking;
 use troupe_base::limits::SHARD_COUNT;
-use troupe_config::{Config, TlsFiles};
+use troupe_config::{Config, ListenAddr, TlsFiles};
 use troupe_control::Readiness;
 use troupe_gateway::edge::{AcceptGate, Certificate};
 
@@ -27,6 +29,12 @@ const OPEN_EMPTY_AFTER: Duration = Duration::from_secs(1);
 
 /// The interval between readiness checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The interval between checks for a listener's address.
+const BIND_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A missing address is logged once a minute.
+const BIND_CHECKS_PER_WARNING: u32 = 120;
 
 /// The K2V API's port. It opens once requests can be served, because a node that has just started must first contact
 /// the others.
@@ -104,6 +112,64 @@ async fn until_served(prober: Prober) {
             return;
         }
     }
+}
+
+/// Waits until this machine has the address of every listener, which DHCP or a VPN may bring long after the start. Returns
+/// `false` if SIGTERM or SIGINT comes first.
+///
+/// # Errors
+/// [`NodeError::Signals`].
+pub async fn await_bind_addrs(config: &Config) -> Result<bool, NodeError> {
+    let mut signals = StopSignals::listen()?;
+    let listeners = [
+        ("RPC", Some(&config.rpc.bind_addr)),
+        ("K2V API", config.k2v.bind_addr.as_ref()),
+        ("admin API", config.admin.bind_addr.as_ref()),
+    ];
+    for (what, addr) in listeners {
+        let Some(ListenAddr::Tcp(addr)) = addr else { continue };
+        tokio::select! {
+            biased;
+            name = signals.wait() => {
+                log::info!("the node stops before it has started: {name}");
+                return Ok(false);
+            }
+            () = await_bind_addr(what, addr) => {}
+        }
+    }
+    Ok(true)
+}
+
+async fn await_bind_addr(what: &str, addr: &str) {
+    let mut checks = interval(BIND_CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut reason = why_absent(addr);
+    for check in (0..BIND_CHECKS_PER_WARNING).cycle() {
+        let Some(absent) = reason else { return };
+        if check == 0 {
+            log::warn!(
+                "waiting to listen on {addr} ({what}): {absent}. The node starts once the address is there; if it is wrong, \
+                 correct the configuration"
+            );
+        }
+        checks.tick().await;
+        // A lookup may take seconds, and must not delay a signal. After an error, binding reports what is wrong.
+        let addr = addr.to_owned();
+        reason = blocking::run_or_inline(move || why_absent(&addr)).await.ok().flatten();
+    }
+}
+
+/// Why `addr` is not an address of this machine. `None` if it is one, or if waiting would not help.
+fn why_absent(addr: &str) -> Option<String> {
+    let mut found = match addr.to_socket_addrs() {
+        Ok(found) => found,
+        Err(error) => return Some(error.to_string()),
+    };
+    let is_absent = |mut addr: SocketAddr| {
+        addr.set_port(0);
+        UdpSocket::bind(addr).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    };
+    found.all(is_absent).then(|| "no interface of this machine has that address".to_owned())
 }
 
 /// Runs a server until it is stopped. Any other end, such as a failure to start its threads, is sent to `failures`.

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use troupe_harness::{
-    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, program, run, troupe, wait_until,
+    Cli, Config, Home, KEY, Node, PROVISIONED, Process, dev_command, free_address, program, run, troupe,
+    unconfigured, wait_for_text, wait_until,
 };
 
 const KEY_ID: &str = KEY.split_at(26).0;
@@ -48,6 +49,42 @@ fn a_second_dev_in_a_folder_in_use_changes_nothing_there() {
     assert_eq!(contents(&folder), before);
     assert!(node.cli.try_run(&["status"]).is_success());
     node.client().put("pk", "sk", None, "x").expect(204);
+}
+
+/// An address that is reserved for documentation.
+const ABSENT: &str = "198.51.100.1:3901";
+
+#[test]
+fn a_node_waits_for_the_address_of_each_listener_and_can_be_stopped_meanwhile() {
+    let absent = ABSENT.parse().unwrap();
+    for (what, config) in [
+        ("RPC", Config::at(free_address(), absent, 1)),
+        ("K2V API", Config::at(absent, free_address(), 1)),
+        ("admin API", Config::new(1).ending_with(&format!("[admin]\napi_bind_addr = \"{ABSENT}\"\n"))),
+    ] {
+        let home = Home::new();
+        let mut process = home.start(home.configure(&config).command(&["server"]));
+        wait_for_text(&format!("waiting to listen on {ABSENT} ({what})"), || process.log());
+        process.stop();
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_starts_when_its_address_arrives() {
+    let home = Home::new();
+    let config = Config::at(free_address(), ABSENT.parse().unwrap(), 1).write(home.path());
+    let mut server = unconfigured(Path::new("unshare"));
+    server.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
+    server.arg(program()).arg("-c").arg(config).args(["server", "--single-node"]);
+    let mut process = home.start(server);
+    wait_for_text("waiting to listen", || process.log());
+    let mut add = Command::new("nsenter");
+    add.args(["--net", "--target", &process.id().to_string()]);
+    add.args(["ip", "address", "add", "198.51.100.1/32", "dev", "lo"]);
+    assert!(run(add).is_success());
+    wait_for_text(&format!("RPC on {ABSENT}"), || process.log());
+    process.stop();
 }
 
 #[test]
