@@ -60,6 +60,10 @@ pub struct LinkState {
     pub round_trip_us: Option<u64>,
     /// The 95th percentile of recent response times in microseconds, for hedging. `None` before the first answer.
     pub answer_p95_us: Option<u64>,
+    /// Bytes of frames sent to the peer over both links since this node started, as of the latest pong.
+    pub sent_bytes: u64,
+    /// The same for received frames.
+    pub received_bytes: u64,
     /// The peer's boot number, which increases with each of its starts. 0 before the first contact.
     pub boot: u64,
     /// The format versions that the peer's program supports. `None` before the first contact.

@@ -15,8 +15,8 @@ use troupe_base::ids::NodeId;
 use troupe_base::limits::MESSAGE_BYTES_MAX;
 use troupe_base::request_context::RequestOrigin;
 use troupe_transport::{
-    Environment, Link, LinkState, NodeCondition, NotSent, OnOutcome, Refusal, RequestError, Services,
-    Subsystem, Transport, UnknownOutcome,
+    Environment, Link, LinkState, NotSent, OnOutcome, Refusal, RequestError, Services, Subsystem, Transport,
+    UnknownOutcome,
 };
 
 /// The nodes and the paths between them. Clones share the same network.
@@ -332,14 +332,12 @@ impl Transport for MemoryNode {
         let states = others.map(|(id, node)| {
             let state = LinkState {
                 is_up: inner.is_up(self.id, *id),
-                is_suspected: false,
                 addr: Some("memory:0".to_owned()),
                 round_trip_us: Some(1),
                 answer_p95_us: Some(1),
-                program: None,
                 boot: node.boot,
                 environments: node.environments.clone(),
-                condition: NodeCondition::default(),
+                ..LinkState::default()
             };
             (*id, state)
         });

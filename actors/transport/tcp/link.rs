@@ -67,6 +67,9 @@ pub(super) struct LinkTask {
     /// When the link ends, if it is retired in favour of another.
     retires: Option<Instant>,
     has_said_goodbye: bool,
+    /// Bytes of frames that the peer's published state does not count yet.
+    sent_bytes: u64,
+    received_bytes: u64,
 }
 
 impl Future for LinkTask {
@@ -110,6 +113,8 @@ impl LinkTask {
             probe: (0, 0),
             retires: None,
             has_said_goodbye: false,
+            sent_bytes: 0,
+            received_bytes: 0,
         }
     }
 
@@ -257,7 +262,9 @@ impl LinkTask {
                 self.run(effect)?;
             }
         }
-        self.hub.traffic().received(frames, unread_bytes - incoming.bytes().len());
+        let taken_bytes = unread_bytes - incoming.bytes().len();
+        self.hub.traffic().received(frames, taken_bytes);
+        self.received_bytes += taken_bytes as u64;
         self.incoming = incoming;
         Ok(())
     }
@@ -303,6 +310,7 @@ impl LinkTask {
                 if sent_us >= asked_us {
                     self.handle.probe_answered(number);
                 }
+                self.report_bytes();
                 if self.link != Link::Request {
                     return Ok(());
                 }
@@ -321,6 +329,13 @@ impl LinkTask {
             }
         }
         Ok(())
+    }
+
+    fn report_bytes(&mut self) {
+        self.hub.roster().note(self.peer, |state| {
+            state.sent_bytes += std::mem::take(&mut self.sent_bytes);
+            state.received_bytes += std::mem::take(&mut self.received_bytes);
+        });
     }
 
     fn answer(&mut self, done: FinishedRequest) {
@@ -365,6 +380,7 @@ impl LinkTask {
         connection.record_encoded(&encoded);
         if encoded.frames > 0 {
             self.hub.traffic().sent(encoded.frames, frames.len());
+            self.sent_bytes += frames.len() as u64;
         }
         encoded.late.into_iter().for_each(|recipient| recipient(Err(LATE)));
         Ok(())
@@ -381,6 +397,7 @@ impl Drop for LinkTask {
             let (recipients, error) = connection.close();
             recipients.for_each(|recipient| recipient(Err(error)));
         }
+        self.report_bytes();
         self.hub.link_down(&self.services, self.peer, self.link, self.handle.serial());
     }
 }

@@ -348,6 +348,24 @@ async fn what_is_asked_at_once_goes_out_together() {
 }
 
 #[tokio::test]
+async fn the_bytes_of_both_links_are_counted_for_their_peer() {
+    let (first, mut second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
+    second.reaches(first.node.id).await;
+    for link in Link::ALL {
+        // The subsystem is not served, so that the reply is short.
+        let asked =
+            second.tcp.request(first.node.id, link, Subsystem::Control, vec![0; 1 << 20].into(), TIMEOUT);
+        asked.await.unwrap_err();
+    }
+    second.tcp.stop().await;
+    second.node.wait_for_link(first.node.id, false).await;
+    let state = &second.tcp.links()[&first.node.id];
+    let traffic = second.tcp.traffic();
+    assert_eq!((state.sent_bytes, state.received_bytes), (traffic.bytes_sent, traffic.bytes_received));
+    assert!(state.sent_bytes > 2 << 20 && (1..1 << 20).contains(&state.received_bytes), "{state:?}");
+}
+
+#[tokio::test]
 async fn as_many_requests_as_may_be_under_way_are_served_at_once() {
     let (first, second, _) = connect(NodeConfig::of(1), NodeConfig::of(2)).await;
     second.reaches(first.node.id).await;
