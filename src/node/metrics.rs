@@ -17,6 +17,7 @@ const BUCKETS_MAX: usize = 100;
 pub(super) fn write(view: &StoreView, out: &mut Exposition) {
     queues(view, out);
     held(view, out);
+    view.peering.write_links(out);
     let Commits { took, groups, rows, .. } = view.store.journal_stats().commits;
     out.counter(
         "troupe_commit_seconds_total",

@@ -22,7 +22,7 @@ use troupe_base::ids::NodeId;
 use troupe_config::{Config, ListenAddr, RpcConfig, Secret};
 use troupe_control::Control;
 use troupe_engine::{Engine, EngineTransport};
-use troupe_gateway::metrics::CountedPeers;
+use troupe_gateway::metrics::{CountedPeers, Exposition};
 use troupe_membership::incarnation::actor::CommitPositions;
 use troupe_membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_store::journalled::NodeStore;
@@ -209,6 +209,34 @@ impl Peering {
             traffic.frames_received,
         );
         gauge("rpc_received_bytes_total", "Bytes of messages of other nodes.", traffic.bytes_received);
+    }
+
+    /// Writes the metrics of the links to each peer.
+    pub(super) fn write_links(&self, out: &mut Exposition) {
+        let links = self.tcp.links();
+        let links = || links.iter().map(|(node, link)| ([("peer", node.to_string())], link));
+        out.gauges(
+            "troupe_link_up",
+            "Whether there is a link to the peer.",
+            links().map(|(peer, link)| (peer, u64::from(link.is_up))),
+        );
+        out.durations(
+            "troupe_link_round_trip_seconds",
+            "The smoothed round trip of pings to the peer.",
+            links()
+                .filter(|(_, link)| link.is_up)
+                .filter_map(|(peer, link)| Some((peer, Duration::from_micros(link.round_trip_us?)))),
+        );
+        out.counters(
+            "troupe_link_sent_bytes_total",
+            "Bytes of messages to the peer.",
+            links().map(|(peer, link)| (peer, link.sent_bytes)),
+        );
+        out.counters(
+            "troupe_link_received_bytes_total",
+            "Bytes of messages of the peer.",
+            links().map(|(peer, link)| (peer, link.received_bytes)),
+        );
     }
 
     /// Nodes that were seen running twice in the last minutes, here or at a peer.

@@ -17,6 +17,28 @@ fn all_traffic_between_nodes_is_counted() {
 }
 
 #[test]
+fn each_link_has_its_round_trip_and_its_bytes() {
+    let cluster = Cluster::start(3);
+    cluster.client(0).put("pk", "sk", None, "x".repeat(500_000)).expect(204);
+    for peer in &cluster.members[1..] {
+        for (name, above) in [
+            ("up", 0.0),
+            ("round_trip_seconds", 0.0),
+            ("sent_bytes_total", 500_000.0),
+            ("received_bytes_total", 0.0),
+        ] {
+            let series = format!("troupe_link_{name}{{peer=\"{}", peer.id);
+            wait_until(&series, || {
+                let metrics = cluster.admin(0).metrics();
+                let line = metrics.lines().find(|line| line.starts_with(&series));
+                let value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+                if value > Some(above) { Ok(()) } else { Err(metrics) }
+            });
+        }
+    }
+}
+
+#[test]
 fn status_shows_the_store_and_the_memory_of_every_node() {
     let cluster = Cluster::start(2);
     let limit_bytes = cluster.gauge(1, "memory_limit_bytes");

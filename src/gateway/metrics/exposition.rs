@@ -48,6 +48,31 @@ impl Exposition {
         self.family(name, help, [([], ConstCounter::new(value))]);
     }
 
+    /// A gauge of durations with labels, in seconds.
+    pub fn durations<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<N>, Duration)>,
+    ) {
+        let samples = samples.into_iter().map(|(labels, time)| (labels, ConstGauge::new(time.as_secs_f64())));
+        self.family(name, help, samples);
+    }
+
+    /// A counter with labels.
+    pub fn counters<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        samples: impl IntoIterator<Item = (Labels<N>, u64)>,
+    ) {
+        self.family(
+            name,
+            help,
+            samples.into_iter().map(|(labels, value)| (labels, ConstCounter::new(value))),
+        );
+    }
+
     pub(super) fn family<M: Metric + TypedMetric, const N: usize>(
         &mut self,
         name: &str,
