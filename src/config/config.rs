@@ -1,6 +1,6 @@
 //! The checked configuration, and its defaults.
 
-use super::settings::Secret;
+use super::secret::Secret;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -94,7 +94,7 @@ pub struct K2vConfig {
 }
 
 /// A certificate and its key, as PEM.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
     /// The certificate and its chain.
     pub cert: PathBuf,
@@ -140,7 +140,7 @@ pub struct SnapshotConfig {
 }
 
 /// A Garage whose keys and buckets are followed. The node parses the URL when it starts.
-#[derive(Clone, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct GarageConfig {
     /// Its admin API.
     pub url: String,
@@ -149,7 +149,7 @@ pub struct GarageConfig {
 }
 
 /// The settings of the continuous backup. The node parses the repository and the recipient when it starts.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupConfig {
     /// A folder, or `s3://bucket/prefix`.
     pub repository: String,
@@ -159,6 +159,13 @@ pub struct BackupConfig {
     pub has_plain_secrets: bool,
     /// The time from one backup to the next.
     pub interval: Duration,
+}
+
+impl Default for BackupConfig {
+    fn default() -> BackupConfig {
+        let interval = BACKUP_INTERVAL_DEFAULT;
+        BackupConfig { repository: String::new(), recipient: None, has_plain_secrets: false, interval }
+    }
 }
 
 /// When a write counts as durable.
@@ -194,6 +201,7 @@ pub const MAP_SIZE_BYTES_DEFAULT: u64 = 1 << 40;
 const REGION_DEFAULT: &str = "garage";
 const RPC_ADDR_DEFAULT: &str = "[::]:3901";
 const CLOCK_WINDOW_DEFAULT: Duration = Duration::from_secs(15 * 60);
+const BACKUP_INTERVAL_DEFAULT: Duration = Duration::from_secs(5);
 const SLOW_REQUEST_DEFAULT: Duration = Duration::from_secs(1);
 
 impl Config {

@@ -49,16 +49,6 @@ pub enum ConfigError {
         /// The most similar known key.
         nearest: Option<&'static str>,
     },
-    /// A key of earlier builds.
-    #[error("{origin}: `{key}` is no longer a setting, because {reason}: remove it")]
-    RemovedKey {
-        /// The key with its section.
-        key: &'static str,
-        /// Where it was set.
-        origin: Origin,
-        /// Why nothing replaces it.
-        reason: &'static str,
-    },
     /// A section's name is used as a key.
     #[error("{origin}: `{key}` is a section: write [{key}], and its keys below")]
     NotASection {

@@ -1,101 +1,89 @@
-//! All configuration keys: whether Troupe supports each, and its environment variables. The types of the supported keys
-//! are in `shape.rs`.
+//! The table of all configuration keys: for each its kind of value, its place in [`Config`], and its variables.
 
-/// `TROUPE_` variables that the command line and the logger read.
-pub(super) const OTHER_VARIABLES: [&str; 8] = [
-    "TROUPE_CONFIG_FILE",
-    "TROUPE_LOG",
-    "TROUPE_LOG_FORMAT",
-    "TROUPE_DEFAULT_BUCKET",
-    "TROUPE_DEFAULT_KEY",
-    "TROUPE_DEFAULT_KEY_FILE",
-    "TROUPE_DEFAULT_ACCESS_KEY",
-    "TROUPE_DEFAULT_SECRET_KEY",
-];
+use super::config::Config;
+use super::error::ConfigError;
+use super::value::Setting;
 
-/// Whether Troupe supports a key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Support {
-    Supported,
-    /// The key configures a feature that Troupe does not have (objects, blocks, websites, other engines). It is logged
-    /// once and ignored.
-    Ignored,
+/// `key!("path", kind => place)`: reads the value with that method of [`Setting`], into that place of [`Config`].
+macro_rules! key {
+    ($path:literal, $kind:ident => $($place:tt)+) => {
+        supported($path, |config, setting| {
+            config.$($place)+ = setting.$kind()?.into();
+            Ok(())
+        })
+    };
 }
 
-#[derive(Debug)]
-pub(super) struct ConfigKey {
-    /// `key` or `section.key`.
-    pub(super) path: &'static str,
-    pub(super) used: Support,
-    /// Garage's own environment variable for it, if there is one.
-    pub(super) garage_env: Option<&'static str>,
-}
-
-/// Sections whose keys are all ignored.
-pub(super) const IGNORED_SECTIONS: [&str; 3] = ["s3_web", "consul_discovery", "kubernetes_discovery"];
-
-/// The section of Troupe's own keys. Their environment variables omit the section name.
-pub(super) const OWN_SECTION: &str = "troupe";
-
-/// Every known key.
+/// Every known key. Values are stored in this order, so a later key sees or overrides an earlier one.
+///
+/// A key whose path is another's with `_file` names a file that holds that secret. The two exclude each other.
 pub(super) const KEYS: &[ConfigKey] = &[
-    supported("metadata_dir"),
-    supported("replication_factor"),
-    supported("replication_mode"),
-    supported("consistency_mode"),
-    supported("db_engine"),
-    supported("lmdb_map_size"),
-    supported("metadata_snapshots_dir"),
-    supported("metadata_auto_snapshot_interval"),
-    from_garage("rpc_secret", "GARAGE_RPC_SECRET"),
-    from_garage("rpc_secret_file", "GARAGE_RPC_SECRET_FILE"),
-    supported("rpc_secret_previous"),
-    supported("rpc_secret_previous_file"),
-    supported("rpc_bind_addr"),
-    supported("rpc_public_addr"),
-    supported("bootstrap_peers"),
-    ConfigKey {
-        path: "allow_world_readable_secrets",
-        used: Support::Supported,
-        garage_env: Some("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
-    },
-    supported("s3_api.s3_region"),
-    supported("k2v_api.api_bind_addr"),
-    supported("k2v_api.s3_region"),
-    supported("k2v_api.tls_cert_file"),
-    supported("k2v_api.tls_key_file"),
-    supported("admin.api_bind_addr"),
-    from_garage("admin.admin_token", "GARAGE_ADMIN_TOKEN"),
-    from_garage("admin.admin_token_file", "GARAGE_ADMIN_TOKEN_FILE"),
-    from_garage("admin.metrics_token", "GARAGE_METRICS_TOKEN"),
-    from_garage("admin.metrics_token_file", "GARAGE_METRICS_TOKEN_FILE"),
-    supported("admin.metrics_require_token"),
-    supported("admin.allowed_hosts"),
-    supported("admin.tls_cert_file"),
-    supported("admin.tls_key_file"),
-    supported("backup.repository"),
-    supported("backup.recipient"),
-    supported("backup.plain_secrets"),
-    supported("backup.interval"),
-    supported("garage.follow"),
-    supported("garage.admin_token"),
-    supported("garage.admin_token_file"),
-    supported("troupe.bootstrap_expect"),
-    supported("troupe.zone"),
-    supported("troupe.capacity"),
-    supported("troupe.durability"),
-    supported("troupe.http_workers"),
-    supported("troupe.connections_max"),
-    supported("troupe.shard_workers"),
-    supported("troupe.value_bytes_max"),
-    supported("troupe.body_bytes_max"),
-    supported("troupe.concurrent_values_max"),
-    supported("troupe.item_bytes_max"),
-    supported("troupe.tombstone_delay_seconds"),
-    supported("troupe.clock_window_seconds"),
-    supported("troupe.slow_request_ms"),
-    supported("troupe.log_partition_keys"),
-    supported("troupe.stop_delay_seconds"),
+    key!("allow_world_readable_secrets", flag => allow_world_readable_secrets)
+        .or_variable("GARAGE_ALLOW_WORLD_READABLE_SECRETS"),
+    key!("metadata_dir", path => metadata_dir),
+    key!("replication_factor", replicas => replication_factor),
+    key!("consistency_mode", consistency => consistency_mode),
+    supported("replication_mode", |config, setting| {
+        (config.replication_factor, config.consistency_mode) = setting.replication_mode()?;
+        Ok(())
+    }),
+    supported("db_engine", |config, setting| {
+        let engine = setting.engine()?;
+        if engine != "lmdb" {
+            config
+                .notices
+                .push(format!("db_engine = \"{engine}\" is not used: Troupe keeps everything in LMDB"));
+        }
+        Ok(())
+    }),
+    key!("lmdb_map_size", map_size => store.map_size_bytes),
+    key!("metadata_snapshots_dir", path => snapshots.dir),
+    key!("metadata_auto_snapshot_interval", interval => snapshots.interval),
+    key!("rpc_secret", secret => rpc.secret).or_variable("GARAGE_RPC_SECRET"),
+    key!("rpc_secret_file", secret_file => rpc.secret).or_variable("GARAGE_RPC_SECRET_FILE"),
+    key!("rpc_secret_previous", secret => rpc.previous_secret).needs("rpc_secret"),
+    key!("rpc_secret_previous_file", secret_file => rpc.previous_secret).needs("rpc_secret"),
+    key!("rpc_bind_addr", listen_addr => rpc.bind_addr),
+    key!("rpc_public_addr", host_and_port => rpc.public_addr),
+    key!("bootstrap_peers", peers => rpc.bootstrap_peers),
+    key!("s3_api.s3_region", text => k2v.region),
+    key!("k2v_api.s3_region", text => k2v.region),
+    key!("k2v_api.api_bind_addr", listen_addr => k2v.bind_addr),
+    key!("k2v_api.tls_cert_file", path => k2v.tls.get_or_insert_default().cert).needs("k2v_api.tls_key_file"),
+    key!("k2v_api.tls_key_file", path => k2v.tls.get_or_insert_default().key).needs("k2v_api.tls_cert_file"),
+    key!("admin.api_bind_addr", listen_addr => admin.bind_addr),
+    key!("admin.admin_token", secret => admin.admin_token).or_variable("GARAGE_ADMIN_TOKEN"),
+    key!("admin.admin_token_file", secret_file => admin.admin_token).or_variable("GARAGE_ADMIN_TOKEN_FILE"),
+    key!("admin.metrics_token", secret => admin.metrics_token).or_variable("GARAGE_METRICS_TOKEN"),
+    key!("admin.metrics_token_file", secret_file => admin.metrics_token)
+        .or_variable("GARAGE_METRICS_TOKEN_FILE"),
+    key!("admin.metrics_require_token", flag => admin.metrics_require_token),
+    key!("admin.allowed_hosts", hosts => admin.allowed_hosts),
+    key!("admin.tls_cert_file", path => admin.tls.get_or_insert_default().cert).needs("admin.tls_key_file"),
+    key!("admin.tls_key_file", path => admin.tls.get_or_insert_default().key).needs("admin.tls_cert_file"),
+    key!("backup.repository", text => backup.get_or_insert_default().repository),
+    key!("backup.recipient", text => backup.get_or_insert_default().recipient),
+    key!("backup.plain_secrets", flag => backup.get_or_insert_default().has_plain_secrets),
+    key!("backup.interval", backup_interval => backup.get_or_insert_default().interval),
+    key!("garage.follow", text => garage.get_or_insert_default().url).needs("garage.admin_token"),
+    key!("garage.admin_token", secret => garage.get_or_insert_default().token),
+    key!("garage.admin_token_file", secret_file => garage.get_or_insert_default().token),
+    key!("troupe.bootstrap_expect", count => bootstrap.expect),
+    key!("troupe.zone", text => bootstrap.zone),
+    key!("troupe.capacity", capacity => bootstrap.capacity_bytes),
+    key!("troupe.durability", durability => store.durability),
+    key!("troupe.http_workers", threads => http_workers),
+    key!("troupe.connections_max", count => connections_max),
+    key!("troupe.shard_workers", threads => shard_workers),
+    key!("troupe.value_bytes_max", limit => requests.value_bytes_max),
+    key!("troupe.body_bytes_max", limit => requests.body_bytes_max),
+    key!("troupe.concurrent_values_max", count => requests.concurrent_values_max),
+    key!("troupe.item_bytes_max", limit => requests.item_bytes_max),
+    key!("troupe.tombstone_delay_seconds", seconds => requests.tombstone_delay),
+    key!("troupe.clock_window_seconds", seconds => requests.clock_window),
+    key!("troupe.slow_request_ms", milliseconds => requests.slow_request),
+    key!("troupe.log_partition_keys", flag => requests.log_partition_keys),
+    key!("troupe.stop_delay_seconds", seconds => stop_delay),
     ignored("data_dir"),
     ignored("data_fsync"),
     ignored("metadata_fsync"),
@@ -116,33 +104,86 @@ pub(super) const KEYS: &[ConfigKey] = &[
     ignored("rpc_ping_timeout_msec"),
     ignored("s3_api.api_bind_addr"),
     ignored("s3_api.root_domain"),
+    ignored("s3_api.public_endpoint"),
+    ignored("s3_api.public_endpoint_path_style"),
+    ignored("k2v_api.public_endpoint"),
+    ignored("k2v_api.public_endpoint_path_style"),
     ignored("admin.trace_sink"),
 ];
 
-const fn supported(path: &'static str) -> ConfigKey {
-    ConfigKey { path, used: Support::Supported, garage_env: None }
+/// Sections whose keys are all ignored.
+pub(super) const IGNORED_SECTIONS: [&str; 3] = ["s3_web", "consul_discovery", "kubernetes_discovery"];
+
+/// `TROUPE_` variables that the command line and the logger read.
+pub(super) const OTHER_VARIABLES: [&str; 8] = [
+    "TROUPE_CONFIG_FILE",
+    "TROUPE_LOG",
+    "TROUPE_LOG_FORMAT",
+    "TROUPE_DEFAULT_BUCKET",
+    "TROUPE_DEFAULT_KEY",
+    "TROUPE_DEFAULT_KEY_FILE",
+    "TROUPE_DEFAULT_ACCESS_KEY",
+    "TROUPE_DEFAULT_SECRET_KEY",
+];
+
+/// A row of [`KEYS`].
+pub(super) struct ConfigKey {
+    /// `key` or `section.key`.
+    pub(super) path: &'static str,
+    /// `None` for a feature that Troupe does not have (objects, blocks, websites, other engines). Such a key is logged
+    /// once and ignored.
+    pub(super) store: Option<StoreValue>,
+    /// A key that must be set together with this one.
+    pub(super) needed: Option<&'static str>,
+    garage_variable: Option<&'static str>,
 }
 
-const fn from_garage(path: &'static str, variable: &'static str) -> ConfigKey {
-    ConfigKey { path, used: Support::Supported, garage_env: Some(variable) }
+type StoreValue = fn(&mut Config, &Setting<'_>) -> Result<(), ConfigError>;
+
+const fn supported(path: &'static str, store: StoreValue) -> ConfigKey {
+    ConfigKey { store: Some(store), ..ignored(path) }
 }
 
 const fn ignored(path: &'static str) -> ConfigKey {
-    ConfigKey { path, used: Support::Ignored, garage_env: None }
+    ConfigKey { path, store: None, needed: None, garage_variable: None }
 }
 
-/// The known key at `path`.
+impl ConfigKey {
+    /// Adds Garage's own environment variable for the key.
+    const fn or_variable(self, name: &'static str) -> ConfigKey {
+        ConfigKey { garage_variable: Some(name), ..self }
+    }
+
+    const fn needs(self, other: &'static str) -> ConfigKey {
+        ConfigKey { needed: Some(other), ..self }
+    }
+
+    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path in capitals, with
+    /// `__` after the section. The section `troupe` is left out.
+    pub(super) fn variables(&self) -> impl Iterator<Item = String> {
+        let own = self.path.strip_prefix("troupe.").unwrap_or(self.path);
+        let own = format!("TROUPE_{}", own.replace('.', "__").to_uppercase());
+        std::iter::once(own).chain(self.garage_variable.map(str::to_owned))
+    }
+}
+
 pub(super) fn find(path: &str) -> Option<&'static ConfigKey> {
     KEYS.iter().find(|key| key.path == path)
 }
 
-/// Whether `name` is a section in which some key is known.
-pub(super) fn is_section(name: &str) -> bool {
-    KEYS.iter().any(|key| key.path.split_once('.').is_some_and(|(section, _)| section == name))
+/// The key that names a file with the secret of this one. `None` if this one holds no secret.
+pub(super) fn file_form(path: &str) -> Option<&'static str> {
+    find(&format!("{path}_file")).map(|key| key.path)
 }
 
-/// The keys of earlier builds, and why nothing replaces them.
-pub(super) const REMOVED: &[(&str, &str)] = &[("troupe.lanes", "a node has one store and one lane")];
+/// Whether `name` is a section in which some key is known.
+pub(super) fn is_section(name: &str) -> bool {
+    sections().any(|section| section == name)
+}
+
+fn sections() -> impl Iterator<Item = &'static str> {
+    KEYS.iter().filter_map(|key| Some(key.path.split_once('.')?.0))
+}
 
 /// The known key or section that is most similar to `path`, if one is similar enough to suggest.
 ///
@@ -155,21 +196,9 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
         let by_name = strsim::damerau_levenshtein(&last(path), &last(candidate)) + 1;
         by_path.min(by_name)
     };
-    let sections =
-        IGNORED_SECTIONS.into_iter().chain(["s3_api", "k2v_api", "admin", "backup", "garage", OWN_SECTION]);
-    let known = KEYS.iter().map(|key| key.path).chain(sections);
+    let known = KEYS.iter().map(|key| key.path).chain(sections()).chain(IGNORED_SECTIONS);
     let (distance, candidate) = known.map(|known| (closeness(known), known)).min()?;
     (distance <= 2.max(path.len() / 4)).then_some(candidate)
-}
-
-impl ConfigKey {
-    /// The key's environment variables, in order of precedence. Troupe's is `TROUPE_` and the path in capitals, with
-    /// `__` after the section.
-    pub(super) fn variables(&self) -> impl Iterator<Item = String> {
-        let own = self.path.strip_prefix("troupe.").unwrap_or(self.path);
-        let own = format!("TROUPE_{}", own.replace('.', "__").to_uppercase());
-        std::iter::once(own).chain(self.garage_env.map(str::to_owned))
-    }
 }
 
 #[cfg(test)]
@@ -196,6 +225,13 @@ mod tests {
         variables.sort_unstable();
         variables.dedup();
         assert_eq!((paths.len(), variables.len()), (path_count, variable_count));
+    }
+
+    #[test]
+    fn a_key_needs_only_a_key_that_exists() {
+        for needed in KEYS.iter().filter_map(|key| key.needed) {
+            assert!(find(needed).is_some(), "{needed}");
+        }
     }
 
     #[test]

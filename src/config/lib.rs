@@ -4,7 +4,7 @@
 //! line. Any other unknown key is an error, because it is usually a typo that would go unnoticed.
 //!
 //! ```text
-//! file ──▶ settings (what was written, and where) ──▶ shape (serde: keys and types) ──▶ Config
+//! file ──▶ settings (what was written, and where) ──▶ keys (kind and place of each) ──▶ Config
 //! environment ──▲
 //! ```
 
@@ -12,10 +12,11 @@ mod config;
 mod error;
 mod keys;
 mod load;
+mod secret;
 mod settings;
-mod shape;
 #[cfg(test)]
 mod tests;
+mod value;
 
 pub use config::{
     AdminConfig, BackupConfig, BootstrapConfig, Config, ConsistencySetting, DurabilitySetting, GarageConfig,
@@ -24,5 +25,5 @@ pub use config::{
 };
 pub use error::{ConfigError, Origin};
 pub use load::{DEFAULT_FILES, environment};
-pub use settings::{Secret, SecretFileError, cleaned, variable};
-pub use shape::{Bytes, NotBytes, duration};
+pub use secret::{Secret, SecretFileError, cleaned, variable};
+pub use value::{Bytes, NotBytes, duration};

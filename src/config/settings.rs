@@ -1,29 +1,20 @@
 //! The raw settings from the file and the environment, each with its origin.
 
+use super::config::Config;
 use super::error::{ConfigError, Origin};
-use super::keys::{self, ConfigKey, KEYS, Support};
-use serde::de::DeserializeOwned;
+use super::keys::{self, ConfigKey, KEYS};
+use super::secret::cleaned;
+use super::value::Setting;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-
-/// One key's value and its origin.
-#[derive(Clone, Debug)]
-struct Setting {
-    value: toml::Value,
-    origin: Origin,
-}
 
 /// Everything that was set. The environment wins over the file.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) file: PathBuf,
-    values: BTreeMap<&'static str, Setting>,
+    values: BTreeMap<&'static str, (toml::Value, Origin)>,
     ignored: Vec<String>,
     notices: Vec<String>,
 }
@@ -48,37 +39,33 @@ impl Settings {
 
     /// Where a key was set; the file as a whole if it was not.
     pub(super) fn origin(&self, path: &str) -> Origin {
-        let set = self.values.get(path).map(|setting| setting.origin.clone());
+        let set = self.values.get(path).map(|(_, origin)| origin.clone());
         set.unwrap_or_else(|| Origin::File { path: self.file.clone(), line: 1 })
     }
 
-    /// Whether the key is set in the file.
-    fn is_in_file(&self, path: &str) -> bool {
-        matches!(self.values.get(path), Some(Setting { origin: Origin::File { .. }, .. }))
+    pub(super) fn is_set(&self, path: &str) -> bool {
+        self.values.contains_key(path)
     }
 
-    /// Reads all settings as one value.
-    ///
-    /// # Errors
-    /// [`ConfigError::Invalid`] names the key whose value does not fit, and what it must be.
-    pub(super) fn read_as<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
-        let mut tree = toml::Table::new();
-        for (path, Setting { value, .. }) in &self.values {
-            let (table, key) = match path.split_once('.') {
-                None => (&mut tree, *path),
-                Some((section, key)) => {
-                    let section = tree.entry(section).or_insert_with(|| toml::Table::new().into());
-                    let Some(section) = section.as_table_mut() else { continue };
-                    (section, key)
-                }
+    pub(super) fn is_in_file(&self, path: &str) -> bool {
+        matches!(self.values.get(path), Some((_, Origin::File { .. })))
+    }
+
+    /// The key as it was set: itself, or else the form of it that names a file.
+    pub(super) fn form_of(&self, path: &'static str) -> Option<&'static str> {
+        [path].into_iter().chain(keys::file_form(path)).find(|form| self.is_set(form))
+    }
+
+    /// Stores each value in `config`, in the order of [`KEYS`].
+    pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
+        for key in KEYS {
+            let (Some(store), Some((value, origin))) = (key.store, self.values.get(key.path)) else {
+                continue;
             };
-            table.insert(key.to_owned(), cleaned_value(value));
+            let open_files_are_allowed = config.allow_world_readable_secrets;
+            store(config, &Setting { key: key.path, value, origin, open_files_are_allowed })?;
         }
-        serde_path_to_error::deserialize(tree).map_err(|error| {
-            let path = error.path().to_string();
-            let key = keys::find(&path).map_or("", |key| key.path);
-            self.refuse(key, error.inner().message())
-        })
+        Ok(())
     }
 
     /// The error for an invalid value of a key.
@@ -138,9 +125,6 @@ impl Settings {
     }
 
     fn set(&mut self, path: &str, value: &toml::Value, origin: Origin) -> Result<(), ConfigError> {
-        if let Some(&(key, reason)) = keys::REMOVED.iter().find(|(key, _)| *key == path) {
-            return Err(ConfigError::RemovedKey { key, origin, reason });
-        }
         let Some(key) = keys::find(path) else {
             return Err(ConfigError::UnknownKey {
                 key: path.to_owned(),
@@ -148,11 +132,10 @@ impl Settings {
                 nearest: keys::nearest(path),
             });
         };
-        match key.used {
-            Support::Ignored => self.ignored.push(path.to_owned()),
-            Support::Supported => {
-                self.values.insert(key.path, Setting { value: value.clone(), origin });
-            }
+        if key.store.is_some() {
+            self.values.insert(key.path, (value.clone(), origin));
+        } else {
+            self.ignored.push(path.to_owned());
         }
         Ok(())
     }
@@ -165,14 +148,11 @@ impl Settings {
                 let Some(text) = environment.get(&variable).filter(|text| !cleaned(text).is_empty()) else {
                     continue;
                 };
-                match key.used {
-                    Support::Ignored => self.ignored.push(variable),
-                    Support::Supported => {
-                        self.remove_other_form(key);
-                        let setting =
-                            Setting { value: text.clone().into(), origin: Origin::Variable(variable) };
-                        self.values.insert(key.path, setting);
-                    }
+                if key.store.is_some() {
+                    self.remove_other_form(key);
+                    self.values.insert(key.path, (text.clone().into(), Origin::Variable(variable)));
+                } else {
+                    self.ignored.push(variable);
                 }
             }
         }
@@ -181,12 +161,8 @@ impl Settings {
 
     /// A secret from the environment also overrides the file's other form of it (inline or as a file).
     fn remove_other_form(&mut self, key: &ConfigKey) {
-        let other_form = KEYS.iter().map(|other| other.path).find(|other| {
-            other.strip_suffix("_file") == Some(key.path) || key.path.strip_suffix("_file") == Some(other)
-        });
-        if let Some(other_form) = other_form
-            && matches!(self.values.get(other_form), Some(Setting { origin: Origin::File { .. }, .. }))
-        {
+        let other_form = key.path.strip_suffix("_file").or_else(|| keys::file_form(key.path));
+        if let Some(other_form) = other_form.filter(|other_form| self.is_in_file(other_form)) {
             self.values.remove(other_form);
         }
     }
@@ -209,124 +185,4 @@ impl Settings {
             self.notices.push(format!("environment variable {name} means nothing to Troupe{hint}"));
         }
     }
-}
-
-fn cleaned_value(value: &toml::Value) -> toml::Value {
-    match value {
-        toml::Value::String(text) => cleaned(text).into(),
-        toml::Value::Array(values) => toml::Value::Array(values.iter().map(cleaned_value).collect()),
-        other => other.clone(),
-    }
-}
-
-/// Text that never appears in logs, messages or `Debug` output.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-/// A shorter token counts as guessable. This many random hex digits hold 80 bits.
-const TOKEN_CHARS_MIN: usize = 20;
-
-impl Secret {
-    /// Whether it is short enough to be guessed.
-    pub fn is_short(&self) -> bool {
-        self.reveal().chars().count() < TOKEN_CHARS_MIN
-    }
-
-    /// Wraps the text.
-    pub fn new(text: impl Into<String>) -> Secret {
-        Secret(text.into())
-    }
-
-    /// The text itself, for the one place that compares or sends it.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(…)")
-    }
-}
-
-/// The largest secret file. A larger file was probably named by mistake.
-const SECRET_FILE_BYTES_MAX: u64 = 64 << 10;
-
-/// Why a secret file cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretFileError {
-    /// An I/O error.
-    #[error("it cannot be read: {0}")]
-    Unreadable(#[from] io::Error),
-    /// Others may read the file.
-    #[error("it can be read by others (mode {mode:04o}): run chmod 600 on it")]
-    Open {
-        /// Its permission bits.
-        mode: u32,
-    },
-}
-
-impl Secret {
-    /// Reads a file, and cleans its text like that of any other setting.
-    ///
-    /// # Errors
-    /// [`SecretFileError::Open`] for a file that others may read, unless `open_files_are_allowed`.
-    pub fn read_file(path: &Path, open_files_are_allowed: bool) -> Result<Secret, SecretFileError> {
-        let file = File::open(path)?;
-        let mode = file.metadata()?.permissions().mode() & 0o7777;
-        if mode & 0o077 != 0 && !open_files_are_allowed {
-            return Err(SecretFileError::Open { mode });
-        }
-        let mut text = String::new();
-        file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text)?;
-        Ok(Secret(cleaned(&text).to_owned()))
-    }
-}
-
-/// Reads the file that `key` names.
-pub(super) fn read_secret_file(
-    key: &'static str,
-    origin: &Origin,
-    path: &Path,
-    open_files_are_allowed: bool,
-) -> Result<Secret, ConfigError> {
-    Secret::read_file(path, open_files_are_allowed).map_err(|error| match error {
-        SecretFileError::Unreadable(source) => {
-            ConfigError::SecretFile { key, origin: origin.clone(), source }
-        }
-        SecretFileError::Open { mode } => ConfigError::SecretFileOpen { key, origin: origin.clone(), mode },
-    })
-}
-
-/// The keys that hold a secret inline.
-const INLINE_SECRETS: [&str; 5] =
-    ["rpc_secret", "rpc_secret_previous", "admin.admin_token", "admin.metrics_token", "garage.admin_token"];
-
-/// A warning if a configuration file with this `mode` holds secrets that all users can read. Group access is allowed,
-/// because orchestrators and packages assign the file to the service's group.
-pub(super) fn open_config_notice(settings: &Settings, mode: u32) -> Option<String> {
-    let held: Vec<_> = INLINE_SECRETS.iter().filter(|key| settings.is_in_file(key)).collect();
-    if mode & 0o004 == 0 || held.is_empty() {
-        return None;
-    }
-    let held: Vec<_> = held.iter().map(|key| format!("`{key}`")).collect();
-    Some(format!(
-        "{} holds secrets ({}) and can be read by others (mode {mode:04o}): run chmod 600 on it, or set \
-         `allow_world_readable_secrets = true`",
-        settings.file.display(),
-        held.join(", ")
-    ))
-}
-
-/// The text without surrounding white space, byte order marks, and the quotes that `docker run --env-file` keeps.
-pub fn cleaned(text: &str) -> &str {
-    let text = text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-    let unquoted = ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote));
-    unquoted.unwrap_or(text)
-}
-
-/// A cleaned environment variable. An empty one counts as unset, because compose files set unused variables to the
-/// empty string.
-pub fn variable(name: &str) -> Option<String> {
-    Some(cleaned(&std::env::var(name).ok()?).to_owned()).filter(|text| !text.is_empty())
 }

@@ -106,11 +106,60 @@ fn an_unknown_key_is_an_error_that_names_the_line_and_the_nearest_key() {
 }
 
 #[test]
-fn a_key_of_earlier_builds_is_refused_with_the_reason() {
+fn the_public_endpoints_of_garage_are_accepted_and_ignored() {
+    let text = "metadata_dir = '/m'\nreplication_factor = 1\n[k2v_api]\npublic_endpoint = 'https://k2v.example'\n\
+                [s3_api]\npublic_endpoint = 'https://s3.example'\npublic_endpoint_path_style = true";
+    let notice = "ignored, because Troupe does not have these features: k2v_api.public_endpoint, \
+                  s3_api.public_endpoint, s3_api.public_endpoint_path_style";
+    assert_eq!(parse(text, &[]).unwrap().notices, [notice]);
+}
+
+#[test]
+fn a_key_is_refused_without_the_key_that_it_needs() {
     check_error(
-        "[troupe]\nlanes = 2",
-        "garage.toml:4: `troupe.lanes` is no longer a setting, because a node has one store and one lane: remove it",
+        "[admin]\ntls_key_file = 'k'",
+        "garage.toml:4: `admin.tls_key_file` must be set together with `admin.tls_cert_file`",
     );
+    check_error(
+        "rpc_secret_previous = 'old'",
+        "garage.toml:3: `rpc_secret_previous` must be set together with `rpc_secret` or its file",
+    );
+    check_error(
+        "[garage]\nfollow = 'http://garage:3903'",
+        "garage.toml:4: `garage.follow` must be set together with `garage.admin_token` or its file",
+    );
+}
+
+#[test]
+fn a_certificate_belongs_to_its_port_and_a_unix_socket_has_none() {
+    let files = [("TROUPE_K2V_API__TLS_CERT_FILE", "c"), ("TROUPE_K2V_API__TLS_KEY_FILE", "k")];
+    let config = minimal(&[files[0], files[1], ("TROUPE_ALLOW_WORLD_READABLE_SECRETS", "true")]).unwrap();
+    assert_eq!(
+        config.k2v.tls,
+        Some(TlsFiles { cert: "c".into(), key: "k".into(), is_open_key_allowed: true })
+    );
+    assert_eq!(config.admin.tls, None);
+    let error = minimal(&[files[0], files[1], ("TROUPE_K2V_API__API_BIND_ADDR", "/k2v.sock")]).unwrap_err();
+    assert!(error.to_string().ends_with("is a Unix socket"), "{error}");
+}
+
+#[test]
+fn a_section_without_its_address_has_no_effect_and_is_noted() {
+    let config =
+        minimal(&[("TROUPE_BACKUP__RECIPIENT", "age1"), ("TROUPE_GARAGE__ADMIN_TOKEN", "t")]).unwrap();
+    assert!(config.backup.is_none() && config.garage.is_none());
+    let notices = [
+        "this node takes no backups, because `backup.repository` is not set",
+        "this node does not follow Garage, because `garage.follow` is not set",
+    ];
+    assert_eq!(config.notices, notices);
+}
+
+#[test]
+fn the_region_of_k2v_wins_over_that_of_s3() {
+    let config =
+        minimal(&[("TROUPE_K2V_API__S3_REGION", "k2v"), ("TROUPE_S3_API__S3_REGION", "s3")]).unwrap();
+    assert_eq!(config.k2v.region, "k2v");
 }
 
 fn expected_peers() -> String {

@@ -1,6 +1,6 @@
 //! Checks `docs/reference/configuration.md` and `deploy/troupe.toml` against the list of keys and the defaults.
 
-use crate::keys::{ConfigKey, IGNORED_SECTIONS, KEYS, OTHER_VARIABLES, Support};
+use crate::keys::{ConfigKey, IGNORED_SECTIONS, KEYS, OTHER_VARIABLES};
 use crate::{Bytes, Config};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -50,7 +50,7 @@ fn with_key(key: &str, value: &str) -> String {
 #[test]
 fn every_supported_key_is_documented_with_its_variables_and_no_other_is() {
     let mut documented = documented_keys();
-    for key in KEYS.iter().filter(|key| key.used == Support::Supported) {
+    for key in KEYS.iter().filter(|key| key.store.is_some()) {
         let cells = documented.remove(key.path).unwrap_or_else(|| panic!("{} has no row", key.path));
         let variables = key.variables().collect::<Vec<_>>().join(", ");
         assert_eq!(cells[2], variables, "{}", key.path);
@@ -78,7 +78,7 @@ fn every_documented_key_takes_what_the_page_says() {
 #[test]
 fn every_ignored_key_and_every_other_variable_is_named() {
     let page = repository("docs/reference/configuration.md");
-    let ignored = KEYS.iter().filter(|key| key.used == Support::Ignored).map(|key| key.path.to_owned());
+    let ignored = KEYS.iter().filter(|key| key.store.is_none()).map(|key| key.path.to_owned());
     let sections = IGNORED_SECTIONS.iter().map(|section| format!("[{section}]"));
     let variables = OTHER_VARIABLES.iter().map(|variable| (*variable).to_owned());
     for name in ignored.chain(sections).chain(variables) {
