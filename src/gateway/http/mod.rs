@@ -16,7 +16,6 @@ mod response_budget;
 mod route;
 pub mod server;
 pub mod sigv4;
-mod split;
 mod throttle;
 mod words;
 

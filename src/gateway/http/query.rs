@@ -1,7 +1,6 @@
 //! The query string: the parameters that K2V knows, each at most once.
 
 use super::sigv4::escapes_are_complete;
-use super::split::{split, split_once};
 use memchr::memchr;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
@@ -53,8 +52,8 @@ impl<'a> Query<'a> {
     /// Reads what follows the `?`.
     pub fn parse(raw: &'a str) -> Result<Query<'a>, QueryError> {
         let mut query = Query::default();
-        for pair in split(raw, b'&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = split_once(pair, b'=').unwrap_or((pair, ""));
+        for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode_query(name)?;
             let is_repeated = match name.as_ref() {
                 "sort_key" => fill(&mut query.sort_key, value)?,

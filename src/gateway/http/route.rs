@@ -1,7 +1,6 @@
 //! Which call a request is: from its method, its raw path and its query keywords.
 
 use super::query::{PercentError, Query, decode};
-use super::split::split_once;
 use crate::call::Call;
 use std::borrow::Cow;
 
@@ -47,7 +46,7 @@ impl<'a> Target<'a> {
     /// Splits the raw path: nothing is normalised, so `a//b` and `a/../b` are ordinary partition keys.
     pub fn parse(raw_path: &'a str) -> Result<Target<'a>, RouteError> {
         let path = raw_path.strip_prefix('/').ok_or(RouteError::NoBucket)?;
-        let (bucket, partition_key) = match split_once(path, b'/') {
+        let (bucket, partition_key) = match path.split_once('/') {
             Some((bucket, partition_key)) => (bucket, Some(decode(partition_key)?)),
             None => (path, None),
         };

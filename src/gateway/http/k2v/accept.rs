@@ -1,6 +1,5 @@
 //! The `Accept` header: in which of its two forms a client takes an item.
 
-use crate::http::split::split;
 use actix_web::HttpRequest;
 use actix_web::http::header::ACCEPT;
 
@@ -37,12 +36,12 @@ impl Accept {
         let mut json = Quality::default();
         let mut octets = Quality::default();
         let mut is_absent = true;
-        for range in headers.flat_map(|header| split(header, b',')).map(str::trim_ascii) {
+        for range in headers.flat_map(|header| header.split(',')).map(str::trim_ascii) {
             if range.is_empty() {
                 continue;
             }
             is_absent = false;
-            let mut parameters = split(range, b';').map(str::trim_ascii);
+            let mut parameters = range.split(';').map(str::trim_ascii);
             let media = parameters.next().unwrap_or_default();
             let quality = parameters.find_map(quality_milli).unwrap_or(1000);
             if media == "*/*" {

@@ -9,7 +9,6 @@ use super::encode::push_path;
 use super::error::{MalformedPart, SigV4Error};
 use super::head::{Field, Headers};
 use super::query::CanonicalQuery;
-use crate::http::split::split;
 
 /// The parts of a canonical request other than the headers.
 pub(super) struct CanonicalParts<'a> {
@@ -61,7 +60,7 @@ pub(super) fn check_all_signed(headers: &Headers<'_>, is_write: bool) -> Result<
 /// by the square of the HTTP parser's header limit.
 fn push_headers(out: &mut Vec<u8>, signed: &str, headers: &mut Headers<'_>) -> Result<(), SigV4Error> {
     let mut previous = "";
-    for name in split(signed, b';') {
+    for name in signed.split(';') {
         if name <= previous || name.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Err(MalformedPart::SignedHeaders.into());
         }

@@ -5,7 +5,6 @@ use super::encode::hex_32;
 use super::error::{MalformedPart, SigV4Error};
 use super::head::Headers;
 use super::query::{CanonicalQuery, parameter};
-use crate::http::split::{rsplit_once, split, split_once};
 use jiff::civil::{Date, Time};
 use jiff::tz::Offset;
 use std::borrow::Cow;
@@ -74,7 +73,7 @@ impl<'a> Claim<'a> {
 
     /// Checks the scope against this server and the request's own date, and returns the key id.
     pub(super) fn key_id_in_scope(&self, region: &str) -> Result<&str, SigV4Error> {
-        let last = |text| rsplit_once(text, b'/').ok_or(MalformedPart::Credential);
+        let last = |text| str::rsplit_once(text, '/').ok_or(MalformedPart::Credential);
         let (rest, terminator) = last(&self.credential)?;
         let (rest, service) = last(rest)?;
         let (rest, scope_region) = last(rest)?;
@@ -131,15 +130,15 @@ struct AuthorizationFields<'a> {
 impl<'a> AuthorizationFields<'a> {
     fn parse(header: &'a [u8]) -> Result<Self, MalformedPart> {
         let header = std::str::from_utf8(header).map_err(|_| MalformedPart::Encoding)?;
-        let (algorithm, rest) = split_once(header.trim_ascii(), b' ').ok_or(MalformedPart::Algorithm)?;
+        let (algorithm, rest) = header.trim_ascii().split_once(' ').ok_or(MalformedPart::Algorithm)?;
         if algorithm != ALGORITHM {
             return Err(MalformedPart::Algorithm);
         }
         let mut credential = None;
         let mut signed_headers = None;
         let mut signature = None;
-        for field in split(rest, b',') {
-            let (name, value) = split_once(field.trim_ascii(), b'=').ok_or(MalformedPart::Fields)?;
+        for field in rest.split(',') {
+            let (name, value) = field.trim_ascii().split_once('=').ok_or(MalformedPart::Fields)?;
             let slot = match name {
                 "Credential" => &mut credential,
                 "SignedHeaders" => &mut signed_headers,
