@@ -19,7 +19,8 @@
 //!
 //! # The calls of K2V
 //!
-//! [`K2vClient`] and [`Bucket`] have the nine calls of the protocol, which work with every server.
+//! [`Bucket`] has the nine calls of the protocol, which work with every server. The two of Garage's guide can also name
+//! their bucket:
 //!
 //! ```no_run
 //! use k2v_client::K2vClient;

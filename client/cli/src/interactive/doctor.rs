@@ -175,7 +175,7 @@ async fn reach(connection: &Connection, bucket: &str) -> Result<(Finding, Option
     };
     let Ok(response) = sent else {
         // Retry through the library, which reports transport errors more precisely.
-        client.read_index(bucket, &KeyRange::all().limit(1)).await?;
+        client.bucket(bucket).read_index(&KeyRange::all().limit(1)).await?;
         return Ok((Finding::good("endpoint", "it answers, at the second attempt"), None));
     };
     let took = started.elapsed().unwrap_or_default();

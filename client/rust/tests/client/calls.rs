@@ -121,15 +121,7 @@ async fn the_client_names_each_bucket_itself() {
     let client = server.builder().build().unwrap();
     client.insert_item(BUCKET, "p", "s", String::from("v"), None).await.unwrap();
     let item = client.read_item(BUCKET.to_owned(), "p", "s").await.unwrap();
-    assert_eq!(client.poll_item(BUCKET, "p", "s", &item.token, SOON).await.unwrap(), None);
-    assert_eq!(client.read_index(BUCKET, &KeyRange::all()).await.unwrap().items.len(), 1);
-    client.insert_batch(BUCKET, &[BatchInsert::new("p", "t", "v")]).await.unwrap();
-    let query = [BatchRead::range("p", KeyRange::all())];
-    assert_eq!(client.read_batch(BUCKET, &query).await.unwrap()[0].items.len(), 2);
-    let changes = client.poll_range(BUCKET, "p", &PollRange::all(), None, SOON).await.unwrap();
-    assert_eq!(changes.unwrap().items.len(), 2);
-    client.delete_item(BUCKET, "p", "s", &item.token).await.unwrap();
-    assert_eq!(client.delete_batch(BUCKET, &[BatchDelete::all("p")]).await.unwrap(), [1]);
+    assert_eq!(item.values, ["v".into()]);
     assert!(matches!(client.read_item("other", "p", "s").await, Err(Error::NoSuchBucket(_))));
 }
 
