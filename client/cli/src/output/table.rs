@@ -61,6 +61,9 @@ impl Cell {
 /// How many rows decide the widths.
 const ROWS_MEASURED: usize = 500;
 
+/// The same for a [plain](Table::plain) table, in which a later text that is longer shifts the rest of its line.
+const PLAIN_ROWS_MEASURED: usize = 10_000;
+
 /// No text column gets narrower than this.
 const TEXT_WIDTH_MIN: usize = 8;
 
@@ -73,12 +76,18 @@ pub(crate) struct Table {
     widths_min: Vec<usize>,
     waiting: Vec<Vec<Cell>>,
     widths: Option<Vec<usize>>,
+    is_plain: bool,
 }
 
 impl Table {
     pub(crate) fn new(columns: &'static [Column]) -> Self {
         let widths_min = columns.iter().map(|column| column.title.width()).collect();
-        Self { columns, widths_min, waiting: Vec::new(), widths: None }
+        Self { columns, widths_min, waiting: Vec::new(), widths: None, is_plain: false }
+    }
+
+    /// A table for scripts: nothing is truncated or coloured, and the header is printed even without rows.
+    pub(crate) fn plain(columns: &'static [Column]) -> Self {
+        Self { is_plain: true, ..Self::new(columns) }
     }
 
     /// Sets minimum column widths, for a table that is printed before all of its rows are known.
@@ -96,15 +105,21 @@ impl Table {
 
     pub(crate) fn push(&mut self, out: &mut Out, row: Vec<Cell>) -> Result<(), Failure> {
         if let Some(widths) = &self.widths {
-            return print_row(out, self.columns, widths, &row);
+            return print_row(out, self.columns, widths, self.available(out), &row);
         }
         self.waiting.push(row);
-        if self.waiting.len() == ROWS_MEASURED { self.print_waiting(out) } else { Ok(()) }
+        let measured = if self.is_plain { PLAIN_ROWS_MEASURED } else { ROWS_MEASURED };
+        if self.waiting.len() == measured { self.print_waiting(out) } else { Ok(()) }
     }
 
-    /// Prints the buffered rows. A table without rows prints nothing, not even its header.
+    /// Prints the buffered rows. Without rows, only a plain table prints its header.
     pub(crate) fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
-        self.print_so_far(out)
+        if self.is_plain && self.widths.is_none() { self.print_waiting(out) } else { self.print_so_far(out) }
+    }
+
+    /// The width at which lines are truncated.
+    fn available(&self, out: &Out) -> Option<usize> {
+        if self.is_plain { None } else { out.width() }
     }
 
     fn print_waiting(&mut self, out: &mut Out) -> Result<(), Failure> {
@@ -114,14 +129,15 @@ impl Table {
                 *width = (*width).max(cell.text.width());
             }
         }
-        if let Some(available) = out.width() {
+        let available = self.available(out);
+        if let Some(available) = available {
             fit(self.columns, &mut widths, available);
         }
-        let head: Vec<Cell> =
-            self.columns.iter().map(|column| Cell::styled(column.title, text::HEADING)).collect();
-        print_row(out, self.columns, &widths, &head)?;
+        let style = if self.is_plain { anstyle::Style::new() } else { text::HEADING };
+        let head: Vec<Cell> = self.columns.iter().map(|column| Cell::styled(column.title, style)).collect();
+        print_row(out, self.columns, &widths, available, &head)?;
         for row in self.waiting.drain(..) {
-            print_row(out, self.columns, &widths, &row)?;
+            print_row(out, self.columns, &widths, available, &row)?;
         }
         self.widths = Some(widths);
         Ok(())
@@ -145,8 +161,14 @@ fn fit(columns: &[Column], widths: &mut [usize], available: usize) {
     }
 }
 
-fn print_row(out: &mut Out, columns: &[Column], widths: &[usize], row: &[Cell]) -> Result<(), Failure> {
-    let is_narrow = out.width().is_some();
+fn print_row(
+    out: &mut Out,
+    columns: &[Column],
+    widths: &[usize],
+    available: Option<usize>,
+    row: &[Cell],
+) -> Result<(), Failure> {
+    let is_narrow = available.is_some();
     let last = row.len().saturating_sub(1);
     let mut pieces = Vec::new();
     for (index, ((column, &width), cell)) in columns.iter().zip(widths).zip(row).enumerate() {
@@ -167,7 +189,7 @@ fn print_row(out: &mut Out, columns: &[Column], widths: &[usize], row: &[Cell]) 
             pieces.push(Cell::plain(GAP));
         }
     }
-    if let Some(available) = out.width() {
+    if let Some(available) = available {
         cut_line(&mut pieces, available);
     }
     let line: String = pieces.iter().map(|piece| out.styled(piece.style, &piece.text)).collect();

@@ -6,12 +6,11 @@ use crate::address::PartitionAddress;
 use crate::failure::Failure;
 use crate::filter::{Filter, Paged};
 use crate::interactive::ls;
-use crate::output::{Format, Out};
+use crate::output::{Cell, Column, Format, Out, Table};
 use crate::session::Session;
 use clap::Args;
 use futures_util::{Stream, TryStreamExt, stream};
 use k2v_client::{Bucket, Error, Page, PartitionCounts};
-use unicode_width::UnicodeWidthStr;
 
 /// List the partitions of a bucket, with counts
 ///
@@ -52,6 +51,15 @@ impl ReadIndex {
     }
 }
 
+/// The counts are left-aligned, as the older `k2v-cli` prints them.
+const COLUMNS: &[Column] = &[
+    Column::text("partition_key"),
+    Column::text("entries"),
+    Column::text("conflicts"),
+    Column::text("values"),
+    Column::text("bytes"),
+];
+
 async fn print(
     out: &mut Out,
     format: Format,
@@ -61,9 +69,12 @@ async fn print(
     let mut partitions = std::pin::pin!(partitions);
     if format == Format::Table {
         print_head(out, &head)?;
-        let mut table = IndexTable::default();
+        let mut table = Table::plain(COLUMNS);
         while let Some(partition) = partitions.try_next().await? {
-            table.push(out, &partition)?;
+            let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
+            let mut row = vec![Cell::plain(key_text(out, &partition_key))];
+            row.extend([entries, conflicts, values, bytes].map(Cell::number));
+            table.push(out, row)?;
         }
         return table.finish(out);
     }
@@ -87,76 +98,5 @@ impl List {
     pub(crate) async fn run(self, session: &mut Session) -> Result<(), Failure> {
         let bucket = session.bucket()?;
         ls::list_items(session, &bucket, self.address.pk(), self.filter.selection()).await
-    }
-}
-
-// The table of `read-index`: five left-aligned columns, separated by two spaces.
-
-const TITLES: [&str; 5] = ["partition_key", "entries", "conflicts", "values", "bytes"];
-
-/// How many rows determine the column widths. Later rows are streamed, so memory does not grow with the index. A later
-/// key that is longer shifts the rest of its line.
-const ROWS_MEASURED: usize = 10_000;
-
-/// A table that is being printed.
-#[derive(Default)]
-struct IndexTable {
-    waiting: Vec<[String; 5]>,
-    widths: Option<[usize; 5]>,
-}
-
-impl IndexTable {
-    fn push(&mut self, out: &mut Out, partition: &PartitionCounts) -> Result<(), Failure> {
-        let PartitionCounts { partition_key, entries, conflicts, values, bytes } = partition;
-        let [entries, conflicts, values, bytes] =
-            [entries, conflicts, values, bytes].map(ToString::to_string);
-        let row = [key_text(out, partition_key), entries, conflicts, values, bytes];
-        if let Some(widths) = &self.widths {
-            return out.line(&padded(&row, widths));
-        }
-        self.waiting.push(row);
-        if self.waiting.len() == ROWS_MEASURED { self.print_waiting(out) } else { Ok(()) }
-    }
-
-    /// Prints the buffered rows. A table without rows still has its header.
-    fn finish(mut self, out: &mut Out) -> Result<(), Failure> {
-        if self.widths.is_none() { self.print_waiting(out) } else { Ok(()) }
-    }
-
-    fn print_waiting(&mut self, out: &mut Out) -> Result<(), Failure> {
-        let mut widths = TITLES.map(UnicodeWidthStr::width);
-        for row in &self.waiting {
-            for (width, text) in widths.iter_mut().zip(row) {
-                *width = (*width).max(text.width());
-            }
-        }
-        out.line(&padded(&TITLES, &widths))?;
-        for row in self.waiting.drain(..) {
-            out.line(&padded(&row, &widths))?;
-        }
-        self.widths = Some(widths);
-        Ok(())
-    }
-}
-
-fn padded(row: &[impl AsRef<str>; 5], widths: &[usize; 5]) -> String {
-    let mut line = String::new();
-    for (text, width) in row.iter().map(AsRef::as_ref).zip(widths) {
-        line.push_str(text);
-        line.extend(std::iter::repeat_n(' ', width.saturating_sub(text.width()) + 2));
-    }
-    line.truncate(line.trim_end_matches(' ').len());
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_are_left_aligned_by_display_width() {
-        let widths = [6, 2, 1, 1, 1];
-        assert_eq!(padded(&["ü", "1", "2", "3", "4"], &widths), "ü       1   2  3  4");
-        assert_eq!(padded(&["longer than", "1", "2", "3", "4"], &widths), "longer than  1   2  3  4");
     }
 }
