@@ -53,9 +53,6 @@ impl NodeStore {
         let was_made = fs::exists(&made).map_err(|source| OpenError::io(home, source))?;
         fs::create_dir_all(dir).map_err(|source| OpenError::io(dir, source))?;
         let files = dir.join(FILES);
-        if !files.is_dir() && has_lanes(dir).map_err(|source| OpenError::io(dir, source))? {
-            return Err(OpenError::SeveralLanes { dir: dir.clone() });
-        }
         lost_files::check(home, &files, was_made)?;
         if !options.may_resume_epoch {
             lost_files::remove(&files).map_err(|source| OpenError::io(&files, source))?;
@@ -96,13 +93,6 @@ impl NodeStore {
         copy_rows(&self.snapshot()?, &dir.join(FILES), on_progress)?;
         sync_dir(&dir).map_err(failed)
     }
-}
-
-/// Whether an earlier build has split the store into several lanes. Such a store must not be reported as lost.
-fn has_lanes(dir: &Path) -> io::Result<bool> {
-    Ok(fs::read_dir(dir)?
-        .flatten()
-        .any(|entry| entry.file_name().to_string_lossy().starts_with("lane-1-of-")))
 }
 
 fn write_durably(path: &Path, text: &str) -> io::Result<()> {

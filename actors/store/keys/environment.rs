@@ -3,7 +3,6 @@
 //! ```text
 //! "format"  →  u32 BE                        the format version of the store and its journal
 //! "epoch"   →  u64 BE                        random, new after possible data loss
-//! "lane"    →  00 00 00 01                   lane 0 of 1: the store holds all shards
 //! "clean"   →  u64 BE                        only while closed: the nonce that the witness file repeats
 //! "journal" →  u64 BE number ‖ u64 BE bytes  the number that its records carry, and how many bytes of them it holds
 //! "opening" →  u64 BE                        how often it was opened since it has a journal
@@ -26,15 +25,11 @@ pub(crate) const CONTROL: &str = "control";
 
 pub(crate) const FORMAT_KEY: &[u8] = b"format";
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
-pub(crate) const LANE_KEY: &[u8] = b"lane";
 pub(crate) const CLEAN_KEY: &[u8] = b"clean";
 pub(crate) const JOURNAL_KEY: &[u8] = b"journal";
 pub(crate) const OPENING_KEY: &[u8] = b"opening";
 pub(crate) const APPLIED_KEY: &[u8] = b"applied";
 pub(crate) const SUMS_KEY: &[u8] = b"sums";
-
-/// The row under [`LANE_KEY`].
-pub(crate) const ONLY_LANE: &[u8] = &[0, 0, 0, 1];
 
 pub(crate) fn encode_format(format: FormatVersion) -> [u8; 4] {
     [0, 0, 0, format.0]

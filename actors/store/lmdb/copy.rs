@@ -7,7 +7,7 @@ use super::OpenError;
 use super::data_file::{DataFile, PageUse};
 use super::databases::{Databases, lock, open_environment};
 use crate::StoreError;
-use crate::keys::environment::{self, FORMAT_KEY, LANE_KEY, ONLY_LANE};
+use crate::keys::environment::{self, FORMAT_KEY};
 use crate::rows::{Keyspace, RowChange, RowView};
 use heed::{Env, MdbError, PutFlags, RwTxn, WithoutTls};
 use std::fs;
@@ -48,10 +48,8 @@ pub(crate) fn copy_rows(
     let io = |source| OpenError::io(dir, source);
     fs::create_dir_all(dir).map_err(io)?;
     let in_use = lock(dir)?;
-    let mut copy = Destination::create(dir)?.apply(&[
-        environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED)),
-        environment_row(LANE_KEY, ONLY_LANE),
-    ])?;
+    let mut copy = Destination::create(dir)?
+        .apply(&[environment_row(FORMAT_KEY, &environment::encode_format(UNFINISHED))])?;
 
     let mut rows = Vec::new();
     let mut bytes = 0;

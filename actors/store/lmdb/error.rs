@@ -36,19 +36,6 @@ pub enum OpenError {
         /// The format that is stored.
         found: FormatVersion,
     },
-    /// A development build wrote it in a format that was never released.
-    #[error(
-        "{} has a format from before the first release, which this version does not read: run the build that wrote it, \
-         save each bucket with `k2v-cli export`, and load it into a new node with `k2v-cli import`",
-        dir.display()
-    )]
-    UnreleasedFormat { dir: PathBuf },
-    /// An earlier build split the store into several lanes.
-    #[error("{} has several lanes, and this version reads only one: export the items with the build that wrote it", dir.display())]
-    SeveralLanes {
-        /// The folder of the lanes.
-        dir: PathBuf,
-    },
     /// Stored data is missing. No empty store was created in its place.
     #[error(
         "{}: {loss}. Restore it from a backup; to give up everything that is stored here, the \

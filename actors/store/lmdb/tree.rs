@@ -13,7 +13,7 @@ use super::snapshot::LmdbSnapshot;
 use super::{packing, shifting};
 use crate::epoch::{CloseEvidence, FileIdentity};
 use crate::integrity::{DamagedRows, lost_files};
-use crate::keys::environment::{self, LANE_KEY, ONLY_LANE};
+use crate::keys::environment;
 use crate::rows::{Keyspace, RowChange};
 use crate::tree::{SpaceNeed, Tree};
 use crate::{CommitError, Epoch, FailureCause, StoreError};
@@ -319,7 +319,6 @@ fn set_up_tables(
     let mut epoch = options.fresh_epoch;
     let tables = Databases::open(env, |txn, environment| {
         check_format(dir, txn, environment)?;
-        check_lane(dir, txn, environment)?;
         epoch = begin_epoch(dir, txn, environment, options.fresh_epoch, data_file)?;
         Ok(())
     })?;
@@ -336,24 +335,15 @@ fn check_format(dir: &Path, txn: &mut RwTxn<'_>, environment: RowTable<'_>) -> R
             &environment::encode_format(SUPPORTED.oldest),
         )?);
     };
-    let found =
-        environment::decode_format(row).filter(|found| found.0 > 0).ok_or_else(|| corrupt(dir, "format"))?;
+    let found = environment::decode_format(row)
+        .filter(|found| *found >= FormatVersion::FIRST)
+        .ok_or_else(|| corrupt(dir, "format"))?;
     let dir = dir.to_path_buf();
     Err(OpenAbort::Known(match found {
         found if found > SUPPORTED.newest => OpenError::NewerFormat { dir, found },
-        found if found < FormatVersion::FIRST => OpenError::UnreleasedFormat { dir },
         found if found < SUPPORTED.oldest => OpenError::OlderFormat { dir, found },
         _ => return Ok(()),
     }))
-}
-
-/// Refuses an environment that holds only some of the shards.
-fn check_lane(dir: &Path, txn: &mut RwTxn<'_>, table: RowTable<'_>) -> Result<(), OpenAbort> {
-    if table.get(txn, LANE_KEY)?.is_some_and(|row| row != ONLY_LANE) {
-        return Err(corrupt(dir, "lane"));
-    }
-    table.put(txn, LANE_KEY, ONLY_LANE)?;
-    Ok(())
 }
 
 /// Resumes the epoch if the same file was closed cleanly, and begins a new one otherwise. In both cases it removes the

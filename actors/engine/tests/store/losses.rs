@@ -68,16 +68,6 @@ fn a_node_whose_whole_store_is_gone_is_refused_until_its_folder_is_removed() {
     drop(NodeStore::open_in(home.path(), &OPTIONS).unwrap());
 }
 
-#[test]
-fn a_store_of_several_lanes_is_refused_and_not_reported_as_lost() {
-    let home = stopped_node();
-    let store = home.path().join("store");
-    fs::rename(store.join("lane-0-of-1"), store.join("lane-0-of-2")).unwrap();
-    fs::create_dir(store.join("lane-1-of-2")).unwrap();
-    let error = NodeStore::open_in(home.path(), &OPTIONS).unwrap_err();
-    assert!(matches!(error, OpenError::SeveralLanes { .. }), "{error}");
-}
-
 /// LMDB maps such a file, and the process dies by SIGBUS at the first page that is missing.
 #[test]
 fn a_store_file_that_was_cut_short_is_refused_before_it_is_mapped() {

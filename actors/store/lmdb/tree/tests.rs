@@ -148,16 +148,6 @@ fn reopen_with(key: &[u8], row: &[u8]) -> Result<LmdbTree, OpenError> {
 }
 
 #[test]
-fn an_older_format_is_refused_with_the_commands_that_move_its_data() {
-    for older in (1..FormatVersion::FIRST.0).map(FormatVersion).map(environment::encode_format) {
-        let error = reopen_with(environment::FORMAT_KEY, &older).unwrap_err();
-        assert!(matches!(error, OpenError::UnreleasedFormat { .. }), "{error}");
-        let message = error.to_string();
-        assert!(message.contains("`k2v-cli export`") && message.contains("`k2v-cli import`"), "{message}");
-    }
-}
-
-#[test]
 fn a_newer_format_is_refused_and_left_alone() {
     let newer = environment::encode_format(SUPPORTED.next().newest);
     let error = reopen_with(environment::FORMAT_KEY, &newer).unwrap_err();
@@ -189,12 +179,10 @@ fn a_raised_store_and_its_copy_are_refused_without_a_checkpoint() {
 
 #[test]
 fn a_row_that_no_version_writes_is_refused() {
-    for (key, row) in [(environment::FORMAT_KEY, &b"x"[..]), (environment::FORMAT_KEY, &[0; 4])] {
-        let error = reopen_with(key, row).unwrap_err();
+    for row in [&b"x"[..], &[0; 4], &[0, 0, 0, FormatVersion::FIRST.0 - 1]] {
+        let error = reopen_with(environment::FORMAT_KEY, row).unwrap_err();
         assert!(matches!(error, OpenError::Corrupt { row: "format", .. }), "{error}");
     }
-    let error = reopen_with(environment::LANE_KEY, b"x").unwrap_err();
-    assert!(matches!(error, OpenError::Corrupt { row: "lane", .. }), "{error}");
 }
 
 #[test]
