@@ -191,7 +191,6 @@ fn check_request(endpoint: &Endpoint, query: &[(String, String)], body: &[u8]) -
             return Err(AdminError::Query(format!("`{name}` has several values")));
         }
     }
-    // Backups and imports have protocols of their own, which the API describes as bytes.
-    let is_opaque = matches!(endpoint.response, SuccessResponse::Binary("application/octet-stream"));
+    let is_opaque = matches!(endpoint.response, SuccessResponse::Binary);
     if is_opaque || endpoint.request_body.is_some() { Ok(()) } else { check_body(body, &Value::Null) }
 }

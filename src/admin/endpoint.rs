@@ -16,6 +16,9 @@ pub(crate) const READ_ITEMS: &str = "ReadItems";
 /// The name in a scope that lets the console write and delete the items of all buckets.
 pub(crate) const WRITE_ITEMS: &str = "WriteItems";
 
+/// The media type of [`SuccessResponse::Binary`].
+pub(super) const BINARY_MEDIA_TYPE: &str = "application/octet-stream";
+
 /// A call of the admin API.
 pub struct Endpoint {
     /// As used in token scopes.
@@ -64,8 +67,8 @@ pub(super) struct RequestBody {
 pub(super) enum SuccessResponse {
     Json(SchemaOf),
     Text,
-    /// Bytes of this media type.
-    Binary(&'static str),
+    /// Backups and imports have protocols of their own. Their requests are binary too.
+    Binary,
     /// The call always fails, for this reason.
     NotOffered(&'static str),
 }

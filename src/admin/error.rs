@@ -90,8 +90,6 @@ pub(super) enum AdminError {
     UnknownEndpoint,
     #[error("{endpoint} requires the method {method}")]
     Method { endpoint: &'static str, method: String },
-    #[error("no snapshot was taken: {0}")]
-    NoSnapshot(String),
     #[error("the store cannot be read; the log has the reason")]
     Store(#[source] StoreError),
     #[error(transparent)]
@@ -151,7 +149,7 @@ impl AdminError {
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
             AdminError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-            AdminError::Replicas(_) | AdminError::NoSnapshot(_) | AdminError::Aside(_) => {
+            AdminError::Replicas(_) | AdminError::Aside(_) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
         }

@@ -40,7 +40,7 @@ pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use node_view::{
-    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, Program, ShardAvailability, SnapshotArchive,
-    UsageError, VariableError, hostname,
+    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, Program, ShardAvailability, UsageError,
+    VariableError, hostname,
 };
 pub use state::{Admin, ConsoleEntrance, GuessQueues};

@@ -17,12 +17,6 @@ pub(super) const EXPIRING_KEYS_MAX: usize = 20;
 /// Buckets whose totals one message between nodes requests. A longer list takes several messages.
 pub const BUCKETS_PER_REQUEST_MAX: usize = 1000;
 
-/// Bytes of a downloaded snapshot that are read at a time. The caller's token is checked again for each piece.
-pub(super) const SNAPSHOT_PIECE_BYTES: u64 = 256 << 10;
-
-/// Concurrent snapshot downloads from a node. Each needs disk space for a copy of the store. At the limit: 503.
-pub const SNAPSHOT_DOWNLOADS_MAX: usize = 1;
-
 /// Requested snapshots that a node keeps: a week of daily ones, plus one. Each needs disk space for a copy of the
 /// store. Further requests are refused until an operator removes one.
 pub const SNAPSHOTS_REQUESTED_MAX: usize = 8;

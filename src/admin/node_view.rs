@@ -5,7 +5,6 @@ use super::model::{
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Read;
 use troupe_backup::{BackupError, BackupRequest, BackupStatus};
 use troupe_base::blocking::BlockingError;
 use troupe_base::clock::WallMs;
@@ -111,9 +110,6 @@ pub trait NodeView: Send + Sync + 'static {
     /// Takes a snapshot and returns its path, or a human-readable error. Blocks until it is done.
     fn take_snapshot(&self) -> Result<String, String>;
 
-    /// Takes a snapshot that exists only until the archive is dropped. Blocks until it is done.
-    fn archive_snapshot(&self) -> Result<SnapshotArchive, String>;
-
     /// Why the last automatic snapshot failed; `None` if it succeeded.
     fn automatic_snapshot_failure(&self) -> Option<String>;
 
@@ -161,13 +157,6 @@ pub trait NodeView: Send + Sync + 'static {
     /// Connects to another node and stays connected. Returns its id, or a human-readable reason why there is no link
     /// yet.
     fn connect(&self, peer: PeerAddr) -> BoxFuture<'static, Result<NodeId, String>>;
-}
-
-/// A snapshot as a tar archive.
-pub struct SnapshotArchive {
-    pub bytes: u64,
-    /// Reading and dropping it block.
-    pub content: Box<dyn Read + Send>,
 }
 
 /// A bucket's usage cannot be determined.

@@ -43,10 +43,6 @@ pub(super) enum CliError {
     Name(#[from] NameError),
     #[error(transparent)]
     Remote(#[from] RemoteError),
-    #[error("{} exists, and a snapshot replaces no file: remove it, or give another name", .0.display())]
-    FileExists(PathBuf),
-    #[error("the download of the snapshot broke off, and no file was kept; the node's log may say why: {0}")]
-    Download(#[source] hyper::Error),
     #[error("alarms that need attention: {0}")]
     Alarms(usize),
     #[error("{question}\nThere is no terminal to ask at: add --yes to confirm")]
@@ -138,7 +134,6 @@ impl CliError {
             CliError::Config(_)
             | CliError::Name(_)
             | CliError::Remote(_)
-            | CliError::FileExists(_)
             | CliError::NeedsYes { .. }
             | CliError::NoSuchCall { .. }
             | CliError::Payload(_)
@@ -168,7 +163,6 @@ impl CliError {
             | CliError::Provision(_)
             | CliError::Client(_)
             | CliError::Declined
-            | CliError::Download(_)
             | CliError::Alarms(_)
             | CliError::NotServed { .. }
             | CliError::NotWhole { .. }

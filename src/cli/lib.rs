@@ -376,8 +376,6 @@ mod tests {
             "bucket allow photos --read",
             "bucket cors photos",
             "repair scrub hard",
-            "meta snapshot --all --file copy.tar",
-            "meta snapshot --file -",
             "top --seconds 0",
             "bucket cors photos --get --clear",
             "bucket set-quotas photos",

@@ -3,16 +3,10 @@ use super::each_node::{failure, nodes, short};
 use super::error::CliError;
 use super::report::{Report, confirm, table};
 use clap::{Args, Subcommand};
-use http_body_util::BodyExt;
-use hyper::Method;
 use serde_json::json;
-use std::fs;
-use std::fs::File;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use troupe_admin::model::MultiResponse;
 use troupe_base::limits::SHARD_COUNT;
-use troupe_config::{Bytes, Config};
+use troupe_config::Config;
 use troupe_control::NewCluster;
 use troupe_node::NewClusterPlan;
 
@@ -43,62 +37,15 @@ pub(super) struct SnapshotArgs {
     /// Take a snapshot on every node, each on its own disk
     #[arg(short, long)]
     all: bool,
-    /// Download the folder into this new tar file, and keep nothing on the node. It holds all secret keys
-    #[arg(long, value_name = "FILE", conflicts_with = "all", value_parser = file_name)]
-    file: Option<PathBuf>,
-}
-
-fn file_name(text: &str) -> Result<PathBuf, &'static str> {
-    if text == "-" {
-        return Err("a snapshot is not written to standard output: name a file, such as backup.tar");
-    }
-    Ok(text.into())
 }
 
 pub(super) async fn snapshot(client: &Client, args: &SnapshotArgs) -> Result<Report, CliError> {
-    let report = match &args.file {
-        Some(path) => download(client, path).await?,
-        None => snapshot_on_nodes(client, args.all).await?,
-    };
+    let answers: MultiResponse<String> =
+        client.post("CreateMetadataSnapshot", &[nodes(args.all)], &()).await?;
     let health = client.json("GetClusterHealth", &[], None).await;
     if !health.is_ok_and(|health| health["knownNodes"] == 1) {
         eprintln!("{INCOMPLETE}");
     }
-    Ok(report)
-}
-
-/// The file gets its name only when it is complete and durable.
-async fn download(client: &Client, path: &Path) -> Result<Report, CliError> {
-    let partial = path.with_added_extension("partial");
-    if let Some(taken) = [path, &partial].into_iter().find(|path| path.symlink_metadata().is_ok()) {
-        return Err(CliError::FileExists(taken.to_owned()));
-    }
-    let unwritten = |source| CliError::WriteFile { path: path.to_owned(), source };
-    let mut file = File::create_new(&partial).map_err(unwritten)?;
-    let receive = async {
-        let mut body = client.send(Method::POST, "DownloadSnapshot", &[], bytes::Bytes::new()).await?;
-        while let Some(frame) = body.frame().await {
-            let piece = frame.map_err(CliError::Download)?.into_data().unwrap_or_default();
-            file.write_all(&piece).map_err(unwritten)?;
-        }
-        keep(&file, &partial, path).map_err(unwritten)
-    };
-    let bytes = receive.await.inspect_err(|_| _ = fs::remove_file(&partial))?;
-    let path = path.display().to_string();
-    let text = format!("Wrote {path} ({}). It holds all secret keys: keep it private.", Bytes(bytes));
-    Ok(Report::new(&json!({ "file": path, "bytes": bytes }), text).short(path))
-}
-
-/// Renames a file durably, and returns its length.
-fn keep(file: &File, from: &Path, to: &Path) -> io::Result<u64> {
-    file.sync_all()?;
-    fs::rename(from, to)?;
-    File::open(to.with_file_name("."))?.sync_all()?;
-    Ok(file.metadata()?.len())
-}
-
-async fn snapshot_on_nodes(client: &Client, all: bool) -> Result<Report, CliError> {
-    let answers: MultiResponse<String> = client.post("CreateMetadataSnapshot", &[nodes(all)], &()).await?;
     let rows = answers.success.iter().map(|(node, path)| vec![short(node), path.clone()]);
     let text = table(&["Node", "Snapshot"], rows);
     let paths: Vec<_> = answers.success.values().map(String::as_str).collect();

@@ -18,7 +18,7 @@ use troupe_admin::model::{
 };
 use troupe_admin::{
     BucketUsage, Gauge, LocalAnswer, LocalCall, LocalServing, NodeView, PeerInfo, PeerLiveness,
-    ShardAvailability, SnapshotArchive, UsageError, VariableError, local,
+    ShardAvailability, UsageError, VariableError, local,
 };
 use troupe_anti_entropy::{AntiEntropy, CompareNow};
 use troupe_backup::{BackupError, BackupRequest, BackupStatus, ClusterAccess};
@@ -285,10 +285,6 @@ impl NodeView for StoreView {
 
     fn take_snapshot(&self) -> Result<String, String> {
         self.upkeep.snapshots.take().map(|path| path.display().to_string()).map_err(|error| error.to_string())
-    }
-
-    fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
-        self.upkeep.snapshots.archive().map_err(|error| error.to_string())
     }
 
     fn automatic_snapshot_failure(&self) -> Option<String> {

@@ -13,20 +13,17 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use rustix::fs::statvfs;
-use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::fs;
 use std::fs::File;
-use std::io::{self, Cursor, Read};
+use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
-use tar::Header;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use troupe_admin::SnapshotArchive;
-use troupe_admin::limits::{SNAPSHOT_DOWNLOADS_MAX, SNAPSHOTS_REQUESTED_MAX};
+use tokio::sync::Semaphore;
+use troupe_admin::limits::SNAPSHOTS_REQUESTED_MAX;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::sync_dir;
@@ -60,8 +57,6 @@ pub(super) enum SnapshotError {
     NoRoom { dir: PathBuf, needed: u64, free: u64 },
     #[error("the node is stopping")]
     Stopping,
-    #[error("a node sends one snapshot at a time: try again when the other download has ended")]
-    Downloading,
     #[error("a node takes one requested snapshot at a time: try again when the other one is finished")]
     Busy,
     #[error("a node keeps at most {SNAPSHOTS_REQUESTED_MAX} requested snapshots: move or remove some in {}", dir.display())]
@@ -86,7 +81,6 @@ struct SnapshotsInner {
     /// Held while a snapshot is taken.
     taking: Mutex<()>,
     progress: Progress<SnapshotProgress>,
-    downloads: Arc<Semaphore>,
     /// Held by a request, so that requests do not queue up on threads.
     requested: Semaphore,
 }
@@ -120,7 +114,6 @@ impl Snapshots {
             stop,
             taking: Mutex::new(()),
             progress: Progress::default(),
-            downloads: Arc::new(Semaphore::new(SNAPSHOT_DOWNLOADS_MAX)),
             requested: Semaphore::new(1),
         }))
     }
@@ -136,22 +129,6 @@ impl Snapshots {
             return Err(SnapshotError::TooMany { dir: self.0.dir.clone() });
         }
         self.0.take("")
-    }
-
-    /// Takes a snapshot for a download. Its files are open and unlinked, so nothing stays on the disk however the
-    /// download ends.
-    pub(super) fn archive(&self) -> Result<SnapshotArchive, SnapshotError> {
-        let permit =
-            Arc::clone(&self.0.downloads).try_acquire_owned().map_err(|_| SnapshotError::Downloading)?;
-        let _taking = self.0.taking.lock().unwrap_or_else(PoisonError::into_inner);
-        self.0.progress.lock().is_busy = true;
-        // With this name, the next snapshot removes any leftovers of a crash or a failure.
-        let taken = self.0.take_alone(PARTIAL);
-        self.0.progress.lock().is_busy = false;
-        let path = taken?;
-        let archive = open(&path, permit);
-        let _ = fs::remove_dir_all(&path);
-        archive.map_err(|source| SnapshotError::Io { path, source })
     }
 
     /// Takes a snapshot whenever the newest automatic one is older than `interval`, and keeps the latest few.
@@ -370,67 +347,6 @@ fn remove_partial(dir: &Path) -> io::Result<()> {
 fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
-// A folder as a tar archive whose length is known before it is read.
-//
-// All files are opened at once, so the folder can be removed while the archive is read.
-
-/// The length of a header. Files are padded to a multiple of it, and two empty blocks end the archive.
-const BLOCK_BYTES: u64 = 512;
-
-/// Opens all files below `folder`. The archive holds `permit` until it is dropped.
-pub(super) fn open(folder: &Path, permit: OwnedSemaphorePermit) -> io::Result<SnapshotArchive> {
-    let mut archive = Archive { parts: VecDeque::new(), bytes: 0, _permit: permit };
-    archive.push_folder(folder, Path::new(""))?;
-    archive.push(io::repeat(0), 2 * BLOCK_BYTES);
-    Ok(SnapshotArchive { bytes: archive.bytes, content: Box::new(archive) })
-}
-
-struct Archive {
-    parts: VecDeque<Box<dyn Read + Send>>,
-    bytes: u64,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Archive {
-    fn push_folder(&mut self, folder: &Path, name: &Path) -> io::Result<()> {
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            let metadata = entry.metadata()?;
-            let name = name.join(entry.file_name());
-            let mut header = Header::new_gnu();
-            header.set_metadata(&metadata);
-            header.set_path(&name)?;
-            header.set_cksum();
-            self.push(Cursor::new(*header.as_bytes()), BLOCK_BYTES);
-            if metadata.is_dir() {
-                self.push_folder(&entry.path(), &name)?;
-            } else {
-                let bytes = metadata.len();
-                self.push(File::open(entry.path())?, bytes);
-                self.push(io::repeat(0), bytes.next_multiple_of(BLOCK_BYTES) - bytes);
-            }
-        }
-        Ok(())
-    }
-
-    fn push(&mut self, part: impl Read + Send + 'static, bytes: u64) {
-        self.parts.push_back(Box::new(part.take(bytes)));
-        self.bytes += bytes;
-    }
-}
-
-impl Read for Archive {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while let Some(part) = self.parts.front_mut() {
-            match part.read(buffer)? {
-                0 if !buffer.is_empty() => drop(self.parts.pop_front()),
-                bytes => return Ok(bytes),
-            }
-        }
-        Ok(0)
-    }
 }
 
 #[cfg(test)]

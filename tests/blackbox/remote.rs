@@ -1,13 +1,7 @@
 //! The commands on another machine, which has only the node's admin port and a token.
 
 use serde_json::json;
-use std::fs;
-use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
-use troupe_harness::{
-    Connection, Home, Node, Request, bystander, free_address, run, troupe, wait_for_text, wait_until,
-};
+use troupe_harness::{Home, Node, free_address, run, troupe, wait_until};
 
 /// An operator's machine.
 pub(crate) struct Workstation {
@@ -89,54 +83,4 @@ fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
     wait_until("the key is refused", || if put().status == 403 { Ok(()) } else { Err(String::new()) });
     remote.run(&format!("key set {key} --never-expires"), 0);
     put().expect(204);
-}
-
-#[test]
-fn a_node_starts_from_a_downloaded_snapshot() {
-    let node = Node::dev();
-    node.client().put("pk", "sk", None, "value").expect(204);
-    let weak = Workstation::with_scope(&node, "CreateMetadataSnapshot");
-    weak.check("meta snapshot --file copy.tar", 1, "scope");
-    assert_eq!(fs::read_dir(weak.home.path()).unwrap().count(), 0);
-
-    let remote = Workstation::with_scope(&node, "DownloadSnapshot");
-    remote.run("meta snapshot --file copy.tar", 0);
-    remote.check("meta snapshot --file copy.tar", 2, "exists");
-    bystander::during("a download", &node.client(), || remote.run("meta snapshot --file next.tar", 0));
-    assert_eq!(fs::read_dir(node.home.path().join("node/snapshots")).unwrap().count(), 0);
-    drop(node);
-
-    let file = remote.home.path().join("copy.tar");
-    let folder = remote.home.path().join("node");
-    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    fs::create_dir(&folder).unwrap();
-    assert!(Command::new("tar").arg("-xf").arg(file).current_dir(folder).status().unwrap().success());
-    assert!(Node::dev_in(remote.home, &[]).client().read("pk", "sk").holds(&[Some("value")]));
-}
-
-#[test]
-fn a_download_excludes_others_and_ends_when_its_token_is_deleted() {
-    // Far more than the buffers on the way hold.
-    const STORED_MIB: usize = 24;
-    let node = Node::dev();
-    for at in 0..STORED_MIB {
-        node.client().put("pk", &at.to_string(), None, vec![7; 1 << 20]).expect(204);
-    }
-    let operator = Workstation::with_scope(&node, "*");
-    let thief = Workstation::with_scope(&node, "DownloadSnapshot");
-    let request = Request::new("POST", "/troupe/v1/DownloadSnapshot", "").with("host", "node");
-    let mut connection = Connection::open_narrow(node.admin_addr()).unwrap();
-    connection.send(&request.with("authorization", &format!("Bearer {}", thief.token)).to_bytes()).unwrap();
-    let mut download = connection.into_stream();
-    let mut received = vec![0; 12];
-    download.read_exact(&mut received).unwrap();
-    assert_eq!(received, b"HTTP/1.1 200");
-
-    operator.check("meta snapshot --file copy.tar", 1, "one snapshot at a time");
-    operator.run("admin-token delete --yes DownloadSnapshot", 0);
-    // A reset is an end, too.
-    let _ = download.read_to_end(&mut received);
-    assert!(received.len() < STORED_MIB << 20, "all of it was sent");
-    wait_for_text("download of a snapshot failed", || node.log());
-    operator.run("meta snapshot --file copy.tar", 0);
 }

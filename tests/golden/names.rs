@@ -20,7 +20,6 @@ const JSON_COMMANDS: &[&str] = &[
     "k2v-cli rate-limit p r 5 1h",
     "troupe node id",
     "troupe key delegate KEY --all-partitions --read --expires-in 1h",
-    "troupe meta snapshot --file snapshot.tar",
     "troupe backup create backups",
     "troupe backup list backups",
     "troupe backup verify backups",

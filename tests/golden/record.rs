@@ -36,9 +36,9 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     write_items(&node.client(), "tree");
     let tree = client_state(&node.client(), "tree");
     wait_until_shipped(&node);
-    for line in ["backup create plain --plain-secrets", "meta snapshot --file snapshot.tar"] {
-        stored::succeed(&node, line);
-    }
+    stored::succeed(&node, "backup create plain --plain-secrets");
+    let snapshot = node.cli.run(&["meta", "snapshot", "-q"]);
+    fs::rename(snapshot.trim(), node.home.path().join("snapshot")).unwrap();
     let admin_token = stored::succeed(&node, "admin-token create script --scope ListKeys");
     let backed_up = items(&node.client());
 
@@ -57,7 +57,7 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     });
     let home = node.kill();
     let archive = pack(home.path());
-    check_coverage(&find(home.path(), "data.mdb").unwrap());
+    check_coverage(&find(&home.path().join("meta"), "data.mdb").unwrap());
     (archive, answers)
 }
 
@@ -174,7 +174,9 @@ fn client_state(client: &Client, part: &str) -> Value {
 fn pack(home: &Path) -> Vec<u8> {
     // These belong to one process or one machine.
     for name in ["admin.sock", "lock.mdb", "has-backups", "troupe.toml", "stderr.log"] {
-        fs::remove_file(find(home, name).expect(name)).unwrap();
+        while let Some(file) = find(home, name) {
+            fs::remove_file(file).unwrap();
+        }
     }
     let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 15).unwrap());
     archive.append_dir_all(".", home).unwrap();

@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
-use troupe_harness::home::find;
 use troupe_harness::{
     Client, Config, Home, Node, Ran, Response, check_error, faketime, free_address, run, wait_for_status,
 };
@@ -164,9 +163,7 @@ fn a_node_starts_from_a_snapshot() {
     for version in versions() {
         let (files, answers) = unpack(&version);
         let home = Home::new();
-        let unpacked = home.path().join("unpacked");
-        tar::Archive::new(File::open(files.path().join("snapshot.tar")).unwrap()).unpack(&unpacked).unwrap();
-        fs::rename(find(&unpacked, "node_key").unwrap().parent().unwrap(), home.path().join("meta")).unwrap();
+        fs::rename(files.path().join("snapshot"), home.path().join("meta")).unwrap();
         assert_eq!(items(&start(home, &[]).client()), answers["backedUp"]);
     }
 }

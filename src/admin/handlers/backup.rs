@@ -3,19 +3,18 @@
 use crate::Admin;
 use crate::audit::APPLIED;
 use crate::call::AdminCall;
-use crate::endpoint::{Endpoint, SuccessResponse};
+use crate::endpoint::{BINARY_MEDIA_TYPE, Endpoint, SuccessResponse};
 use crate::error::AdminResult;
 use actix_web::HttpResponse;
 use troupe_backup::limits::REQUEST_BYTES_MAX;
 use troupe_backup::{BackupError, BackupRequest};
 
-const MEDIA_TYPE: &str = "application/octet-stream";
 const RESTORE: &str = "RestoreBackup";
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
     let endpoint = |name, summary| Endpoint {
         body_bytes_max: REQUEST_BYTES_MAX,
-        ..Endpoint::post::<()>(name, serve, summary).extension().responds(SuccessResponse::Binary(MEDIA_TYPE))
+        ..Endpoint::post::<()>(name, serve, summary).extension().responds(SuccessResponse::Binary)
     };
     vec![
         endpoint("CreateBackup", "For `troupe backup create`: reads all items and all secret keys"),
@@ -39,5 +38,5 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     if request.has_changed_settings(&answer) {
         call.audit.note(APPLIED, true);
     }
-    Ok(HttpResponse::Ok().content_type(MEDIA_TYPE).body(answer))
+    Ok(HttpResponse::Ok().content_type(BINARY_MEDIA_TYPE).body(answer))
 }

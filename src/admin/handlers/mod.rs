@@ -14,7 +14,7 @@ mod token;
 use super::Admin;
 use super::access::Audience;
 use super::call::{AdminCall, json};
-use super::endpoint::{Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS};
+use super::endpoint::{BINARY_MEDIA_TYPE, Endpoint, READ_ITEMS, RequestBody, SuccessResponse, WRITE_ITEMS};
 use super::error::AdminResult;
 use super::model::ErrorBody;
 use actix_web::http::Method;
@@ -44,7 +44,7 @@ pub fn path_of(name: &str) -> &'static str {
 pub fn json_calls() -> impl Iterator<Item = &'static Endpoint> {
     ENDPOINTS
         .iter()
-        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Binary(_)))
+        .filter(|endpoint| !matches!(endpoint.response, SuccessResponse::Text | SuccessResponse::Binary))
 }
 
 /// Whether this name in a scope allows anything.
@@ -66,7 +66,6 @@ fn endpoints() -> Vec<Endpoint> {
         local::endpoints,
         node::endpoints,
         key::permission_endpoints,
-        local::snapshot_endpoints,
         token::endpoints,
         cluster::upgrade_endpoints,
         description,
@@ -174,8 +173,8 @@ fn describe(endpoint: &Endpoint, generator: &mut SchemaGenerator) -> Value {
             let content = json!({ "text/plain": { "schema": { "type": "string" } } });
             ("200", json!({ "description": "Yes", "content": content }))
         }
-        SuccessResponse::Binary(media_type) => {
-            ("200", json!({ "description": "Done", "content": { media_type: {} } }))
+        SuccessResponse::Binary => {
+            ("200", json!({ "description": "Done", "content": { BINARY_MEDIA_TYPE: {} } }))
         }
         SuccessResponse::NotOffered(reason) => ("501", json!({ "description": reason })),
     };

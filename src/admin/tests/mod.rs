@@ -129,10 +129,6 @@ impl NodeView for FixedView {
         async { BTreeMap::new() }.boxed_local()
     }
 
-    fn archive_snapshot(&self) -> Result<SnapshotArchive, String> {
-        Err("there is no room".to_owned())
-    }
-
     fn write_metrics(&self, out: &mut troupe_gateway::metrics::Exposition) {
         out.counter("counted", "A count.", 7_u64);
     }
