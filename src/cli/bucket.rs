@@ -4,7 +4,7 @@ use super::report::{Report, confirm, fields, table};
 use super::search::{find_bucket, find_key};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use hyper::StatusCode;
+use reqwest::StatusCode;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

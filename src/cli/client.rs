@@ -1,24 +1,31 @@
 //! The commands' client of the admin API: HTTP over the Unix socket in `metadata_dir`, or over the admin port.
+//!
+//! A call has no fixed time limit, because a snapshot may take hours. While it waits, the client probes the node, and
+//! gives up when the probes go unanswered.
 
-use super::remote::{AdminStream, Remote};
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::http::uri::InvalidUri;
-use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use super::limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBES_MISSED_MAX};
+use reqwest::header::{CONTENT_TYPE, HeaderValue};
+use reqwest::redirect::Policy;
+use reqwest::{ClientBuilder, Method, RequestBuilder, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::io;
-use std::path::{Path, PathBuf};
-use tokio::net::UnixStream;
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::iter::successors;
+use std::path::PathBuf;
+use tokio::time::{sleep, timeout};
 use troupe_admin::model::ErrorBody;
 use troupe_admin::path_of;
 
 /// Calls one node.
-pub(super) enum Client {
-    Socket(PathBuf),
-    Port(Box<Remote>),
+#[derive(Clone)]
+pub(super) struct Client {
+    http: reqwest::Client,
+    /// Its path is a prefix of each call's path, for proxies.
+    url: Url,
+    /// `None` for the admin port.
+    socket: Option<PathBuf>,
 }
 
 /// A call failed.
@@ -32,21 +39,28 @@ pub(super) enum ClientError {
     NotRunning { socket: PathBuf },
     #[error("{} may not be opened by this user: run the command as the user that the node runs as", .socket.display())]
     NotAllowed { socket: PathBuf },
-    #[error("{} cannot be reached: {source}", .socket.display())]
-    Connect { socket: PathBuf, source: io::Error },
+    #[error("{} cannot be reached: {cause}", .socket.display())]
+    Connect { socket: PathBuf, cause: String },
     #[error(
-        "{url} cannot be reached: {source}. --endpoint names `api_bind_addr` of the node's section [admin], with https if that has \
+        "{url} cannot be reached: {cause}. --endpoint names `api_bind_addr` of the node's section [admin], with https if that has \
          a certificate; --ca-file names an authority of your own"
     )]
-    Unreachable { url: String, source: io::Error },
+    Unreachable { url: String, cause: String },
     #[error(
         "the answer is not HTTP: check that --endpoint names the admin port, with https if that has a certificate"
     )]
     NotHttp,
     #[error("the connection to the node broke off, and the outcome of the call is unknown: {0}")]
-    Broken(#[from] hyper::Error),
-    #[error("the arguments are too long for one request: {0}")]
-    TooLong(#[source] InvalidUri),
+    Broken(String),
+    #[error(
+        "the node does not answer, and the outcome of the call is unknown: check whether its process is stopped or hangs, \
+         and the network to it"
+    )]
+    Silent,
+    #[error("the arguments are too long for one request")]
+    TooLong,
+    #[error("HTTP cannot be set up: {0}")]
+    Setup(#[source] reqwest::Error),
     #[error("{message}{}", .request_id.as_ref().map(|id| format!(" (request {id})")).unwrap_or_default())]
     Refused { status: StatusCode, message: String, request_id: Option<String> },
     #[error(
@@ -56,12 +70,35 @@ pub(super) enum ClientError {
 }
 
 impl Client {
+    pub(super) fn at_socket(socket: PathBuf) -> Result<Client, ClientError> {
+        let builder = ClientBuilder::new().unix_socket(socket.as_path()).tls_certs_only([]);
+        let url = "http://node".parse().expect("it is a URL");
+        let client = Client::at_port(url, builder).map_err(ClientError::Setup)?;
+        Ok(Client { socket: Some(socket), ..client })
+    }
+
+    /// `builder` holds the token and the certificate authorities.
+    pub(super) fn at_port(url: Url, builder: ClientBuilder) -> Result<Client, reqwest::Error> {
+        // It fails only if a provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        // Secrets travel both ways, so only the named host is asked.
+        let builder = builder.no_proxy().redirect(Policy::none());
+        // A reused connection may close as the call is sent, which would leave its outcome unknown.
+        let builder = builder.http1_only().pool_max_idle_per_host(0);
+        Ok(Client { http: builder.connect_timeout(CONNECT_TIMEOUT).build()?, url, socket: None })
+    }
+
+    /// The value of `--endpoint`.
+    pub(super) fn endpoint(&self) -> Option<&Url> {
+        self.socket.is_none().then_some(&self.url)
+    }
+
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         call: &str,
         query: &[(&str, &str)],
     ) -> Result<T, ClientError> {
-        self.call(Method::GET, call, query, Bytes::new()).await
+        self.call(Method::GET, call, query, Vec::new()).await
     }
 
     pub(super) async fn post<T: DeserializeOwned>(
@@ -71,7 +108,7 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
         let body = serde_json::to_vec(body).expect("the bodies of the admin API have a JSON form");
-        self.call(Method::POST, call, query, body.into()).await
+        self.call(Method::POST, call, query, body).await
     }
 
     /// Makes a JSON call. A `null` body is sent as no body.
@@ -82,9 +119,18 @@ impl Client {
         body: Option<&Value>,
     ) -> Result<Value, ClientError> {
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let body =
-            body.filter(|body| !body.is_null()).map_or_else(Bytes::new, |body| body.to_string().into());
+        let body = body.filter(|body| !body.is_null()).map_or_else(Vec::new, |body| body.to_string().into());
         self.call(method, call, query, body).await
+    }
+
+    /// Makes a call whose request and response are binary.
+    pub(super) async fn binary(&self, call: &str, body: Vec<u8>) -> Result<Vec<u8>, ClientError> {
+        self.send(Method::POST, call, &[], body).await
+    }
+
+    /// Succeeds if the node answers at all.
+    pub(super) async fn reach(&self) -> Result<(), ClientError> {
+        self.exchange(self.probe()).await.map(drop)
     }
 
     async fn call<T: DeserializeOwned>(
@@ -92,101 +138,118 @@ impl Client {
         method: Method,
         call: &str,
         query: &[(&str, &str)],
-        body: Bytes,
+        body: Vec<u8>,
     ) -> Result<T, ClientError> {
-        let answer = self.send(method, call, query, body).await?.collect().await?.to_bytes();
+        let answer = self.send(method, call, query, body).await?;
         serde_json::from_slice(&answer)
             .map_err(|_| ClientError::UnexpectedResponse { status: StatusCode::OK })
     }
 
-    /// Makes a call, and returns the unread body of a successful response.
-    pub(super) async fn send(
+    /// Returns the body of a successful response.
+    async fn send(
         &self,
         method: Method,
         call: &str,
         query: &[(&str, &str)],
-        body: Bytes,
-    ) -> Result<Incoming, ClientError> {
-        let request = match self {
-            Client::Socket(_) => request("", method, call, query, body)?,
-            Client::Port(remote) => {
-                let mut request =
-                    request(remote.url.path().trim_end_matches('/'), method, call, query, body)?;
-                request.headers_mut().insert(header::HOST, remote.host.clone());
-                request.headers_mut().insert(header::AUTHORIZATION, remote.authorization.clone());
-                request
-            }
-        };
-        let stream = TokioIo::new(self.connect().await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        // The task ends with the response. Its errors also reach the sender.
-        actix_web::rt::spawn(connection);
-        let response = match sender.send_request(request).await {
-            Err(error) if error.is_parse() => return Err(ClientError::NotHttp),
-            response => response?,
-        };
-        let status = response.status();
-        let body = response.into_body();
+        body: Vec<u8>,
+    ) -> Result<Vec<u8>, ClientError> {
+        let request = self.http.request(method, self.url_of(call, query));
+        let request = request.header(CONTENT_TYPE, HeaderValue::from_static("application/json")).body(body);
+        let (status, body) = self.exchange(request).await?;
         if status.is_success() {
             return Ok(body);
         }
-        let error = serde_json::from_slice(&body.collect().await?.to_bytes());
         let ErrorBody { message, request_id, .. } =
-            error.map_err(|_| ClientError::UnexpectedResponse { status })?;
+            serde_json::from_slice(&body).map_err(|_| ClientError::UnexpectedResponse { status })?;
         // Name the call: a command makes several, and the token's scope must contain each.
         let message = if status == StatusCode::FORBIDDEN { format!("{call}: {message}") } else { message };
         Err(ClientError::Refused { status, message, request_id })
     }
 
-    pub(super) async fn connect(&self) -> Result<Box<dyn AdminStream>, ClientError> {
-        match self {
-            Client::Socket(socket) => {
-                Ok(Box::new(UnixStream::connect(socket).await.map_err(|e| cannot_connect(socket, e))?))
-            }
-            Client::Port(remote) => {
-                let unreachable = |source| ClientError::Unreachable { url: remote.url.to_string(), source };
-                remote.connect().await.map_err(unreachable)
-            }
+    fn url_of(&self, call: &str, query: &[(&str, &str)]) -> Url {
+        let mut url = self.url.clone();
+        url.set_path(&format!("{}{}", self.url.path().trim_end_matches('/'), path_of(call)));
+        for (name, value) in query {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        url
+    }
+
+    async fn exchange(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), ClientError> {
+        let answer = async {
+            let response = request.send().await?;
+            reqwest::Result::Ok((response.status(), Vec::from(response.bytes().await?)))
+        };
+        tokio::select! {
+            biased;
+            answer = answer => answer.map_err(|error| self.failure(&error)),
+            () = until_silent(async || self.probe().send().await.is_ok()) => Err(ClientError::Silent),
+        }
+    }
+
+    /// A call that needs no scope, and waits for no disk and no other node.
+    fn probe(&self) -> RequestBuilder {
+        self.http.get(self.url_of("Live", &[]))
+    }
+
+    fn failure(&self, error: &reqwest::Error) -> ClientError {
+        let causes = || successors(Some(error as &(dyn Error + 'static)), |error| (*error).source());
+        let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+        if error.is_builder() {
+            return ClientError::TooLong;
+        }
+        if !error.is_connect() {
+            let is_not_http = causes().filter_map(<dyn Error>::downcast_ref).any(hyper::Error::is_parse);
+            return if is_not_http { ClientError::NotHttp } else { ClientError::Broken(cause) };
+        }
+        let Some(socket) = self.socket.clone() else {
+            return ClientError::Unreachable { url: self.url.to_string(), cause };
+        };
+        match causes().find_map(<dyn Error>::downcast_ref).map(io::Error::kind) {
+            Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => ClientError::NotRunning { socket },
+            Some(ErrorKind::PermissionDenied) => ClientError::NotAllowed { socket },
+            _ => ClientError::Connect { socket, cause },
         }
     }
 }
 
-fn request(
-    prefix: &str,
-    method: Method,
-    call: &str,
-    query: &[(&str, &str)],
-    body: Bytes,
-) -> Result<Request<Full<Bytes>>, ClientError> {
-    let mut path = format!("{prefix}{}", path_of(call));
-    for (index, (name, value)) in query.iter().enumerate() {
-        path.push(if index == 0 { '?' } else { '&' });
-        path.push_str(name);
-        path.push('=');
-        path.extend(value.bytes().map(escape));
-    }
-    let mut request = Request::new(Full::new(body));
-    *request.method_mut() = method;
-    *request.uri_mut() = path.parse().map_err(ClientError::TooLong)?;
-    let headers = request.headers_mut();
-    headers.insert(header::HOST, header::HeaderValue::from_static("node"));
-    headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
-    Ok(request)
-}
-
-fn escape(byte: u8) -> String {
-    if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        char::from(byte).to_string()
-    } else {
-        format!("%{byte:02X}")
+/// Returns when several probes in a row have failed. It counts probes and not time, so that a command that was
+/// suspended does not blame the node.
+async fn until_silent(is_answered: impl AsyncFn() -> bool) {
+    let mut missed = 0;
+    while missed < PROBES_MISSED_MAX {
+        sleep(PROBE_INTERVAL).await;
+        missed = if timeout(PROBE_INTERVAL, is_answered()).await == Ok(true) { 0 } else { missed + 1 };
     }
 }
 
-fn cannot_connect(socket: &Path, source: io::Error) -> ClientError {
-    let socket = socket.to_owned();
-    match source.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ClientError::NotRunning { socket },
-        io::ErrorKind::PermissionDenied => ClientError::NotAllowed { socket },
-        _ => ClientError::Connect { socket, source },
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::time::Duration;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_may_take_hours_while_most_probes_are_answered_and_ends_soon_after_the_last() {
+        let freezes = Instant::now() + Duration::from_hours(3);
+        let probes = Cell::new(0_u32);
+        until_silent(async || {
+            probes.set(probes.get() + 1);
+            if Instant::now() >= freezes {
+                std::future::pending::<()>().await;
+            }
+            probes.get().is_multiple_of(2)
+        })
+        .await;
+        assert!((freezes..=freezes + Duration::from_secs(20)).contains(&Instant::now()));
+    }
+
+    #[test]
+    fn a_call_keeps_the_path_of_a_proxy_and_escapes_its_query() {
+        let builder = ClientBuilder::new().tls_certs_only([]);
+        let client = Client::at_port("http://proxy/admin/".parse().unwrap(), builder).unwrap();
+        let url = client.url_of("GetKeyInfo", &[("search", "a&b+ü#")]);
+        assert_eq!(url.as_str(), "http://proxy/admin/v2/GetKeyInfo?search=a%26b%2B%C3%BC%23");
     }
 }

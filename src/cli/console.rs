@@ -27,9 +27,7 @@ pub(super) async fn link(
     args: ConsoleArgs,
 ) -> Result<(String, CreateConsoleLinkResponse), CliError> {
     let link: CreateConsoleLinkResponse = client.post("CreateConsoleLink", &[], &()).await?;
-    let origin = args.url.or_else(|| match client {
-        Client::Socket(_) => link.origin.clone(),
-        Client::Port(remote) => Some(remote.url.to_string()),
-    });
+    let origin =
+        args.url.or_else(|| client.endpoint().map(ToString::to_string)).or_else(|| link.origin.clone());
     Ok((format!("{}{}", origin.unwrap_or_default().trim_end_matches('/'), link.path), link))
 }

@@ -45,13 +45,14 @@ pub(super) async fn run(args: DevArgs, program: Program) -> Result<(), CliError>
     for notice in &config.notices {
         log::warn!("configuration: {notice}");
     }
+    let client = Client::at_socket(config.admin_socket())?;
     let mut node = Node::prepare(&config, program).await?;
     // The folder is locked now, so this cannot overwrite the file of another node.
     let ready = match whole_file::replace(&args.dir, CONFIG_FILE, text.as_bytes()) {
         Ok(()) => provision(&config, &node).await,
         Err(source) => Err(unwritable(source)),
     };
-    let link = console::link(&Client::Socket(config.admin_socket()), ConsoleArgs::default()).await;
+    let link = console::link(&client, ConsoleArgs::default()).await;
     let shown = ready.and_then(|credentials| {
         let (link, _) = link?;
         node.serve();

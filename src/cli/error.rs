@@ -129,7 +129,8 @@ impl CliError {
                 ClientError::NotRunning { .. }
                 | ClientError::NotAllowed { .. }
                 | ClientError::Unreachable { .. }
-                | ClientError::NotHttp,
+                | ClientError::NotHttp
+                | ClientError::Silent,
             ) => 3,
             CliError::Config(_)
             | CliError::Name(_)

@@ -195,8 +195,8 @@ async fn run(cli: Cli, program: Program) -> Result<(), CliError> {
     };
     let load_as_owner = || load().and_then(|config| owner::assume(&config.metadata_dir).map(|()| config));
     let client = || match &remote {
-        None => load().map(|config| Client::Socket(config.admin_socket())),
-        Some(remote) => Ok(Client::Port(Box::new(remote.clone()))),
+        None => Ok::<_, CliError>(Client::at_socket(load()?.admin_socket())?),
+        Some(remote) => Ok(remote.clone()),
     };
     let report = match cli.command {
         Command::Dev(_) if remote.is_some() => Err(RemoteError::LocalCommand.into()),

@@ -5,9 +5,14 @@ use std::time::Duration;
 /// The time to connect, TLS included. After that: exit code 3.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The interval between TCP keepalive probes, which detect a vanished machine. A call itself has no time limit, because
-/// a snapshot may take hours.
-pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// While a call waits: the pause before each probe of the node, and the time for its answer.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Unanswered probes in a row after which a call fails with exit code 3: after 20 seconds of silence.
+pub(super) const PROBES_MISSED_MAX: u32 = 2;
+
+/// The least time that `troupe healthcheck --wait` gives a node, which itself waits a second for a silent peer.
+pub(super) const HEALTH_WAIT_MIN: Duration = Duration::from_secs(2);
 
 /// How long the key of a killed import stays valid. It exceeds the clock skew that signatures allow.
 pub(super) const IMPORT_KEY_LIFE: Duration = Duration::from_secs(3600);

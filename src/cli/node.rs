@@ -1,12 +1,13 @@
-use super::client::Client;
+use super::client::{Client, ClientError};
 use super::each_node::{failure, nodes};
 use super::error::CliError;
+use super::limits::HEALTH_WAIT_MIN;
 use super::report::{Report, fields};
 use clap::{Args, Subcommand};
 use jiff::SignedDuration;
 use serde_json::json;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use troupe_admin::model::{
     ConnectNodeResponse, GetClusterHealthResponse, GetClusterLayoutHistoryResponse, GetClusterStatusResponse,
     LocalGetNodeInfoResponse, MultiResponse,
@@ -95,13 +96,19 @@ fn time(text: &str) -> Result<Duration, String> {
 pub(super) async fn healthcheck(client: &Client, args: &HealthcheckArgs) -> Result<Report, CliError> {
     let Some(patience) = args.wait else { return serves(client).await };
     let began = monotonic_now();
-    loop {
-        let outcome = is_whole(client).await;
-        if outcome.is_ok() || began.elapsed() >= patience {
-            return outcome;
+    let mut last = Err(ClientError::Silent.into());
+    let checks = async {
+        loop {
+            last = is_whole(client).await;
+            if last.is_ok() || began.elapsed() >= patience {
+                break;
+            }
+            sleep(PAUSE).await;
         }
-        sleep(PAUSE).await;
-    }
+    };
+    // A check that is cut off leaves the outcome of the one before.
+    let _ = timeout(patience.max(HEALTH_WAIT_MIN), checks).await;
+    last
 }
 
 /// Shows the health of the cluster. A degraded cluster serves every shard, so it is no failure.

@@ -1,6 +1,8 @@
 //! The commands on another machine, which has only the node's admin port and a token.
 
 use serde_json::json;
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use troupe_harness::{Home, Node, free_address, run, troupe, wait_until};
 
 /// An operator's machine.
@@ -23,6 +25,11 @@ impl Workstation {
     pub(crate) fn run(&self, line: &str, code: i32) -> String {
         let mut command = troupe();
         command.current_dir(self.home.path()).env("TROUPE_ADMIN__ADMIN_TOKEN", &self.token);
+        // A proxy would see the token.
+        command
+            .env("ALL_PROXY", format!("http://{}", free_address()))
+            .env_remove("NO_PROXY")
+            .env_remove("no_proxy");
         command.args(["--endpoint", &self.endpoint]).args(line.split(' '));
         let ran = run(command);
         assert_eq!(ran.code, code, "{line}: {ran:?}");
@@ -83,4 +90,38 @@ fn deleting_a_key_first_names_a_way_to_disable_it_that_can_be_undone() {
     wait_until("the key is refused", || if put().status == 403 { Ok(()) } else { Err(String::new()) });
     remote.run(&format!("key set {key} --never-expires"), 0);
     put().expect(204);
+}
+
+#[test]
+fn commands_end_beside_a_frozen_node() {
+    let node = Node::dev();
+    let remote = Workstation::with_scope(&node, "*");
+    node.signal("STOP");
+    std::thread::scope(|scope| {
+        for line in ["healthcheck --wait 2s", "status", "meta snapshot"] {
+            let cli = &node.cli;
+            let remote = &remote;
+            scope.spawn(move || remote.check(line, 3, "does not answer"));
+            scope.spawn(move || {
+                let ran = cli.try_run(&Vec::from_iter(line.split(' ')));
+                assert!(ran.code == 3 && ran.err.contains("does not answer"), "{line}: {ran:?}");
+            });
+        }
+    });
+    node.signal("CONT");
+    remote.run("healthcheck --wait 1m", 0);
+}
+
+#[test]
+fn a_port_that_speaks_no_http_is_named() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        stream.write_all(b"SSH-2.0\r\n\r\n").unwrap();
+        stream
+    });
+    Workstation { home: Home::new(), endpoint, token: "token".to_owned() }.check("status", 3, "is not HTTP");
+    server.join().unwrap();
 }

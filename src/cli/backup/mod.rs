@@ -7,10 +7,9 @@ use super::error::CliError;
 use super::report::{Report, confirm};
 use clap::{Args, Subcommand, ValueEnum};
 use futures_util::future::LocalBoxFuture;
-use http_body_util::BodyExt;
-use hyper::{Method, StatusCode};
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
+use reqwest::StatusCode;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -260,20 +259,15 @@ struct NodeAccess {
 impl NodeAccess {
     /// Fails at once if the node cannot be reached. Later requests wait for a node that restarts.
     async fn connect(client: Client, call: &'static str) -> Result<NodeAccess, ClientError> {
-        client.connect().await?;
+        client.reach().await?;
         Ok(NodeAccess { client, call })
-    }
-
-    async fn send(&self, request: &BackupRequest) -> Result<Vec<u8>, ClientError> {
-        let answer = self.client.send(Method::POST, self.call, &[], request.encode().into()).await?;
-        Ok(answer.collect().await?.to_bytes().into())
     }
 }
 
 impl ClusterAccess for NodeAccess {
     fn call<'a>(&'a self, request: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
         Box::pin(async {
-            self.send(request).await.map_err(|error| match error {
+            self.client.binary(self.call, request.encode()).await.map_err(|error| match error {
                 ClientError::Refused { status, .. } | ClientError::UnexpectedResponse { status }
                     if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT =>
                 {

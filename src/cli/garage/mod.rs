@@ -2,15 +2,13 @@
 
 mod items;
 
-use super::client::{Client, ClientError};
+use super::client::Client;
 use super::error::{CliError, ImportError};
 use super::limits::{GARAGE_INDEX_CHECKS_MAX, IMPORT_CHECK_INTERVAL};
 use super::report::{Report, confirm};
 use clap::{Args, Subcommand};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
-use http_body_util::BodyExt;
-use hyper::Method;
 use items::{ItemsArgs, ItemsImport, ItemsReport, Pass, TemporaryKey};
 use k2v_copy::Difference;
 use serde_json::json;
@@ -71,11 +69,7 @@ impl GarageArgs {
 
 impl TroupeAccess for Client {
     fn exchange(&self, request: Vec<u8>) -> LocalBoxFuture<'_, Result<Vec<u8>, GarageError>> {
-        let answer = async {
-            let body = self.send(Method::POST, SYNC_CALL, &[], request.into()).await?;
-            Ok(body.collect().await?.to_bytes().to_vec())
-        };
-        Box::pin(answer.map_err(|error: ClientError| GarageError::Troupe(error.to_string())))
+        Box::pin(self.binary(SYNC_CALL, request).map_err(|error| GarageError::Troupe(error.to_string())))
     }
 }
 
