@@ -1,16 +1,13 @@
 use super::limits::BODY_TIMEOUT;
 use super::model::ErrorBody;
-use super::node_view::UsageError;
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use troupe_backup::BackupError;
-use troupe_base::blocking::BlockingError;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::BucketId;
 use troupe_base::request_context::current_correlation_id;
 use troupe_control::{ControlError, NameError};
 use troupe_replication::ReadError;
-use troupe_store::StoreError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AdminError {
@@ -90,22 +87,8 @@ pub(super) enum AdminError {
     UnknownEndpoint,
     #[error("{endpoint} requires the method {method}")]
     Method { endpoint: &'static str, method: String },
-    #[error("the store cannot be read; the log has the reason")]
-    Store(#[source] StoreError),
     #[error(transparent)]
-    Replicas(ReadError),
-    #[error(transparent)]
-    Aside(BlockingError),
-}
-
-impl From<UsageError> for AdminError {
-    fn from(error: UsageError) -> AdminError {
-        match error {
-            UsageError::Store(error) => AdminError::Store(error),
-            UsageError::Replicas(error) => AdminError::Replicas(error),
-            UsageError::Aside(error) => AdminError::Aside(error),
-        }
-    }
+    Replicas(#[from] ReadError),
 }
 
 impl AdminError {
@@ -148,10 +131,7 @@ impl AdminError {
             AdminError::NotOffered { .. } => (StatusCode::NOT_IMPLEMENTED, "NotImplemented"),
             AdminError::UnknownEndpoint => (StatusCode::NOT_FOUND, "InvalidRequest"),
             AdminError::Method { .. } => (StatusCode::METHOD_NOT_ALLOWED, "InvalidRequest"),
-            AdminError::Store(_) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-            AdminError::Replicas(_) | AdminError::Aside(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
-            }
+            AdminError::Replicas(_) => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
         }
     }
 
@@ -162,9 +142,6 @@ impl AdminError {
     /// The response to a request for `path`.
     pub(super) fn response(&self, region: &str, path: &str) -> HttpResponse {
         let (status, code) = self.kind();
-        if let AdminError::Store(error) = self {
-            log::error!("admin: the store cannot be read: {error}");
-        }
         if status == StatusCode::FORBIDDEN {
             log::warn!("admin: a call of {path} was denied: {self}");
         } else {

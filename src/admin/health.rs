@@ -34,7 +34,7 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
     if let Some(reason) = not_open(admin) {
         return Some(reason);
     }
-    let readable = admin.view.served().await.readable;
+    let readable = admin.node.served().await.readable;
     (readable < SHARD_COUNT).then(|| {
         format!("{readable} of {SHARD_COUNT} shards have enough replicas that answer and vote to be read")
     })
@@ -45,7 +45,7 @@ pub(super) async fn not_readable(admin: &Admin) -> Option<String> {
 /// A node that only gains further shards stays ready, because one layout change can give shards to every node.
 pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
     let node = admin.identity.node;
-    let votes = admin.view.serving().votes;
+    let votes = admin.node.status().serving.votes;
     let layout = admin.control.snapshot().layout.clone();
     // Until the oldest version retires, requests need quorums in it, to which a newcomer adds nothing.
     let is_in_oldest =
@@ -63,15 +63,16 @@ pub(super) fn not_caught_up(admin: &Admin) -> Option<String> {
 
 /// Why this node serves no clients, regardless of the other nodes.
 fn not_open(admin: &Admin) -> Option<String> {
-    if let Some(reason) = admin.view.not_serving() {
+    let status = admin.node.status();
+    if let Some(reason) = status.not_serving {
         return Some(reason.to_owned());
     }
-    if admin.view.disk() == DiskState::Stuck {
+    if status.disk == DiskState::Stuck {
         return Some("the node's disk has completed no write for seconds".to_owned());
     }
     let layout = admin.control.snapshot().layout.clone();
     // Behind one load balancer, two clusters would answer in turn. Only the smaller one gives way.
-    let foreign = admin.view.turned_away().into_iter().filter(|(_, why)| *why == Goodbye::OtherCluster);
+    let foreign = status.turned_away.into_iter().filter(|(_, why)| *why == Goodbye::OtherCluster);
     if foreign.count() > layout.nodes().len() {
         return Some("most of the node's peers belong to another cluster".to_owned());
     }
@@ -80,12 +81,12 @@ fn not_open(admin: &Admin) -> Option<String> {
 
 /// The health that the replicas report, as a client of this node would experience it.
 pub(super) async fn of(admin: &Admin) -> GetClusterHealthResponse {
-    let ShardAvailability { by_quorum, by_all, .. } = admin.view.served().await;
+    let ShardAvailability { by_quorum, by_all, .. } = admin.node.served().await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
     let storage: Vec<_> = roles.iter().filter(|(_, role)| role.capacity_bytes.is_some()).collect();
     let this = admin.identity.node;
-    let peers = admin.view.peers();
+    let peers = admin.node.peers();
     let is_up = |node: &NodeId| *node == this || peers.get(node).is_some_and(|peer| peer.state.is_up());
     let storage_nodes_up = storage.iter().filter(|(node, _)| is_up(node)).count();
     let status = match (by_quorum == SHARD_COUNT, by_all == SHARD_COUNT) {

@@ -36,9 +36,6 @@ pub(crate) struct CallFailure {
 
 impl From<AdminError> for CallFailure {
     fn from(error: AdminError) -> CallFailure {
-        if let AdminError::Store(error) = &error {
-            log::error!("admin: the store cannot be read: {error}");
-        }
         CallFailure { status: error.status(), message: error.to_string() }
     }
 }

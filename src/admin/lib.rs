@@ -21,10 +21,11 @@ pub mod findings;
 mod handlers;
 pub mod health;
 mod in_process;
+mod job_report;
 pub mod limits;
 pub mod local;
 pub mod model;
-mod node_view;
+mod running_node;
 mod search;
 pub mod socket;
 mod state;
@@ -38,9 +39,10 @@ pub use access::{ListenerAuth, PortTokens};
 pub use handlers::bucket::finish_abandoned_deletions;
 pub use handlers::{is_scope, json_calls, path_of};
 pub(crate) use in_process::{CallFailure, InProcessClient};
+pub use job_report::{Finding, FindingKind, JobReport};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
-pub use node_view::{
-    Gauge, NodeIdentity, NodeView, PeerInfo, PeerLiveness, Program, ShardAvailability, UsageError,
-    VariableError, hostname,
+pub use running_node::{
+    NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, Query, RunningNode, ShardAvailability,
+    StoredData, VariableError, hostname,
 };
 pub use state::{Admin, ConsoleEntrance, GuessQueues};

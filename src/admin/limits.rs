@@ -34,7 +34,7 @@ pub(super) const TICKETS_MAX: usize = 512;
 pub(crate) const PARTITIONS_SCANNED_MAX: u64 = 1_000_000;
 
 /// The use of a quota, in percent, from which it is a finding.
-pub(crate) const QUOTA_NOTICE_PERCENT: u64 = 90;
+pub const QUOTA_NOTICE_PERCENT: u64 = 90;
 
 /// The largest request body. A hundred CORS rules fit. At the limit: 400.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 20;

@@ -10,7 +10,7 @@ use super::model::{
     RecentRequestsResp, TopResp, TopRow, TopUser, TrafficMinute, TrafficResp, WorkerInfoResp,
     WorkerStateResp, WorkerVariable,
 };
-use super::{Admin, Gauge, NodeIdentity, NodeView, Program, VariableError, findings, hostname};
+use super::{Admin, RunningNode, VariableError, findings, hostname};
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -28,38 +28,61 @@ use troupe_gateway::metrics::{TOP_SECONDS_DEFAULT, TOP_SECONDS_MAX};
 
 /// Handles a call for this node without blocking the calling thread.
 pub async fn answer(admin: &Admin, call: LocalCall) -> LocalAnswer {
+    let node = &admin.node;
     let answered = match call {
-        LocalCall::GetTop { seconds } => {
-            sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
+        LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
+            node_id: admin.identity.node.to_string(),
+            hostname: Some(hostname()),
+            garage_version: admin.identity.program.to_string(),
+            garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
+            rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
+            db_engine: "lmdb".to_owned(),
+        })),
+        LocalCall::GetNodeStatistics => {
+            Ok(json!(LocalGetNodeStatisticsResponse { freeform: statistics(admin).await }))
         }
         LocalCall::ListFindings => {
             Ok(findings::all(admin).await.iter().map(|finding| json!(FindingResp::from(finding))).collect())
         }
-        LocalCall::GetNodeStatistics => {
-            admin.view.measure_store().await;
-            Ok(json!(LocalGetNodeStatisticsResponse {
-                freeform: freeform(admin.identity.program, &*admin.view)
-            }))
+        LocalCall::ListWorkers(wanted) => {
+            let workers = node.report().workers.into_iter().filter(|worker| is_wanted(worker, wanted));
+            Ok(json!(workers.collect::<Vec<_>>()))
+        }
+        LocalCall::GetWorkerInfo(LocalGetWorkerInfoRequest { id }) => {
+            let worker = node.report().workers.into_iter().find(|worker| worker.id == id);
+            worker.map(|worker| json!(worker)).ok_or_else(|| format!("no worker has the id {id}"))
         }
         LocalCall::GetFreeSpace => {
-            let space = admin.view.free_space().await.map(|space| json!(space));
+            let space = node.free_space().await.map(|space| json!(space));
             space.ok_or_else(|| "the free space of its disk cannot be determined".to_owned())
         }
-        LocalCall::GetMemory => {
-            admin.view.measure_store().await;
-            admin
-                .view
-                .memory()
-                .map(|memory| json!(memory))
-                .ok_or_else(|| "its store cannot be read".to_owned())
+        LocalCall::GetMemory => node
+            .memory()
+            .await
+            .map(|memory| json!(memory))
+            .ok_or_else(|| "its store cannot be read".to_owned()),
+        LocalCall::GetTop { seconds } => {
+            sample(admin, seconds).await.map(|top| json!(top)).map_err(|error| error.to_string())
         }
         LocalCall::GetTraffic => Ok(json!(traffic(admin))),
         LocalCall::ListRecentRequests => Ok(json!(recent_requests(admin))),
-        call => {
-            let identity = admin.identity.clone();
-            let view = admin.view.clone();
-            let answered = blocking::run(move || answer_blocking(&identity, &*view, call)).await;
-            answered.unwrap_or_else(|error| Err(error.to_string()))
+        LocalCall::GetPollers => Ok(json!(PollersResp { pollers: node.status().pollers })),
+        LocalCall::GetServing => Ok(json!(node.status().serving)),
+        LocalCall::GetWorkerVariable(LocalGetWorkerVariableRequest { variable }) => {
+            variables(&**node, variable)
+        }
+        LocalCall::SetWorkerVariable(WorkerVariable { variable, value }) => {
+            let set = move |node: &dyn RunningNode| match node.set_variable(&variable, &value) {
+                Ok(value) => Ok(json!(WorkerVariable { variable, value })),
+                Err(error) => Err(error.to_string()),
+            };
+            run_blocking(admin, set).await
+        }
+        LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
+            run_blocking(admin, move |node| node.launch_repair(repair_type).map(|()| Value::Null)).await
+        }
+        LocalCall::CreateMetadataSnapshot => {
+            run_blocking(admin, |node| node.take_snapshot().map(Value::from)).await
         }
     };
     answered.map_or_else(LocalAnswer::Error, LocalAnswer::Success)
@@ -92,54 +115,22 @@ pub async fn answer_peer(admin: &Admin, peer: NodeId, call: LocalCall) -> LocalA
     answer
 }
 
-/// Handles the calls that may read stores or disks.
-fn answer_blocking(identity: &NodeIdentity, view: &dyn NodeView, call: LocalCall) -> Result<Value, String> {
-    match call {
-        LocalCall::GetTop { .. }
-        | LocalCall::ListFindings
-        | LocalCall::GetNodeStatistics
-        | LocalCall::GetFreeSpace
-        | LocalCall::GetMemory
-        | LocalCall::GetTraffic
-        | LocalCall::ListRecentRequests => unreachable!("`answer` handles these itself"),
-        LocalCall::GetNodeInfo => Ok(json!(LocalGetNodeInfoResponse {
-            node_id: identity.node.to_string(),
-            hostname: Some(hostname()),
-            garage_version: identity.program.to_string(),
-            garage_features: Some(vec!["k2v".to_owned(), "lmdb".to_owned()]),
-            rust_version: env!("CARGO_PKG_RUST_VERSION").to_owned(),
-            db_engine: "lmdb".to_owned(),
-        })),
-        LocalCall::ListWorkers(wanted) => {
-            let workers = view.workers().into_iter().filter(|worker| is_wanted(worker, wanted));
-            Ok(json!(workers.collect::<Vec<_>>()))
-        }
-        LocalCall::GetWorkerInfo(LocalGetWorkerInfoRequest { id }) => {
-            let worker = view.workers().into_iter().find(|worker| worker.id == id);
-            worker.map(|worker| json!(worker)).ok_or_else(|| format!("no worker has the id {id}"))
-        }
-        LocalCall::GetWorkerVariable(LocalGetWorkerVariableRequest { variable }) => {
-            let mut variables = view.variables();
-            match variable {
-                None => Ok(json!(variables)),
-                Some(name) => match variables.remove(name.as_str()) {
-                    Some(value) => Ok(json!({ name: value })),
-                    None => Err(VariableError::Unknown { name }.to_string()),
-                },
-            }
-        }
-        LocalCall::SetWorkerVariable(WorkerVariable { variable, value }) => {
-            match view.set_variable(&variable, &value) {
-                Ok(value) => Ok(json!(WorkerVariable { variable, value })),
-                Err(error) => Err(error.to_string()),
-            }
-        }
-        LocalCall::LaunchRepairOperation(LocalLaunchRepairOperationRequest { repair_type }) => {
-            view.launch_repair(repair_type).map(|()| Value::Null)
-        }
-        LocalCall::GetPollers => Ok(json!(PollersResp { pollers: view.pollers() })),
-        LocalCall::GetServing => Ok(json!(view.serving())),
-        LocalCall::CreateMetadataSnapshot => view.take_snapshot().map(|path| json!(path)),
+/// Runs a command that may wait for the disk on another thread.
+async fn run_blocking(
+    admin: &Admin,
+    command: impl FnOnce(&dyn RunningNode) -> Result<Value, String> + Send + 'static,
+) -> Result<Value, String> {
+    let node = admin.node.clone();
+    blocking::run(move || command(&*node)).await.map_err(|error| error.to_string())?
+}
+
+/// The variable of this name, or all.
+fn variables(node: &dyn RunningNode, name: Option<String>) -> Result<Value, String> {
+    let mut variables = node.variables();
+    let Some(name) = name else { return Ok(json!(variables)) };
+    match variables.remove(name.as_str()) {
+        Some(value) => Ok(json!({ name: value })),
+        None => Err(VariableError::Unknown { name }.to_string()),
     }
 }
 
@@ -155,31 +146,21 @@ fn is_wanted(worker: &WorkerInfoResp, wanted: LocalListWorkersRequest) -> bool {
     (is_busy || !wanted.busy_only) && (worker.consecutive_errors > 0 || !wanted.error_only)
 }
 
-/// The counts of reads from the disk that are known.
-pub(super) fn disk_counters(view: &dyn NodeView) -> impl Iterator<Item = Gauge> {
-    let DiskReadsResp { waits, major_faults, bytes } = view.disk_reads();
-    let counters = [
-        ("disk_waits_total", "Reads that waited for the disk on the pool of readers.", waits),
-        ("major_page_faults_total", "Accesses to pages that were not in memory.", major_faults),
-        ("disk_read_bytes_total", "Bytes that came from the disk, not from the page cache.", bytes),
-    ];
-    counters.into_iter().filter_map(|(name, help, count)| Some(Gauge { name, help, value: count? as f64 }))
-}
-
-/// The version and the gauges, a line each.
-fn freeform(program: Program, view: &dyn NodeView) -> String {
-    let mut text = format!("{program}\n");
-    for gauge in view.gauges().into_iter().chain(disk_counters(view)) {
+/// The version and the statistics, a line each.
+async fn statistics(admin: &Admin) -> String {
+    admin.node.memory().await;
+    let mut text = format!("{}\n", admin.identity.program);
+    for metric in admin.node.report().metrics.iter().filter(|metric| metric.is_statistic) {
         // Writing into a string cannot fail.
-        let _ = writeln!(text, "{:<32} {}", gauge.name, in_units(&gauge));
+        let _ = writeln!(text, "{:<32} {}", metric.name, in_units(metric.name, metric.value));
     }
     text
 }
 
-/// Formats a gauge for display, in the unit that its name ends with.
-fn in_units(Gauge { name, value, .. }: &Gauge) -> String {
+/// Formats a value for display, in the unit that its name ends with.
+fn in_units(name: &str, value: f64) -> String {
     if name.contains("bytes") {
-        Bytes(*value as u64).to_string()
+        Bytes(value as u64).to_string()
     } else if name.ends_with("seconds") {
         format!("{:#}", SignedDuration::from_millis((value * 1000.0) as i64))
     } else {
@@ -196,13 +177,13 @@ pub(super) fn traffic(admin: &Admin) -> TrafficResp {
         refused,
         latencies: latencies.to_vec(),
     };
-    let minutes = admin.view.activity().last_hour(wall_now()).into_iter().map(minute).collect();
+    let minutes = admin.activity.last_hour(wall_now()).into_iter().map(minute).collect();
     TrafficResp { latency_bounds_us: BOUNDS_US.to_vec(), minutes }
 }
 
 fn recent_requests(admin: &Admin) -> RecentRequestsResp {
     let control = admin.control.snapshot();
-    let activity = admin.view.activity();
+    let activity = &admin.activity;
     let named = |noted: NotedRequest| RecentRequest {
         time: rfc3339(noted.at.0),
         count: noted.count,
@@ -231,11 +212,11 @@ pub(super) fn seconds(call: &AdminCall) -> Result<u8, AdminError> {
 }
 
 pub(super) async fn sample(admin: &Admin, seconds: u8) -> Result<TopResp, TooManySamples> {
-    let sampling = admin.view.top().begin()?;
-    let before = admin.view.disk_reads();
+    let sampling = admin.top.begin()?;
+    let before = admin.node.disk_reads();
     tokio::time::sleep(Duration::from_secs(seconds.min(TOP_SECONDS_MAX).into())).await;
     let Sample { partitions, buckets, keys, users } = sampling.finish();
-    let after = admin.view.disk_reads();
+    let after = admin.node.disk_reads();
     let rise = |of: fn(DiskReadsResp) -> Option<u64>| of(after)?.checked_sub(of(before)?);
 
     let control = admin.control.snapshot();
@@ -277,8 +258,7 @@ mod tests {
 
     #[test]
     fn gauges_are_formatted_in_the_unit_of_their_name() {
-        let check =
-            |name, value, expected: &str| assert_eq!(in_units(&Gauge { name, help: "", value }), expected);
+        let check = |name, value, expected: &str| assert_eq!(in_units(name, value), expected);
         check("journal_max_bytes", 67_108_864.0, "67.1 MB");
         check("rpc_sent_bytes_total", 12.0, "12 B");
         check("checkpoint_seconds", 0.108_918_753, "108ms");

@@ -3,7 +3,7 @@
 use super::access::{Audience, Caller, ListenerAuth, PortTokens, Proof};
 use super::error::AdminError;
 use super::limits::{GUESS_INTERVAL, GUESS_QUEUES};
-use super::node_view::{NodeIdentity, NodeView};
+use super::running_node::{NodeIdentity, RunningNode, StoredData};
 use super::tickets::Tickets;
 use actix_web::HttpRequest;
 use actix_web::http::header::{ACCEPT_LANGUAGE, HOST, HeaderMap, ORIGIN, USER_AGENT};
@@ -18,6 +18,7 @@ use troupe_control::Control;
 use troupe_garage::GarageService;
 use troupe_gateway::edge;
 use troupe_gateway::edge::ClientNetwork;
+use troupe_gateway::metrics::{Activity, Top};
 
 /// The state of the admin API for one listener.
 #[derive(Clone)]
@@ -25,7 +26,13 @@ pub struct Admin {
     pub control: Control,
     pub garage: GarageService,
     /// The state of the running node.
-    pub view: Arc<dyn NodeView>,
+    pub node: Arc<dyn RunningNode>,
+    /// The cluster's items.
+    pub data: Arc<dyn StoredData>,
+    /// The gateway's recent past.
+    pub activity: Arc<Activity>,
+    /// Where the gateway counts operations.
+    pub top: Arc<Top>,
     /// The node's id, address and fixed settings.
     pub identity: NodeIdentity,
     /// The tokens of the configuration.

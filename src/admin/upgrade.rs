@@ -22,7 +22,7 @@ pub(crate) fn status(admin: &Admin) -> GetUpgradeStatusResponse {
 
 fn nodes(admin: &Admin) -> Vec<UpgradeNode> {
     let own = admin.identity.node;
-    let peers = admin.view.peers();
+    let peers = admin.node.peers();
     let with_role = admin.control.snapshot().layout.nodes();
     let up = peers.iter().filter(|(_, peer)| peer.state.is_up()).map(|(id, _)| id);
     let ids: BTreeSet<_> = up.chain(&with_role).chain([&own]).collect();

@@ -1,5 +1,6 @@
 //! The servers of the admin API: one on the Unix socket for the commands, and one on a port if configured.
 
+use super::parts::NodeParts;
 use super::{NodeError, servers};
 use actix_http::Request;
 use actix_web::App;
@@ -14,18 +15,15 @@ use troupe_admin::console::{Console, ConsoleItems};
 use troupe_admin::limits::LINK_LIFETIME;
 use troupe_admin::tickets::Tickets;
 use troupe_admin::{
-    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, NodeView, PortTokens, Program, findings, socket,
+    Admin, ConsoleEntrance, ListenerAuth, NodeIdentity, PortTokens, Program, StoredData, findings, socket,
 };
-use troupe_base::ids::NodeId;
 use troupe_config::{Config, ConsistencySetting, ListenAddr};
-use troupe_control::Control;
 use troupe_control::layout::{Consistency, LayoutParameters};
-use troupe_garage::GarageService;
 use troupe_gateway::budget::Budget;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{BoundSocket, Certificate, ConnectionLimits, Listener};
+use troupe_gateway::metrics::Top;
 use troupe_gateway::watchdog::Beats;
-use troupe_replication::Replicas;
 
 /// Administration is rare: one thread per listener is plenty.
 const WORKERS: usize = 1;
@@ -51,16 +49,11 @@ pub(super) struct AdminServers {
 
 /// The dependencies of the servers.
 pub(super) struct AdminParts {
-    pub(super) node: NodeId,
+    pub(super) node: Arc<NodeParts>,
+    pub(super) data: Arc<dyn StoredData>,
     pub(super) program: Program,
     pub(super) rpc_addr: SocketAddr,
-    pub(super) control: Control,
-    pub(super) garage: GarageService,
-    pub(super) view: Arc<dyn NodeView>,
-    /// For the console.
-    pub(super) replicas: Replicas,
-    /// The port's certificate, if it uses TLS.
-    pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) top: Arc<Top>,
 }
 
 impl AdminServers {
@@ -71,9 +64,13 @@ impl AdminServers {
         connection_limits: ConnectionLimits,
         failures: &UnboundedSender<NodeError>,
     ) -> Result<AdminServers, NodeError> {
-        let certificate = parts.certificate.clone();
-        let items =
-            ConsoleItems::new(parts.replicas.clone(), parts.control.clone(), config.requests.value_bytes_max);
+        let certificate = parts.node.certificates.admin.clone();
+        let engine = &parts.node.engine;
+        let items = ConsoleItems::new(
+            engine.replicas.clone(),
+            engine.control.clone(),
+            config.requests.value_bytes_max,
+        );
         let bind = |addr| BoundSocket::bind(addr).map(|bound| (addr, bound)).map_err(cannot_listen(addr));
         let port = config.admin.bind_addr.as_ref().map(bind).transpose()?;
         let console = port.as_ref().map(|(_, bound)| Arc::new(entrance(bound, certificate.is_some())));
@@ -169,9 +166,9 @@ fn cannot_listen(addr: &ListenAddr) -> impl Fn(io::Error) -> NodeError {
 }
 
 fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
-    let AdminParts { node, program, rpc_addr, control, garage, view, .. } = parts;
+    let AdminParts { node, data, program, rpc_addr, top } = parts;
     let identity = NodeIdentity {
-        node,
+        node: node.prober.node,
         program,
         rpc_addr: config.rpc.public_addr.clone().unwrap_or_else(|| rpc_addr.to_string()),
         region: config.k2v.region.clone(),
@@ -183,9 +180,12 @@ fn admin_of(config: &Config, parts: AdminParts) -> Result<Admin, NodeError> {
         metrics_require_token: config.admin.metrics_require_token,
     };
     Ok(Admin {
-        control,
-        garage,
-        view,
+        control: node.engine.control.clone(),
+        garage: node.upkeep.garage.clone(),
+        activity: Arc::clone(&node.calls.activity),
+        node,
+        data,
+        top,
         identity,
         tokens,
         guesses: Arc::default(),

@@ -7,26 +7,27 @@
 //! ```
 
 mod admin;
-mod admin_view;
 mod availability;
 mod disk;
 mod error;
 pub mod identity;
+mod jobs;
 mod known_peers;
 mod lane;
 mod last_time;
 mod metrics;
 mod new_cluster;
 mod operator;
+mod parts;
 mod removed;
 mod rpc;
+mod running_node;
 mod servers;
 mod snapshots;
+mod stored_data;
 mod threads;
 mod upkeep;
 mod variables;
-mod view;
-mod workers;
 
 use actix::Arbiter;
 use admin::{AdminParts, AdminServers};
@@ -36,6 +37,7 @@ use identity::Identity;
 use lane::Lane;
 use last_time::TimeSaver;
 use operator::OperatorService;
+use parts::{NodeParts, Sample};
 use rpc::Rpc;
 use servers::{Certificates, K2vPort, UnopenedPort};
 use std::net::SocketAddr;
@@ -43,6 +45,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use stored_data::ClusterData;
 use threads::ThreadCounts;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -72,7 +75,6 @@ use troupe_store::lane::actor::OnBroken;
 use troupe_transport::Subsystem;
 use upkeep::{BackupSettings, Upkeep};
 use variables::Variables;
-use view::{Sample, StoreView};
 
 pub use admin::reachable;
 pub use error::NodeError;
@@ -176,49 +178,32 @@ impl Node {
         let prober = Prober {
             node: id,
             control: control.clone(),
-            shards: shards.clone(),
+            shards,
             disk,
             rpc: rpc.counted(),
             latest: Arc::default(),
         };
         let top = Arc::new(Top::default());
-        let view = Arc::new(StoreView {
+        let backups = upkeep.backup_service.clone();
+        let data = Arc::new(ClusterData { replicas: replicas.clone(), control: control.clone(), backups });
+        let node = Arc::new(NodeParts {
             dir: dir.clone(),
             store,
             free_space: Sample::default(),
             tree: Sample::default(),
-            shards,
-            replicas: replicas.clone(),
-            control: control.clone(),
+            engine: engine.clone(),
             peering,
-            membership: engine.membership.clone(),
-            data_loss: engine.data_loss.clone(),
             prober: prober.clone(),
             variables: Variables::start(dir, engine.entropy.clone(), upkeep.repairs.clone()),
-            entropy: engine.entropy.clone(),
-            tombstone_collector: engine.tombstone_collector.clone(),
-            expirer: engine.expirer.clone(),
             upkeep,
             is_open: Arc::clone(&is_open),
             stop: stop.clone(),
             calls: Arc::clone(&metrics),
-            top: Arc::clone(&top),
             certificates: certificates.clone(),
-            rpc: rpc.counted(),
         });
-        actix_rt::spawn(finish_abandoned_deletions(control.clone(), view.clone()));
+        actix_rt::spawn(finish_abandoned_deletions(control.clone(), data.clone()));
         actix_rt::spawn(Arc::clone(&metrics.activity).keep_closing_minutes());
-        let certificate = certificates.admin.clone();
-        let parts = AdminParts {
-            node: id,
-            program,
-            rpc_addr: rpc.addr,
-            garage: view.upkeep.garage.clone(),
-            control: control.clone(),
-            view,
-            replicas: replicas.clone(),
-            certificate,
-        };
+        let parts = AdminParts { node, data, program, rpc_addr: rpc.addr, top: Arc::clone(&top) };
         // The admin servers accept their first call when this task yields, and so after the links have started.
         let admin = AdminServers::start(config, parts, connection_limits, &failures)?;
         rpc.start(

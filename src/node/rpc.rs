@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
-use troupe_admin::Gauge;
 use troupe_base::blocking;
 use troupe_base::clock::wall_now;
 use troupe_base::ids::NodeId;
@@ -188,29 +187,6 @@ pub(super) struct Peering {
 }
 
 impl Peering {
-    /// Appends the gauges of links and traffic.
-    pub(super) fn gauges(&self, gauges: &mut Vec<Gauge>) {
-        let links = self.tcp.links();
-        let up = links.values().filter(|link| link.is_up).count();
-        let traffic = self.tcp.traffic();
-        let mut gauge = |name, help, value: u64| gauges.push(Gauge { name, help, value: value as f64 });
-        gauge("peers_known", "Other nodes known to this one.", links.len() as u64);
-        gauge("peers_connected", "Other nodes that it is connected to.", up as u64);
-        gauge(
-            "rpc_sent_frames_total",
-            "Frames sent to other nodes. A long message takes several.",
-            traffic.frames_sent,
-        );
-        gauge("rpc_sent_bytes_total", "Bytes of messages to other nodes.", traffic.bytes_sent);
-        gauge("rpc_writes_total", "Socket writes that carried messages to other nodes.", traffic.writes);
-        gauge(
-            "rpc_received_frames_total",
-            "Frames received from other nodes. A long message takes several.",
-            traffic.frames_received,
-        );
-        gauge("rpc_received_bytes_total", "Bytes of messages of other nodes.", traffic.bytes_received);
-    }
-
     /// Writes the metrics of the links to each peer.
     pub(super) fn write_links(&self, out: &mut Exposition) {
         let links = self.tcp.links();

@@ -34,7 +34,7 @@ async fn serve(admin: &Admin, call: &AdminCall) -> AdminResult {
     if request.is_write() && call.endpoint != RESTORE {
         return Err(BackupError::Refused(format!("only {RESTORE} takes a request that writes")).into());
     }
-    let answer = admin.view.serve_backup(&request).await?;
+    let answer = admin.data.serve_backup(&request).await?;
     if request.has_changed_settings(&answer) {
         call.audit.note(APPLIED, true);
     }

@@ -6,7 +6,7 @@ use crate::model::{
     BucketAliasRequest, BucketLocalAlias, CreateBucketRequest, DeletedBucketResp, GetBucketInfoKey,
     GetBucketInfoResponse, ListBucketsResponseItem, UpdateBucketRequestBody,
 };
-use crate::{Admin, BucketUsage, NodeView, search};
+use crate::{Admin, BucketUsage, StoredData, search};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ async fn list(admin: &Admin, call: &AdminCall) -> AdminResult {
     let mut totals = BTreeMap::new();
     if call.flag("totals")? {
         let buckets = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
-        totals = admin.view.usage_by_bucket(buckets).await;
+        totals = admin.data.usage_by_bucket(buckets).await;
     }
     let item = |bucket: &Bucket| ListBucketsResponseItem {
         id: bucket.id.to_string(),
@@ -137,7 +137,7 @@ async fn delete(admin: &Admin, call: &AdminCall) -> AdminResult {
     // Close the bucket first, so that no write lands between the emptiness check and the deletion. If this call stops
     // here, another node finishes the deletion.
     call.change(admin, Command::CloseBucket { id }).await?;
-    if !finish_deletion(&admin.control, admin.view.as_ref(), id).await? {
+    if !finish_deletion(&admin.control, admin.data.as_ref(), id).await? {
         return Err(AdminError::BucketNotEmpty(id));
     }
     json(&())
@@ -171,7 +171,7 @@ pub(super) fn existing<'s>(snapshot: &'s ControlSnapshot, id: &str) -> Result<&'
 
 /// The description of a bucket, which is also the response to every change of it.
 pub(super) async fn info(admin: &Admin, id: BucketId) -> AdminResult {
-    info_with(admin, id, admin.view.bucket_usage(id).await?)
+    info_with(admin, id, admin.data.usage(id).await?)
 }
 
 fn info_with(admin: &Admin, id: BucketId, usage: BucketUsage) -> AdminResult {
@@ -228,10 +228,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 /// Deletes a closed bucket if it is empty, and reopens it otherwise. Returns whether it was deleted.
-async fn finish_deletion(control: &Control, view: &dyn NodeView, id: BucketId) -> Result<bool, AdminError> {
+async fn finish_deletion(control: &Control, data: &dyn StoredData, id: BucketId) -> Result<bool, AdminError> {
     let Some(closed) = control.snapshot().bucket(id).map(|bucket| bucket.closed) else { return Ok(true) };
     let Some(closed) = closed else { return Ok(false) };
-    let is_empty = view.is_bucket_empty(id).await;
+    let is_empty = data.is_empty(id).await;
     let command = match is_empty {
         Ok(true) => Command::DeleteBucket { id, closed: Some(closed) },
         Ok(false) | Err(_) => Command::ReopenBucket { id, closed },
@@ -246,7 +246,7 @@ async fn finish_deletion(control: &Control, view: &dyn NodeView, id: BucketId) -
 }
 
 /// Finishes the deletions that other nodes abandoned. Runs forever.
-pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView>) {
+pub async fn finish_abandoned_deletions(control: Control, data: Arc<dyn StoredData>) {
     let mut closed: BTreeMap<(BucketId, Stamp), Instant> = BTreeMap::new();
     job::every(CHECK_INTERVAL, async move || {
         let now = Instant::now();
@@ -257,7 +257,7 @@ pub async fn finish_abandoned_deletions(control: Control, view: Arc<dyn NodeView
         drop(snapshot);
         let left = closed.iter().find(|(_, since)| now.duration_since(**since) >= ABANDONED_AFTER);
         let Some((id, _)) = left.map(|(key, _)| *key) else { return };
-        match finish_deletion(&control, view.as_ref(), id).await {
+        match finish_deletion(&control, data.as_ref(), id).await {
             Ok(true) => Initiator::this_node("recovery").record("DeleteBucket", json!({ "id": id.to_string() })),
             Ok(false) => {
                 log::warn!(

@@ -62,7 +62,7 @@ async fn status(admin: &Admin, _: &AdminCall) -> AdminResult {
     let findings = findings::all(admin).await;
     let snapshot = admin.control.snapshot();
     let roles = &snapshot.layout.version().roles;
-    let peers = admin.view.peers();
+    let peers = admin.node.peers();
     let held = snapshot.layout.nodes();
     let nodes = roles.keys().chain(&held).chain(peers.keys()).copied().chain([admin.identity.node]);
     let nodes: BTreeSet<NodeId> = nodes.collect();
@@ -123,7 +123,7 @@ async fn connect(admin: &Admin, call: &AdminCall) -> AdminResult {
     }
     let outcomes = peers.iter().map(|peer| async move {
         let outcome = match peer.parse::<PeerAddr>() {
-            Ok(peer) => admin.view.connect(peer).await.map(|_| ()),
+            Ok(peer) => admin.node.connect(peer).await.map(|_| ()),
             Err(error) => Err(error.to_string()),
         };
         ConnectNodeResponse { success: outcome.is_ok(), error: outcome.err() }
@@ -146,9 +146,9 @@ async fn free_space(admin: &Admin) -> BTreeMap<NodeId, FreeSpaceResp> {
 
 /// The answers of this node and of the nodes that respond in time.
 async fn ask_all<T: DeserializeOwned>(admin: &Admin, call: &LocalCall) -> BTreeMap<NodeId, T> {
-    let peers = admin.view.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
+    let peers = admin.node.peers().into_iter().filter(|(_, peer)| peer.state == PeerLiveness::Up);
     let asked = peers.map(|(node, _)| async move {
-        Some((node, tokio::time::timeout(PEER_TIMEOUT, admin.view.ask(node, call.clone())).await.ok()?))
+        Some((node, tokio::time::timeout(PEER_TIMEOUT, admin.node.ask(node, call.clone())).await.ok()?))
     });
     let (of_peers, own) = tokio::join!(join_all(asked), local::answer(admin, call.clone()));
     let parsed = |(node, answer)| match answer {
@@ -199,7 +199,7 @@ async fn statistics(admin: &Admin, _: &AdminCall) -> AdminResult {
 async fn usage_of_all(admin: &Admin) -> Option<BTreeMap<BucketId, BucketUsage>> {
     let buckets: Vec<_> = admin.control.snapshot().buckets().iter().map(|bucket| bucket.id).collect();
     let count = buckets.len();
-    let usage = tokio::time::timeout(PEER_TIMEOUT, admin.view.usage_by_bucket(buckets)).await.ok()?;
+    let usage = tokio::time::timeout(PEER_TIMEOUT, admin.data.usage_by_bucket(buckets)).await.ok()?;
     (usage.len() == count).then_some(usage)
 }
 

@@ -44,13 +44,13 @@ pub(super) fn endpoints() -> Vec<Endpoint> {
 
 async fn bucket_totals(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
-    json(&admin.view.bucket_usage(bucket).await?)
+    json(&admin.data.usage(bucket).await?)
 }
 
 async fn conflicts(admin: &Admin, call: &AdminCall) -> AdminResult {
     let bucket = super::bucket::existing(&admin.control.snapshot(), call.needed("id")?)?.id;
     let after = call.parameter("after").map(str::to_owned);
-    let partitions = admin.view.conflicts(bucket, after).await?;
+    let partitions = admin.data.conflicts(bucket, after).await?;
     // Only a list without `next` marks the end. The list after a full one may be empty.
     let next = partitions.last().map(|partition| partition.partition_key.clone());
     json(&ListConflictsResponse { partitions, next })
@@ -61,7 +61,7 @@ async fn largest_partitions(admin: &Admin, call: &AdminCall) -> AdminResult {
     let scan = call.parameter("scan").map_or(Some(PARTITIONS_SCANNED_MAX), |text| text.parse().ok());
     let scan = scan.filter(|scan| (1..=PARTITIONS_SCANNED_MAX).contains(scan));
     let scan = scan.ok_or(AdminError::Field { field: "scan", expected: "a number from 1 to 1000000" })?;
-    json(&admin.view.largest_partitions(bucket, scan).await?)
+    json(&admin.data.largest_partitions(bucket, scan).await?)
 }
 
 async fn shard_map(admin: &Admin, _: &AdminCall) -> AdminResult {

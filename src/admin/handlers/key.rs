@@ -74,9 +74,10 @@ async fn get(admin: &Admin, call: &AdminCall) -> AdminResult {
         _ => return Err(AdminError::OneOf("`id` and `search`")),
     };
     call.audit.note("id", key.id.to_string());
-    let is_counted = key.limits.stored_bytes.is_some()
-        && timeout(KEY_COUNT_TIMEOUT, admin.view.recount_key(key)).await.is_ok();
-    let stored_bytes = is_counted.then(|| admin.view.stored_bytes_of_key(key));
+    let stored_bytes = match key.limits.stored_bytes {
+        Some(_) => timeout(KEY_COUNT_TIMEOUT, admin.data.stored_bytes_of_key(key)).await.ok(),
+        None => None,
+    };
     json(&GetKeyInfoResponse { stored_bytes, ..info(&snapshot, key, secret, call.now) })
 }
 

@@ -365,7 +365,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The storage nodes of a layout version that this node is not connected to, and the number of shards that would accept
 /// no writes in that version until some of them return.
 fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
-    let peers = admin.view.peers();
+    let peers = admin.node.peers();
     let is_up = |node: &NodeId| is_up(admin, &peers, *node);
     let storage = version.roles.iter().filter(|(_, role)| role.capacity_bytes.is_some());
     let down = storage.filter(|(node, _)| !is_up(node)).map(|(node, _)| {
@@ -388,7 +388,7 @@ fn of_version(admin: &Admin, version: &LayoutVersion) -> (Vec<DownNode>, u64) {
 /// Nodes that lose their role between two versions and are not connected, so they cannot confirm that their requests
 /// have ended.
 fn leaving(admin: &Admin, before: &LayoutVersion, after: &LayoutVersion) -> Vec<NodeId> {
-    let peers = admin.view.peers();
+    let peers = admin.node.peers();
     let leaving = before.roles.keys().filter(|node| !after.roles.contains_key(node));
     leaving.filter(|node| !is_up(admin, &peers, **node)).copied().collect()
 }
@@ -402,7 +402,7 @@ fn is_up(admin: &Admin, peers: &BTreeMap<NodeId, PeerInfo>, node: NodeId) -> boo
 pub(super) async fn among(admin: &Admin, nodes: &[NodeId]) -> Vec<NodeId> {
     let began = Instant::now();
     loop {
-        let peers = admin.view.peers();
+        let peers = admin.node.peers();
         let state = |node: &NodeId| match *node == admin.identity.node {
             true => PeerLiveness::Up,
             false => peers.get(node).map_or(PeerLiveness::Down, |peer| peer.state),

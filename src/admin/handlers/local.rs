@@ -134,7 +134,7 @@ fn asked(admin: &Admin, call: &AdminCall) -> Result<Vec<NodeId>, AdminError> {
 
 /// Nodes with a role, and those that are up.
 fn known(admin: &Admin) -> BTreeSet<NodeId> {
-    let up = admin.view.peers().into_iter().filter(|(_, peer)| peer.state.is_up()).map(|(node, _)| node);
+    let up = admin.node.peers().into_iter().filter(|(_, peer)| peer.state.is_up()).map(|(node, _)| node);
     let snapshot = admin.control.snapshot();
     let roles = snapshot.layout.version().roles.keys().copied();
     roles.chain(up).chain([admin.identity.node]).collect()
@@ -142,7 +142,7 @@ fn known(admin: &Admin) -> BTreeSet<NodeId> {
 
 async fn ask(admin: &Admin, node: NodeId, call: LocalCall) -> LocalAnswer {
     if node != admin.identity.node {
-        return admin.view.ask(node, call).await;
+        return admin.node.ask(node, call).await;
     }
     local::answer(admin, call).await
 }

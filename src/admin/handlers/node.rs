@@ -4,7 +4,7 @@ use crate::endpoint::{Endpoint, SuccessResponse};
 use crate::error::AdminResult;
 use crate::health;
 use crate::model::AcceptDataLossResponse;
-use crate::{Admin, findings, local};
+use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
@@ -73,8 +73,8 @@ async fn ready(admin: &Admin, call: &AdminCall) -> AdminResult {
 /// Metrics in Prometheus' text format. Cluster metrics reflect this node's view and have Garage's names.
 async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
     let health = health::of(admin).await;
-    let (findings, space, ()) =
-        tokio::join!(findings::all(admin), admin.view.free_space(), admin.view.measure_store());
+    let (findings, space, _) =
+        tokio::join!(findings::all(admin), admin.node.free_space(), admin.node.memory());
     let snapshot = admin.control.snapshot();
     let mut out = Exposition::default();
     let mut cluster = |name, help, value: usize| out.gauge(name, help, value as f64);
@@ -101,25 +101,18 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         gauge("disk_available_bytes", "Bytes available on the disk of metadata_dir.", space.available as f64);
         gauge("disk_size_bytes", "The size of that disk.", space.total as f64);
     }
-    let peers = admin.view.peers().into_values().filter(|peer| peer.state.is_up());
+    let peers = admin.node.peers().into_values().filter(|peer| peer.state.is_up());
     let skew_ms = peers.filter_map(|peer| peer.clock_ahead_ms).map(i64::unsigned_abs).max().unwrap_or(0);
     gauge(
         "clock_skew_seconds",
         "The largest distance to the clock of another node.",
         skew_ms as f64 / 1000.0,
     );
-    for metric in admin.view.gauges().into_iter().chain(local::disk_counters(&*admin.view)) {
-        let name = format!("troupe_{}", metric.name);
-        if name.ends_with("_total") {
-            out.counter(&name, metric.help, metric.value as u64);
-        } else {
-            out.gauge(&name, metric.help, metric.value);
-        }
-    }
+    admin.node.report().write_metrics(&mut out);
     findings::write_expiries(admin, wall_now(), &mut out);
     findings::write(&findings, &mut out);
     admin.identity.program.write(&mut out);
-    admin.view.write_metrics(&mut out);
+    admin.node.write_metrics(&mut out);
     Ok(HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(out.into_text()))
 }
 
@@ -129,7 +122,5 @@ async fn k2v_description(_: &Admin, _: &AdminCall) -> AdminResult {
 
 /// Lets the node take part in read quorums again, although it was not compared with all other replicas.
 async fn accept_data_loss(admin: &Admin, _: &AdminCall) -> AdminResult {
-    let was_waiting = admin.view.data_loss_warning();
-    admin.view.accept_data_loss().await;
-    json(&AcceptDataLossResponse { was_waiting })
+    json(&AcceptDataLossResponse { was_waiting: admin.node.accept_data_loss().await })
 }

@@ -16,7 +16,7 @@ async fn closed_with(entries: u64) -> Control {
     control.change(create).await.unwrap();
     control.change(Command::CloseBucket { id: BUCKET }).await.unwrap();
     assert!(control.snapshot().bucket(BUCKET).unwrap().closed.is_some());
-    let ending = actix_rt::spawn(finish_abandoned_deletions(control.clone(), api.view.clone()));
+    let ending = actix_rt::spawn(finish_abandoned_deletions(control.clone(), api.node.clone()));
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     ending.abort();

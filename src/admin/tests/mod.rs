@@ -16,33 +16,31 @@ use actix::Arbiter;
 use actix_web::body::to_bytes;
 use actix_web::http::StatusCode;
 use actix_web::{App, test};
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use troupe_backup::{BackupError, BackupRequest, BackupStatus};
+use troupe_backup::{BackupError, BackupRequest};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::ids::{BucketId, NodeId, ShardIndex};
 use troupe_config::Secret;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions};
-use troupe_gateway::metrics::{Activity, Top};
 use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
-use troupe_transport::{DiskState, Duplicate, Goodbye, PeerAddr};
+use troupe_transport::{DiskState, Goodbye, PeerAddr};
 
 pub(super) const NODE: NodeId = NodeId([0xaa; 32]);
 
 /// The node's only peer.
 pub(super) const PEER: NodeId = NodeId([0xbb; 32]);
 
-/// A node view whose values the test sets.
+/// A node whose values the test sets.
 #[derive(Default)]
-pub(super) struct FixedView {
+pub(super) struct FixedNode {
     usage: Mutex<BucketUsage>,
     /// Up, with the same clock, unless a test says otherwise.
     peer_state: Mutex<Option<PeerLiveness>>,
@@ -52,81 +50,85 @@ pub(super) struct FixedView {
     /// Whether no shard has enough replicas.
     is_alone: Mutex<bool>,
     is_peer_full: Mutex<bool>,
-    duplicates: Mutex<Vec<Duplicate>>,
+    is_removed: Mutex<bool>,
+    /// Those of its jobs.
+    findings: Mutex<Vec<Finding>>,
     free_space: Mutex<Option<FreeSpaceResp>>,
     certificates: Mutex<Vec<(&'static str, WallMs)>>,
-    top: Top,
-    activity: Activity,
 }
 
-impl NodeView for FixedView {
-    fn bucket_usage(&self, _bucket: BucketId) -> LocalBoxFuture<'static, Result<BucketUsage, UsageError>> {
-        let usage = *self.usage.lock().unwrap();
-        async move { Ok(usage) }.boxed_local()
+impl StoredData for FixedNode {
+    fn usage(&self, _: BucketId) -> Query<'_, BucketUsage> {
+        Box::pin(async { Ok(*self.usage.lock().unwrap()) })
     }
 
-    fn is_bucket_empty(&self, _bucket: BucketId) -> LocalBoxFuture<'static, Result<bool, UsageError>> {
-        let is_empty = self.usage.lock().unwrap().entries == 0;
-        async move { Ok(is_empty) }.boxed_local()
+    fn usage_by_bucket(&self, _: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
+        Box::pin(async { BTreeMap::new() })
     }
 
-    fn conflicts(
-        &self,
-        _bucket: BucketId,
-        after: Option<String>,
-    ) -> LocalBoxFuture<'static, Result<Vec<PartitionConflicts>, UsageError>> {
+    fn is_empty(&self, _: BucketId) -> Query<'_, bool> {
+        Box::pin(async { Ok(self.usage.lock().unwrap().entries == 0) })
+    }
+
+    fn conflicts(&self, _: BucketId, after: Option<String>) -> Query<'_, Vec<PartitionConflicts>> {
         let first = PartitionConflicts { partition_key: "pk".to_owned(), conflicts: 2 };
-        let found = if after.is_none() { vec![first] } else { Vec::new() };
-        async move { Ok(found) }.boxed_local()
+        Box::pin(async move { Ok(if after.is_none() { vec![first] } else { Vec::new() }) })
     }
 
-    fn largest_partitions(
-        &self,
-        _bucket: BucketId,
-        _scan: u64,
-    ) -> LocalBoxFuture<'static, Result<ListLargestPartitionsResponse, UsageError>> {
-        async { Ok(ListLargestPartitionsResponse::default()) }.boxed_local()
+    fn largest_partitions(&self, _: BucketId, _: u64) -> Query<'_, ListLargestPartitionsResponse> {
+        Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 
-    fn activity(&self) -> &Activity {
-        &self.activity
+    fn stored_bytes_of_key(&self, _: &troupe_control::AccessKey) -> LocalBoxFuture<'_, u64> {
+        Box::pin(async { 0 })
     }
 
-    fn pollers(&self) -> usize {
-        3
+    fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+}
+
+impl RunningNode for FixedNode {
+    fn status(&self) -> NodeStatus {
+        NodeStatus {
+            not_serving: self.is_stopping.lock().unwrap().then_some("the node is stopping"),
+            serving: LocalServing { votes: ShardIndex::all().collect(), takes_writes: true },
+            disk: DiskState::Writable,
+            is_removed: *self.is_removed.lock().unwrap(),
+            turned_away: vec![("c:1".to_owned(), Goodbye::Removed)],
+            certificates: self.certificates.lock().unwrap().clone(),
+            pollers: 3,
+        }
     }
 
-    fn gauges(&self) -> Vec<Gauge> {
-        vec![Gauge { name: "pollers", help: "Polls that wait.", value: 3.0 }]
-    }
-
-    fn measure_store(&self) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
-    }
-
-    fn memory(&self) -> Option<crate::model::MemoryResp> {
-        Some(crate::model::MemoryResp { store_bytes: 50, limit_bytes: 20 })
-    }
-
-    fn disk_reads(&self) -> crate::model::DiskReadsResp {
-        crate::model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
-    }
-
-    fn free_space(&self) -> BoxFuture<'static, Option<FreeSpaceResp>> {
-        let space = self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }));
-        Box::pin(std::future::ready(space))
-    }
-
-    fn certificates(&self) -> Vec<(&'static str, WallMs)> {
-        self.certificates.lock().unwrap().clone()
-    }
-
-    fn top(&self) -> &Top {
-        &self.top
-    }
-
-    fn usage_by_bucket(&self, _: Vec<BucketId>) -> LocalBoxFuture<'static, BTreeMap<BucketId, BucketUsage>> {
-        async { BTreeMap::new() }.boxed_local()
+    fn report(&self) -> JobReport {
+        let mut report = JobReport::default();
+        report.statistic("pollers", "Polls that wait.", 3.0);
+        report.metric("hedges_total", "Reads that asked again.", 6.0);
+        report.findings.clone_from(&self.findings.lock().unwrap());
+        if !*self.is_loss_accepted.lock().unwrap() {
+            report.findings.push(FindingKind::DataLoss.found("this node lost data"));
+        }
+        let worker = |id, state, consecutive_errors| WorkerInfoResp {
+            id,
+            name: format!("worker {id}"),
+            state,
+            errors: consecutive_errors,
+            consecutive_errors,
+            last_error: (consecutive_errors > 0)
+                .then(|| WorkerLastError { message: "no link".to_owned(), secs_ago: 3 }),
+            persistent_errors: None,
+            progress: None,
+            queue_length: None,
+            tranquility: None,
+            freeform: Vec::new(),
+        };
+        report.workers = vec![
+            worker(1, WorkerStateResp::Busy, 0),
+            worker(2, WorkerStateResp::Idle, 2),
+            worker(3, WorkerStateResp::Throttled { duration_secs: 0.5 }, 0),
+        ];
+        report
     }
 
     fn write_metrics(&self, out: &mut troupe_gateway::metrics::Exposition) {
@@ -149,107 +151,38 @@ impl NodeView for FixedView {
         BTreeMap::from([(PEER, peer)])
     }
 
-    fn served(&self) -> BoxFuture<'static, ShardAvailability> {
+    fn served(&self) -> BoxFuture<'_, ShardAvailability> {
         let is_full = *self.is_peer_full.lock().unwrap();
         let by_quorum = if *self.is_alone.lock().unwrap() { 0 } else { 1024 };
         let by_all = if is_full { 0 } else { by_quorum };
         Box::pin(std::future::ready(ShardAvailability { readable: by_quorum, by_quorum, by_all }))
     }
 
-    fn serving(&self) -> LocalServing {
-        LocalServing { votes: ShardIndex::all().collect(), takes_writes: true }
+    fn free_space(&self) -> BoxFuture<'_, Option<FreeSpaceResp>> {
+        Box::pin(async {
+            self.free_space.lock().unwrap().or(Some(FreeSpaceResp { available: 30, total: 40 }))
+        })
     }
 
-    fn disk(&self) -> DiskState {
-        DiskState::Writable
+    fn memory(&self) -> BoxFuture<'_, Option<model::MemoryResp>> {
+        Box::pin(async { Some(model::MemoryResp { store_bytes: 50, limit_bytes: 20 }) })
     }
 
-    fn duplicates(&self) -> Vec<Duplicate> {
-        self.duplicates.lock().unwrap().clone()
+    fn disk_reads(&self) -> model::DiskReadsResp {
+        model::DiskReadsResp { waits: Some(5), major_faults: Some(6), bytes: None }
     }
 
-    fn turned_away(&self) -> Vec<(String, Goodbye)> {
-        vec![("c:1".to_owned(), Goodbye::Removed)]
-    }
-
-    fn is_removed(&self) -> bool {
-        false
-    }
-
-    fn data_loss_warning(&self) -> Option<String> {
-        let is_accepted = *self.is_loss_accepted.lock().unwrap();
-        (!is_accepted).then(|| "this node lost data".to_owned())
-    }
-
-    fn accept_data_loss(&self) -> BoxFuture<'static, ()> {
-        *self.is_loss_accepted.lock().unwrap() = true;
-        Box::pin(std::future::ready(()))
-    }
-
-    fn not_serving(&self) -> Option<&'static str> {
-        self.is_stopping.lock().unwrap().then_some("the node is stopping")
+    fn accept_data_loss(&self) -> BoxFuture<'_, Option<String>> {
+        let was_accepted = std::mem::replace(&mut *self.is_loss_accepted.lock().unwrap(), true);
+        Box::pin(async move { (!was_accepted).then(|| "this node lost data".to_owned()) })
     }
 
     fn take_snapshot(&self) -> Result<String, String> {
         Ok("snapshots/1".to_owned())
     }
 
-    fn automatic_snapshot_failure(&self) -> Option<String> {
-        None
-    }
-
-    fn bucket_quota(&self, _: BucketId) -> Option<troupe_shard::Quota> {
-        None
-    }
-
-    fn recount_key(&self, _: &troupe_control::AccessKey) -> LocalBoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-
-    fn stored_bytes_of_key(&self, _: &troupe_control::AccessKey) -> u64 {
-        0
-    }
-
-    fn clock_jump_ms(&self) -> Option<i64> {
-        None
-    }
-
-    fn clock_start_gap_ms(&self) -> Option<u64> {
-        None
-    }
-
     fn launch_repair(&self, repair: RepairType) -> Result<(), String> {
         matches!(repair, RepairType::Scrub(_)).then_some(()).ok_or_else(|| "nothing to pause".to_owned())
-    }
-
-    fn backup(&self) -> Option<BackupStatus> {
-        None
-    }
-
-    fn serve_backup<'a>(&'a self, _: &'a BackupRequest) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
-    fn workers(&self) -> Vec<WorkerInfoResp> {
-        let worker = |id, state, consecutive_errors| WorkerInfoResp {
-            id,
-            name: format!("worker {id}"),
-            state,
-            errors: consecutive_errors,
-            consecutive_errors,
-            last_error: (consecutive_errors > 0)
-                .then(|| WorkerLastError { message: "no link".to_owned(), secs_ago: 3 }),
-            persistent_errors: None,
-            progress: None,
-            queue_length: None,
-            tranquility: None,
-            freeform: Vec::new(),
-        };
-        vec![
-            worker(1, WorkerStateResp::Busy, 0),
-            worker(2, WorkerStateResp::Idle, 2),
-            worker(3, WorkerStateResp::Throttled { duration_secs: 0.5 }, 0),
-        ]
     }
 
     fn variables(&self) -> BTreeMap<&'static str, String> {
@@ -264,7 +197,7 @@ impl NodeView for FixedView {
         Ok(value.to_owned())
     }
 
-    fn ask(&self, node: NodeId, call: LocalCall) -> BoxFuture<'static, LocalAnswer> {
+    fn ask(&self, node: NodeId, call: LocalCall) -> BoxFuture<'_, LocalAnswer> {
         assert_eq!(node, PEER);
         let answer = match call {
             LocalCall::ListWorkers(_) => LocalAnswer::Success(serde_json::json!([])),
@@ -276,7 +209,7 @@ impl NodeView for FixedView {
         Box::pin(std::future::ready(answer))
     }
 
-    fn connect(&self, peer: PeerAddr) -> BoxFuture<'static, Result<NodeId, String>> {
+    fn connect(&self, peer: PeerAddr) -> BoxFuture<'_, Result<NodeId, String>> {
         let outcome = if peer.node == Some(PEER) { Ok(PEER) } else { Err("nobody is there".to_owned()) };
         Box::pin(std::future::ready(outcome))
     }
@@ -285,7 +218,7 @@ impl NodeView for FixedView {
 /// The API over a control plane in memory.
 pub(super) struct Api {
     admin: Admin,
-    view: Arc<FixedView>,
+    node: Arc<FixedNode>,
 }
 
 impl Api {
@@ -323,7 +256,7 @@ impl Api {
         )
         .await
         .unwrap();
-        let view = Arc::new(FixedView::default());
+        let node = Arc::new(FixedNode::default());
         let identity = NodeIdentity {
             node: NODE,
             program: Program::new("unknown"),
@@ -336,7 +269,10 @@ impl Api {
             admin: Admin {
                 control,
                 garage,
-                view: view.clone(),
+                node: node.clone(),
+                data: node.clone(),
+                activity: Arc::default(),
+                top: Arc::default(),
                 identity,
                 tokens,
                 guesses: Arc::default(),
@@ -344,7 +280,7 @@ impl Api {
                 access,
                 console: None,
             },
-            view,
+            node,
         }
     }
 
@@ -354,11 +290,11 @@ impl Api {
 
     /// Sets the peer's state, and its clock to a minute behind.
     pub(super) fn set_peer(&self, state: PeerLiveness) {
-        *self.view.peer_state.lock().unwrap() = Some(state);
+        *self.node.peer_state.lock().unwrap() = Some(state);
     }
 
     pub(super) fn fill_buckets(&self, usage: BucketUsage) {
-        *self.view.usage.lock().unwrap() = usage;
+        *self.node.usage.lock().unwrap() = usage;
     }
 
     /// Makes a call and returns the status and the body text.

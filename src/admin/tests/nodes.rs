@@ -4,7 +4,7 @@ use serde_json::json;
 #[actix_rt::test]
 async fn status_and_health_follow_the_layout() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
-    *api.view.is_alone.lock().unwrap() = true;
+    *api.node.is_alone.lock().unwrap() = true;
     let health = api.get("/v2/GetClusterHealth").await;
     let fields = [
         "connectedNodes",
@@ -27,12 +27,12 @@ async fn status_and_health_follow_the_layout() {
     let role = json!({ "id": NODE.to_string(), "zone": "z", "capacity": 1_000_000, "tags": [] });
     api.post("/v2/UpdateClusterLayout", json!({ "roles": [role] })).await;
     api.post("/v2/ApplyClusterLayout", json!({ "version": 1 })).await;
-    *api.view.is_alone.lock().unwrap() = false;
+    *api.node.is_alone.lock().unwrap() = false;
     let health = api.get("/v2/GetClusterHealth").await;
     assert_eq!((&health["status"], &health["partitionsAllOk"]), (&json!("healthy"), &json!(1024)));
     assert_eq!(api.raw("GET", "/health", None, "").await.0, StatusCode::OK);
     assert_eq!(api.raw("GET", "/readyz", None, "").await.0, StatusCode::OK);
-    *api.view.is_stopping.lock().unwrap() = true;
+    *api.node.is_stopping.lock().unwrap() = true;
     assert_eq!(
         api.raw("GET", "/readyz", None, "").await,
         (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node is stopping\n".to_owned())
@@ -83,17 +83,16 @@ fn kinds(findings: &[(String, String)]) -> Vec<&str> {
 async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
-    *api.view.is_alone.lock().unwrap() = true;
+    *api.node.is_alone.lock().unwrap() = true;
     assert_eq!(kinds(&findings(&api).await), ["not_served"]);
-    *api.view.is_alone.lock().unwrap() = false;
+    *api.node.is_alone.lock().unwrap() = false;
     assert_eq!(findings(&api).await, []);
 
     let bucket = api.post("/v2/CreateBucket", json!({ "globalAlias": "old" })).await["id"].clone();
     let id = bucket.as_str().unwrap().parse().unwrap();
     api.control().change(Command::CloseBucket { id }).await.unwrap();
-    *api.view.is_peer_full.lock().unwrap() = true;
-    let duplicate = Duplicate { node: PEER, older: "b:1".to_owned(), newer: "d:1".to_owned() };
-    api.view.duplicates.lock().unwrap().push(duplicate);
+    *api.node.is_peer_full.lock().unwrap() = true;
+    api.node.findings.lock().unwrap().push(FindingKind::Duplicate.found("at b:1 and at d:1: stop one"));
     let said = findings(&api).await;
     assert_eq!(kinds(&said), ["duplicate", "disk_full", "bucket_closed"]);
     assert!(said[0].1.contains("at b:1 and at d:1"), "{}", said[0].1);
@@ -115,6 +114,15 @@ async fn findings_are_in_status_and_metrics_with_the_most_urgent_first() {
 }
 
 #[actix_rt::test]
+async fn a_removed_node_reports_only_its_removal_and_duplicates() {
+    let api = Api::on_socket().await;
+    api.node.findings.lock().unwrap().push(FindingKind::Duplicate.found("it runs twice: stop one"));
+    assert_eq!(kinds(&findings(&api).await), ["duplicate", "data_loss"]);
+    *api.node.is_removed.lock().unwrap() = true;
+    assert_eq!(kinds(&findings(&api).await), ["duplicate", "removed"]);
+}
+
+#[actix_rt::test]
 async fn disks_certificates_and_keys_are_reported_before_they_fail() {
     let api = Api::on_socket().await;
     api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
@@ -122,8 +130,8 @@ async fn disks_certificates_and_keys_are_reported_before_they_fail() {
     let in_days = |days: i64| WallMs(now.0.saturating_add_signed(days * 86_400_000));
     let expiring = |days| json!({ "name": "job", "expiration": dates::rfc3339(in_days(days).0) });
     let set = |available, certificates| {
-        *api.view.free_space.lock().unwrap() = Some(FreeSpaceResp { available, total: 1000 });
-        *api.view.certificates.lock().unwrap() = certificates;
+        *api.node.free_space.lock().unwrap() = Some(FreeSpaceResp { available, total: 1000 });
+        *api.node.certificates.lock().unwrap() = certificates;
     };
     set(100, vec![("k2v_api", in_days(15))]);
     api.post("/v2/CreateKey", expiring(8)).await;
@@ -158,7 +166,7 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
     let said = findings(&api).await;
     let (_, lost) = said.iter().find(|(kind, _)| kind == "data_loss").unwrap();
-    assert!(lost.starts_with("this node lost data") && lost.contains("troupe repair lost-data"), "{lost}");
+    assert_eq!(lost, "this node lost data");
     let accepted = api.post("/troupe/v1/AcceptDataLoss", json!(null)).await;
     assert_eq!(accepted, json!({ "wasWaiting": "this node lost data" }));
     assert_eq!(kinds(&findings(&api).await), ["no_layout"]);
@@ -194,7 +202,7 @@ async fn connecting_reports_a_result_for_each_node() {
 #[actix_rt::test]
 async fn a_node_reports_its_version_and_statistics() {
     let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
-    *api.view.is_alone.lock().unwrap() = true;
+    *api.node.is_alone.lock().unwrap() = true;
     for node in ["self", "*", &NODE.to_string()] {
         let info = api.get(&format!("/v2/GetNodeInfo?node={node}")).await;
         check_fields(&info, &["error", "success"], &[]);
@@ -208,14 +216,14 @@ async fn a_node_reports_its_version_and_statistics() {
     let statistics = api.get("/v2/GetNodeStatistics?node=self").await;
     let freeform = statistics["success"][NODE.to_string()]["freeform"].as_str().unwrap().to_owned();
     assert!(freeform.contains("pollers") && freeform.contains('3'), "{freeform}");
+    assert!(!freeform.contains("hedges"), "{freeform}");
     let cluster = api.get("/v2/GetClusterStatistics").await["freeform"].as_str().unwrap().to_owned();
     assert!(cluster.contains("storage_nodes") && cluster.contains("0 (0 up)"), "{cluster}");
     let (_, metrics) = api.raw("GET", "/metrics", None, "").await;
     assert!(metrics.contains("# TYPE troupe_pollers gauge\ntroupe_pollers 3\n"), "{metrics}");
     assert!(metrics.contains("troupe_shards_ok 0\n"), "{metrics}");
     assert!(metrics.contains("# TYPE counted counter\ncounted 7\n"), "{metrics}");
-    assert!(metrics.contains(" counter\ntroupe_major_page_faults_total 6\n"), "{metrics}");
-    assert!(!metrics.contains("troupe_disk_read_bytes_total"), "an unknown count is not zero: {metrics}");
+    assert!(metrics.contains(" counter\ntroupe_hedges_total 6\n"), "{metrics}");
     assert!(metrics.contains("cluster_available 0\n"), "{metrics}");
     assert!(metrics.contains("cluster_partitions 1024\n"), "{metrics}");
 }

@@ -141,7 +141,7 @@ pub(super) async fn read_when_changed<T: Hash>(
         let is_unchanged = fingerprint(&read().await?) == seen;
         if is_unchanged {
             let stopping = async {
-                while visit.console.admin.view.not_serving().is_none() {
+                while visit.console.admin.node.status().not_serving.is_none() {
                     sleep(WATCH_CHECK_INTERVAL).await;
                 }
             };

@@ -1,0 +1,106 @@
+//! The parts of a running node that the admin API reads.
+
+use super::availability::Prober;
+use super::rpc::Peering;
+use super::servers::Certificates;
+use super::upkeep::Upkeep;
+use super::variables::Variables;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+use troupe_admin::model::FreeSpaceResp;
+use troupe_base::blocking;
+use troupe_base::clock::monotonic_now;
+use troupe_base::job::Stop;
+use troupe_engine::Engine;
+use troupe_gateway::metrics::CallMetrics;
+use troupe_store::journalled::NodeStore;
+use troupe_store::lmdb::StoreStats;
+
+pub(super) struct NodeParts {
+    /// `metadata_dir`.
+    pub(super) dir: PathBuf,
+    pub(super) store: Arc<NodeStore>,
+    pub(super) free_space: Sample<Option<FreeSpaceResp>>,
+    /// The size of the store; `None` if it is unreadable.
+    pub(super) tree: Sample<Option<StoreStats>>,
+    pub(super) engine: Engine,
+    pub(super) peering: Peering,
+    pub(super) prober: Prober,
+    pub(super) variables: Variables,
+    pub(super) upkeep: Upkeep,
+    /// Set when clients can connect.
+    pub(super) is_open: Arc<AtomicBool>,
+    /// Set when the stop begins.
+    pub(super) stop: Stop,
+    /// Requests of clients.
+    pub(super) calls: Arc<CallMetrics>,
+    pub(super) certificates: Certificates,
+}
+
+/// How long a report waits for a reading. After that it shows the previous one.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The latest reading of a value. Readings run on a thread of their own, one at a time. Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Sample<T> {
+    state: Arc<Mutex<SampleState<T>>>,
+    /// Held by the thread that reads.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Default)]
+struct SampleState<T> {
+    latest: T,
+    reading_since: Option<Instant>,
+}
+
+impl<T: Clone + Send + 'static> Sample<T> {
+    /// The result of the last reading that finished.
+    pub(super) fn latest(&self) -> T {
+        self.state().latest.clone()
+    }
+
+    /// Takes a new reading. Returns after [`PATIENCE`] at the latest, and at once while an earlier reading hangs.
+    pub(super) async fn refresh(self, read: impl FnOnce() -> T + Send + 'static) {
+        if self.state().reading_since.is_some_and(|since| since.elapsed() >= PATIENCE) {
+            return;
+        }
+        let reading = async move {
+            let turn = Arc::clone(&self.turn).lock_owned().await;
+            let read = move || {
+                self.state().reading_since = Some(monotonic_now());
+                let latest = read();
+                *self.state() = SampleState { latest, reading_since: None };
+                drop(turn);
+            };
+            blocking::run(read).await
+        };
+        // Without time or without a thread, the previous reading stays.
+        let _ = timeout(PATIENCE, reading).await;
+    }
+
+    fn state(&self) -> MutexGuard<'_, SampleState<T>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+
+    #[actix_rt::test]
+    async fn the_previous_reading_stays_while_the_next_one_hangs_and_no_third_begins() {
+        let sample = Sample::<u8>::default();
+        let (release, released) = mpsc::channel();
+        sample.clone().refresh(move || released.recv().unwrap()).await;
+        sample.clone().refresh(|| 9).await;
+        assert_eq!(sample.latest(), 0);
+        release.send(1).unwrap();
+        drop(sample.turn.lock().await);
+        assert_eq!(sample.latest(), 1);
+    }
+}

@@ -1,0 +1,143 @@
+//! Answers the admin API's queries of the cluster's items.
+
+use futures_util::future::LocalBoxFuture;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::interval;
+use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
+use troupe_admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
+use troupe_admin::{BucketUsage, Query, StoredData};
+use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
+use troupe_base::ids::BucketId;
+use troupe_base::limits::SHARD_COUNT;
+use troupe_control::{AccessKey, Control};
+use troupe_replication::index::IndexEntry;
+use troupe_replication::quota::QuotaScope;
+use troupe_replication::{ReadError, Replicas};
+use troupe_store::range::KeyRange;
+
+/// The delay between attempts.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// Attempts before the call fails because too few replicas respond: five seconds in total.
+const TRIES: u32 = 25;
+
+/// The most partitions in one response.
+const CONFLICTS_MAX: usize = 1000;
+
+pub(super) struct ClusterData {
+    pub(super) replicas: Replicas,
+    pub(super) control: Control,
+    pub(super) backups: BackupService,
+}
+
+impl StoredData for ClusterData {
+    fn usage(&self, bucket: BucketId) -> Query<'_, BucketUsage> {
+        // Calls that change a bucket or a permission also return its usage, and their change is already applied.
+        Box::pin(retried(move || async move {
+            let mut found = self.replicas.bucket_totals(&[bucket]).await;
+            let usage = found.held.remove(&bucket).unwrap_or_default().into();
+            if found.shards.len() == SHARD_COUNT { Ok(usage) } else { Err(ReadError::Unavailable) }
+        }))
+    }
+
+    fn usage_by_bucket(&self, buckets: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>> {
+        Box::pin(async move {
+            let mut usage = BTreeMap::new();
+            for buckets in buckets.chunks(BUCKETS_PER_REQUEST_MAX) {
+                let found = self.replicas.bucket_totals(buckets).await;
+                if found.shards.len() == SHARD_COUNT {
+                    usage.extend(found.held.into_iter().map(|(bucket, total)| (bucket, total.into())));
+                }
+            }
+            usage
+        })
+    }
+
+    fn is_empty(&self, bucket: BucketId) -> Query<'_, bool> {
+        Box::pin(retried(move || async move {
+            // Without a layout, nothing can have been written.
+            if !self.control.snapshot().layout.is_assigned() {
+                return Ok(true);
+            }
+            let mut pages = self.replicas.index(bucket, KeyRange::all(), None);
+            while let IndexEntry::Partition(_, counters, _) = pages.next().await? {
+                if counters.entries > 0 {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }))
+    }
+
+    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> Query<'_, Vec<PartitionConflicts>> {
+        Box::pin(async move {
+            let mut found = Vec::new();
+            let mut range = KeyRange::all();
+            if !self.control.snapshot().layout.is_assigned() {
+                return Ok(found);
+            }
+            if let Some(after) = after {
+                range.pass(&after);
+            }
+            let mut pages = self.replicas.index(bucket, range, None);
+            while found.len() < CONFLICTS_MAX
+                && let IndexEntry::Partition(key, counters, _) = pages.next().await?
+            {
+                if counters.conflicts > 0 {
+                    found.push(PartitionConflicts { partition_key: key, conflicts: counters.conflicts });
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    fn largest_partitions(&self, bucket: BucketId, scan: u64) -> Query<'_, ListLargestPartitionsResponse> {
+        Box::pin(async move {
+            let found = self.replicas.largest_partitions(bucket, scan).await;
+            if found.shards.len() < SHARD_COUNT {
+                return Err(ReadError::Unavailable);
+            }
+            let sizes = found.largest.into_iter().map(|(stored_bytes, partition_key, state)| PartitionSize {
+                partition_key,
+                entries: state.counters.entries,
+                bytes: state.counters.bytes,
+                tombstones: state.tombstones(),
+                stored_bytes,
+            });
+            Ok(ListLargestPartitionsResponse {
+                partitions: sizes.collect(),
+                scanned: found.partitions,
+                complete: found.upto.is_none(),
+            })
+        })
+    }
+
+    fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64> {
+        let scope = QuotaScope::of_key(key);
+        Box::pin(async move {
+            self.replicas.recount_key(&scope).await;
+            self.replicas.stored_bytes_of_key(&scope)
+        })
+    }
+
+    fn serve_backup<'a>(
+        &'a self,
+        request: &'a BackupRequest,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, BackupError>> {
+        self.backups.call(request)
+    }
+}
+
+/// Right after the first layout, replicas may need a moment before they can be read.
+async fn retried<T, F: Future<Output = Result<T, ReadError>>>(query: impl Fn() -> F) -> Result<T, ReadError> {
+    let mut tries = interval(RETRY);
+    for _ in 0..TRIES {
+        tries.tick().await;
+        match query().await {
+            Err(ReadError::Unavailable) => {}
+            answer => return answer,
+        }
+    }
+    Err(ReadError::Unavailable)
+}
