@@ -32,6 +32,7 @@ mod scheduler;
 mod shape;
 mod simulation;
 mod space;
+mod standing;
 mod token;
 mod trace;
 mod tree;
@@ -45,6 +46,7 @@ use mutations::{
 };
 use shape::Shape;
 use simulation::{CLUSTER, CONDITIONAL, NODE, Outcome, Simulation};
+use standing::StandingCondition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use troupe_base::clock::{monotonic_now, wall_now};
@@ -209,7 +211,10 @@ fn try_fresh_seeds(simulation: Simulation) {
     let start = monotonic_now();
     let mut tried = 0;
     while start.elapsed() < time {
-        check(simulation, first.wrapping_add(tried), &Shape::whole());
+        let seed = first.wrapping_add(tried);
+        let is_cluster = simulation.nodes[0] > 1;
+        let standing = if is_cluster { StandingCondition::of_seed(seed) } else { StandingCondition::None };
+        check(simulation, seed, &Shape { standing, ..Shape::whole() });
         tried += 1;
     }
     println!("{tried} fresh seeds from {first} in {time:?}");
@@ -288,7 +293,7 @@ fn catch(
 #[test]
 fn a_run_that_breaks_an_invariant_is_shrunk_to_a_short_one() {
     let mutation = Some(Mutation::PageCursorOffByOne);
-    let found = minimise(NODE, 0, mutation).expect("the seed breaks an invariant");
+    let found = minimise(NODE, 0, mutation, Shape::whole()).expect("the seed breaks an invariant");
     assert!(found.shape.requests_max <= 20 && found.shape.without.len() >= 5, "{found:?}");
     let violation = NODE.run(found.seed, mutation, &found.shape, false).violation;
     assert_eq!(violation.map(|violation| violation.invariant), Some(found.invariant));

@@ -18,10 +18,14 @@ pub(crate) struct Failing {
 }
 
 /// The smallest run found that breaks the same invariant; `None` if the seed breaks none.
-pub(crate) fn minimise(simulation: Simulation, seed: u64, mutation: Option<Mutation>) -> Option<Failing> {
-    let whole = Shape::whole();
-    let invariant = simulation.run(seed, mutation, &whole, false).violation?.invariant;
-    let mut best = Failing { seed, shape: whole, invariant };
+pub(crate) fn minimise(
+    simulation: Simulation,
+    seed: u64,
+    mutation: Option<Mutation>,
+    shape: Shape,
+) -> Option<Failing> {
+    let invariant = simulation.run(seed, mutation, &shape, false).violation?.invariant;
+    let mut best = Failing { seed, shape, invariant };
     for part in simulation.parts {
         let mut shape = best.shape.clone();
         shape.without.push(*part);

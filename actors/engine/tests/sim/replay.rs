@@ -7,6 +7,7 @@
 //! * `--seed N` selects the run, and `--cluster` simulates a cluster instead of one node.
 //! * `--deleted-runs` makes listings skip and omit tombstones.
 //! * `--conditional` simulates a cluster with conditional writes and transactions.
+//! * `--under CONDITION` adds a standing condition (`standing.rs`).
 //! * `--mutation NAME` switches on a mutation (`actors/base/mutation.rs`).
 //! * `--search SEEDS` tries that many seeds from `N` on, and replays the first that breaks an invariant.
 //! * `--minimise` shrinks a run that breaks an invariant, and replays the smallest run found.
@@ -17,6 +18,7 @@
 use crate::minimise::{Failing, minimise};
 use crate::shape::{Part, Shape};
 use crate::simulation::{self, Simulation};
+use crate::standing::StandingCondition;
 use troupe_base::mutation::Mutation;
 
 /// The variable with the options. If it is not set, seed 0 runs and its trace is not printed.
@@ -51,7 +53,7 @@ fn replay_one_run() {
         }
     }
     if options.wants_minimal {
-        match minimise(simulation, seed, options.mutation) {
+        match minimise(simulation, seed, options.mutation, shape.clone()) {
             Some(Failing { seed: found, shape: smaller, .. }) => (seed, shape) = (found, smaller),
             None => println!("seed {seed} breaks no invariant: there is nothing to shrink"),
         }
@@ -85,6 +87,9 @@ pub(crate) fn command(
     if shape.has_deleted_runs {
         command.push_str(" --deleted-runs");
     }
+    if shape.standing != StandingCondition::None {
+        command.push_str(&format!(" --under {:?}", shape.standing));
+    }
     for part in &shape.without {
         command.push_str(&format!(" --without {part:?}"));
     }
@@ -95,8 +100,9 @@ fn usage() -> String {
     let names = |parts: &[Part]| parts.iter().map(|part| format!("{part:?}")).collect::<Vec<_>>().join(", ");
     let mutations: Vec<String> = Mutation::ALL.iter().map(|mutation| format!("{mutation:?}")).collect();
     format!(
-        "usage: {OPTIONS}='[--cluster | --conditional] [--deleted-runs] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
-         parts: {}\nparts of a cluster: {}\nmutations: {}",
+        "usage: {OPTIONS}='[--cluster | --conditional] [--deleted-runs] [--under CONDITION] --seed N [--search SEEDS] [--mutation NAME] [--requests N] [--without PART]… [--minimise]'\n\
+         conditions: {:?}\nparts: {}\nparts of a cluster: {}\nmutations: {}",
+        StandingCondition::ALL,
         names(Part::OF_A_NODE),
         names(Part::OF_A_CLUSTER),
         mutations.join(", ")
@@ -131,6 +137,11 @@ fn parse<'t>(mut arguments: impl Iterator<Item = &'t str>) -> Result<Options, St
                 let part = parts.find(|part| format!("{part:?}") == name);
                 shape.without.push(part.ok_or(format!("there is no part {name}"))?);
             }
+            "--under" => {
+                let name = value()?;
+                let known = StandingCondition::ALL.into_iter().find(|known| format!("{known:?}") == name);
+                shape.standing = known.ok_or(format!("there is no standing condition {name}"))?;
+            }
             "--deleted-runs" => shape.has_deleted_runs = true,
             "--minimise" => wants_minimal = true,
             other => return Err(format!("{other} is not an option")),
@@ -152,7 +163,12 @@ fn number(text: &str) -> Result<u64, String> {
 
 #[test]
 fn the_printed_replay_command_parses() {
-    let shape = Shape { requests_max: 7, without: vec![Part::Crashes, Part::Cuts], has_deleted_runs: true };
+    let shape = Shape {
+        requests_max: 7,
+        without: vec![Part::Crashes, Part::Cuts],
+        has_deleted_runs: true,
+        standing: StandingCondition::Triangle,
+    };
     let printed = command(simulation::CLUSTER, 5, Some(Mutation::MergeReplaces), &shape);
     let arguments = printed.split('\'').nth(1).expect("the options are quoted");
     let options = parse(arguments.split_whitespace()).expect("its own command");

@@ -1,5 +1,6 @@
 //! The faults and clients that a run includes. It includes all of them unless it is being shrunk.
 
+use crate::standing::StandingCondition;
 use troupe_base::limits::DELETED_RUN_ROWS_MIN;
 
 /// A kind of fault or client that a run can leave out. Its random choices are still drawn, so that the rest of the run
@@ -97,11 +98,17 @@ pub(crate) struct Shape {
     /// Whether stores record runs of one or two tombstones, and replicas omit tombstones from the pages of ranges. Such
     /// runs have seeds of their own (`deleted_runs.rs`).
     pub(crate) has_deleted_runs: bool,
+    pub(crate) standing: StandingCondition,
 }
 
 impl Shape {
     pub(crate) fn whole() -> Shape {
-        Shape { requests_max: u32::MAX, without: Vec::new(), has_deleted_runs: false }
+        Shape {
+            requests_max: u32::MAX,
+            without: Vec::new(),
+            has_deleted_runs: false,
+            standing: StandingCondition::None,
+        }
     }
 
     /// The shape of the recorded seeds: without the parts that were added after those seeds were found.

@@ -48,7 +48,7 @@ impl Cluster {
             true => self.random.between(RESTING_US[0], RESTING_US[1]),
             false => self.random.between(interval_us / 2, interval_us),
         };
-        self.inside(node, delay_us, Inside::Beat);
+        self.inside(node, self.stretched(delay_us), Inside::Beat);
     }
 
     pub(super) fn beats(&mut self, node: usize) -> Result<(), Violation> {

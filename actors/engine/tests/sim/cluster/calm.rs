@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     pub(super) fn run_anti_entropy(&mut self) -> Result<(), Violation> {
-        self.entropy_works_for(1_000 * (2 * self.entropy_limits.interval_ms + CALM_MS));
+        self.entropy_works_for(2_000 * self.entropy_limits.interval_ms + self.stretched(1_000 * CALM_MS));
         self.come_to_rest()
     }
 

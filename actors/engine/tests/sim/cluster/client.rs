@@ -92,7 +92,7 @@ impl Workload {
             round_percent: *random.pick(&[2, 10, 40]),
             rollback_percent: *random.pick(&[0, 20, 60]),
             beat_us: *random.pick(&[1_000, 5_000, 30_000]),
-            haste: *random.pick(&[20, 100]),
+            haste: *random.pick(&[20, 100]) / shape.standing.stretch(),
         };
         if shape.has_deleted_runs {
             // Listings must often meet a deletion that some replica has not received yet.

@@ -72,13 +72,13 @@ pub(crate) enum ShardInput {
 }
 
 /// Limits so low that every run reaches them.
-pub(super) fn limits(random: &mut Random, ask_ms: u64) -> AntiEntropyLimits {
+pub(super) fn limits(random: &mut Random, ask_ms: u64, stretch: u64) -> AntiEntropyLimits {
     let limits = AntiEntropyLimits {
-        interval_ms: *random.pick(&[20, 100, 300]),
-        retry_ms: 20,
+        interval_ms: stretch * *random.pick(&[20, 100, 300]),
+        retry_ms: stretch * 20,
         recheck_ms: *random.pick(&[5, 40]),
-        full_pause_ms: *random.pick(&[50, 200]),
-        ask_ms,
+        full_pause_ms: stretch * *random.pick(&[50, 200]),
+        ask_ms: stretch * ask_ms,
         rounds_max: *random.pick(&[1, 2]),
         running_max: 0,
         answers: ANSWERS,
@@ -161,7 +161,7 @@ impl Cluster {
     pub(super) fn wake_entropy(&mut self) {
         if self.random.percent(self.workload.round_percent()) && self.shape.has(Part::Rounds) {
             let awake_us = self.random.between(AWAKE_US[0], AWAKE_US[1]);
-            self.entropy_works_for(awake_us);
+            self.entropy_works_for(self.stretched(awake_us));
         }
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
         let Some(process) = &mut self.machines[node].process else { return };
         if !std::mem::replace(&mut process.entropy.tick_is_planned, true) {
             let delay_us = self.random.between(1_000, if self.is_settling() { 30_000 } else { 10_000 });
-            self.inside(node, delay_us, Inside::EntropyTick);
+            self.inside(node, self.stretched(delay_us), Inside::EntropyTick);
         }
     }
 

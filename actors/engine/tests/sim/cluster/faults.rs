@@ -24,7 +24,7 @@ impl Cluster {
             0 => self.random.between(100_000, 10_000_000),
             _ => self.random.between(500, 100_000),
         };
-        self.scheduler.send(delay_us, Message::Fault);
+        self.scheduler.send(self.stretched(delay_us), Message::Fault);
     }
 
     pub(super) fn fault(&mut self) -> Result<(), Violation> {
@@ -181,7 +181,7 @@ impl Cluster {
             coverage::reach_if(Situation::NodeRestartsOnOlderDisk, || is_less && fate != Fate::Vanished);
             self.machines[node].loss = is_less.then(|| Loss { held, known_at: BTreeSet::new() });
             if self.random.percent(50) && self.shape.has(Part::Rounds) {
-                self.entropy_works_for(RECOVERY_US);
+                self.entropy_works_for(self.stretched(RECOVERY_US));
             }
         }
         Ok(())

@@ -30,6 +30,10 @@ use troupe_transport::{RequestError, UnknownOutcome};
 /// The deadline of a request.
 pub(super) const DEADLINE_US: u64 = 400_000;
 
+/// What a message weighs on a thin uplink. Simulated values are tiny, so a message that may carry some counts as a large one.
+const SMALL_MESSAGE_BYTES: usize = 100;
+const LARGE_MESSAGE_BYTES: usize = 8 << 10;
+
 /// Identifies a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct CallNumber(pub(crate) u64);
@@ -158,7 +162,7 @@ impl Cluster {
         let call = CallNumber(self.calls_made);
         let Some(process) = &mut self.machines[from].process else { return };
         process.calls.insert(call, (to, then));
-        self.inside(from, DEADLINE_US, Inside::Deadline(call));
+        self.inside(from, self.stretched(DEADLINE_US), Inside::Deadline(call));
         self.post(from, to, &Body::Ask(call, ask));
     }
 
@@ -178,11 +182,12 @@ impl Cluster {
         let is_doubled = body.may_come_twice() && self.random.percent(5);
         let is_steady = !self.shape.has(Part::LostMessages)
             || matches!(body, Body::Tell(Tell::Signal { .. } | Tell::Unsubscribe { .. }));
+        let departure_us = self.network.departure_us(self.scheduler.now_us(), from, body.bytes());
         for _ in 0..1 + u64::from(is_doubled) {
             let delay_us = self.network.travel_us(&mut self.random, from, to, is_steady);
             if let Some(delay_us) = delay_us {
                 let frame = Frame { from, boot, to, to_boot, body: body.clone() };
-                self.scheduler.send(delay_us, Message::Frame(frame));
+                self.scheduler.send(departure_us + delay_us, Message::Frame(frame));
             }
         }
     }
@@ -296,6 +301,14 @@ impl Cluster {
 }
 
 impl Body {
+    fn bytes(&self) -> usize {
+        match self {
+            Body::Ask(_, Ask::Coordinate { .. } | Ask::Merge { .. } | Ask::Register { .. })
+            | Body::Answer(_, PeerAnswer::State(_) | PeerAnswer::Page(_)) => LARGE_MESSAGE_BYTES,
+            _ => SMALL_MESSAGE_BYTES,
+        }
+    }
+
     /// Whether the network may duplicate the request. A duplicate of a write would be a second write.
     fn may_come_twice(&self) -> bool {
         match self {

@@ -60,6 +60,8 @@ pub(crate) struct Machine {
     /// The offset of its clock, and the milliseconds that it gains per second.
     pub(super) skew_ms: u64,
     drift_ms: u64,
+    /// A further offset, which no fault changes.
+    standing_skew_ms: u64,
 }
 
 /// One process of a node.
@@ -180,6 +182,7 @@ impl Machine {
             lacks_a_row: false,
             skew_ms: random.between(1_000_000, 1_002_000),
             drift_ms: random.below(3) as u64,
+            standing_skew_ms: shape.standing.clock_ahead_ms(seed, number),
         }
     }
 
@@ -191,7 +194,7 @@ impl Machine {
 
     pub(super) fn wall(&self, now_us: u64) -> WallMs {
         let now_ms = now_us / 1000;
-        WallMs(self.skew_ms + now_ms + now_ms / 1000 * self.drift_ms)
+        WallMs(self.standing_skew_ms + self.skew_ms + now_ms + now_ms / 1000 * self.drift_ms)
     }
 }
 

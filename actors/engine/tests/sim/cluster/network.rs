@@ -1,27 +1,37 @@
 //! The network: every message takes a while, some take long, some are lost, and some links are cut, perhaps one way.
 
 use crate::random::Random;
-use std::collections::BTreeSet;
+use crate::standing::StandingCondition;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Network {
     /// The senders and receivers between which all messages are lost.
     cuts: BTreeSet<(usize, usize)>,
     lost_percent: u64,
     slow_us_max: u64,
+    standing: StandingCondition,
+    /// When each node's uplink will have sent what waits for it.
+    uplinks_free_us: BTreeMap<usize, u64>,
 }
 
 impl Network {
-    pub(crate) fn new(random: &mut Random) -> Network {
+    pub(crate) fn new(random: &mut Random, standing: StandingCondition) -> Network {
         Network {
-            cuts: BTreeSet::new(),
             lost_percent: *random.pick(&[0, 1, 10, 30]),
             slow_us_max: *random.pick(&[1_000, 20_000, 300_000]),
+            ..Network::steady(standing)
         }
     }
 
     /// A network that loses nothing.
-    pub(crate) fn steady() -> Network {
-        Network { cuts: BTreeSet::new(), lost_percent: 0, slow_us_max: 1_000 }
+    pub(crate) fn steady(standing: StandingCondition) -> Network {
+        Network {
+            cuts: BTreeSet::new(),
+            lost_percent: 0,
+            slow_us_max: 1_000,
+            standing,
+            uplinks_free_us: BTreeMap::new(),
+        }
     }
 
     /// Draws the delay of a message. `None` if it is lost.
@@ -37,7 +47,14 @@ impl Network {
             _ => random.between(20, 600),
         };
         let is_lost = random.percent(self.lost_percent) && !is_steady;
-        (!is_lost && !self.is_cut(from, to)).then_some(travel_us)
+        (!is_lost && !self.is_cut(from, to)).then_some(travel_us + self.standing.one_way_us(from, to))
+    }
+
+    /// Queues a message at its sender's uplink, and returns the time until it has left.
+    pub(crate) fn departure_us(&mut self, now_us: u64, from: usize, bytes: usize) -> u64 {
+        let free_us = self.uplinks_free_us.entry(from).or_default();
+        *free_us = now_us.max(*free_us) + self.standing.sending_us(bytes);
+        *free_us - now_us
     }
 
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {

@@ -108,7 +108,7 @@ impl Cluster {
         }
         self.operators.layout_changes += 1;
         if self.random.percent(50) && self.shape.has(Part::Rounds) {
-            self.entropy_works_for(HAND_OVER_US);
+            self.entropy_works_for(self.stretched(HAND_OVER_US));
         }
         let first = self.random.below(self.machines.len());
         let operators = self.random.between(1, 2) as usize;

@@ -122,7 +122,7 @@ pub(crate) fn run(
         promises: Promises::default(),
         conditions: if simulation.has_conditions { Conditions::of_seed(seed) } else { Conditions::default() },
         transactions: Transactions::new(),
-        network: Network::new(&mut random),
+        network: Network::new(&mut random, shape.standing),
         members: Members::new(seed),
         hangs: Hangs::new(seed),
         newcomers: Newcomers::new(seed),
@@ -141,7 +141,7 @@ pub(crate) fn run(
         busy_us: 0,
         page_limits: page_limits(&mut random),
         calls_made: 0,
-        entropy_limits: limits(&mut random, DEADLINE_US / 1_000),
+        entropy_limits: limits(&mut random, DEADLINE_US / 1_000, shape.standing.stretch()),
         entropy_until_us: 0,
         collection_us: 0,
         random,
@@ -159,7 +159,7 @@ impl Cluster {
             self.open(node)?;
         }
         // The first layout version needs the vote of every node.
-        let network = std::mem::replace(&mut self.network, Network::steady());
+        let network = std::mem::replace(&mut self.network, Network::steady(self.shape.standing));
         let mut messages = 0;
         while !self.is_founded()? {
             messages += 1;
@@ -189,7 +189,7 @@ impl Cluster {
     pub(super) fn go_on(&mut self) -> Result<bool, Violation> {
         let before_us = self.scheduler.now_us();
         let Some(message) = self.scheduler.next() else { return Ok(false) };
-        self.busy_us += (self.scheduler.now_us() - before_us).min(BUSY_US_MAX);
+        self.busy_us += (self.scheduler.now_us() - before_us).min(self.stretched(BUSY_US_MAX));
         self.members_go_on(self.scheduler.now_us());
         self.deliver(message)?;
         Ok(true)
@@ -230,7 +230,12 @@ impl Cluster {
         self.trace.note(self.scheduler.now_us(), what, numbers);
     }
 
-    /// How long a message between two writer ids of one node takes.
+    /// One of the simulator's own pauses or deadlines, under the run's standing condition.
+    pub(super) fn stretched(&self, time_us: u64) -> u64 {
+        time_us * self.shape.standing.stretch()
+    }
+
+    /// How long a message between two actors of one node takes.
     pub(super) fn hop_us(&mut self) -> u64 {
         let hop_us = match self.random.below(10) {
             0 => self.random.between(0, 5_000),
