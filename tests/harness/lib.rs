@@ -17,6 +17,8 @@ mod garage;
 pub mod home;
 mod k2v;
 pub mod memory;
+#[cfg(target_os = "linux")]
+pub mod network;
 mod node;
 pub mod percent;
 mod permit;

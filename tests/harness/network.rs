@@ -8,6 +8,8 @@
 //!
 //! Each packet of a namespace's only device passes through the switch, so a link can be cut in one direction, lose packets or
 //! delay them with what every kernel has: `tc netem` is a module that many lack. The devices end with this process.
+//!
+//! Clients always reach a node at its first address, and without delay. Its peers reach it at its current one.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -15,31 +17,47 @@ use std::collections::BinaryHeap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tappers::{Interface, Tun};
 
-/// What namespaces, devices and folders of this suite are called, before the test's process id.
-pub(crate) const PREFIX: &str = "troupe-torture";
+/// What namespaces, devices and folders of these tests are called, before the test's process id.
+pub const PREFIX: &str = "troupe-torture";
 
 /// The number of the clients' device among the devices of a network, and the last part of its address.
 const CLIENTS: u8 = 254;
 
-/// As on a network with jumbo frames: fewer packets pass through this process.
-const MTU: &str = "9000";
+/// The addresses of one node are this far apart, so a network has at most as many nodes.
+const NODES_MAX: usize = 8;
 
-/// What becomes of packets from one node to another.
+/// A node that has had this many addresses gets its first one again.
+const ADDRESSES_PER_NODE: usize = 30;
+
+/// A limited uplink drops a packet that would wait longer than this.
+const UPLINK_BUFFER: Duration = Duration::from_millis(100);
+
+/// Three sites, to which the nodes go in turn. The default is one fast network.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Link {
-    pub(crate) is_cut: bool,
-    pub(crate) lost_percent: u8,
-    pub(crate) delay: Duration,
+pub struct Sites {
+    /// Between the first site and the second, the first and the third, and the second and the third.
+    pub round_trips: [Duration; 3],
+    /// What each node can send to all others together.
+    pub uplink_bits_per_s: Option<u32>,
+}
+
+/// The faults of the link from one node to another.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Link {
+    pub is_cut: bool,
+    pub lost_percent: u8,
+    pub delay: Duration,
     /// The largest extra delay. It is drawn for each packet, so that packets overtake each other.
-    pub(crate) jitter: Duration,
+    pub jitter: Duration,
 }
 
 /// The namespaces of a cluster and what connects them.
-pub(crate) struct Network {
+pub struct Network {
     pid: u32,
     switch: Arc<Switch>,
 }
@@ -48,7 +66,11 @@ struct Switch {
     nodes: usize,
     /// One per node, then the clients'.
     devices: Vec<Tun>,
+    sites: Sites,
     links: Mutex<Vec<Vec<Link>>>,
+    /// The last part of each node's current address, less one.
+    hosts: Vec<AtomicUsize>,
+    bytes_between_nodes: AtomicU64,
     rng: Mutex<StdRng>,
     late: Mutex<BinaryHeap<Late>>,
     is_late: Condvar,
@@ -63,7 +85,7 @@ struct Late {
 }
 
 /// Why this machine cannot run the suite, if it cannot.
-pub(crate) fn obstacle() -> Option<String> {
+pub fn obstacle() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("network namespaces need root".to_owned());
     }
@@ -83,7 +105,7 @@ pub(crate) fn obstacle() -> Option<String> {
 }
 
 /// Removes what runs that were killed have left: their nodes, namespaces, mounts and folders.
-pub(crate) fn sweep() {
+pub fn sweep() {
     let is_left = |name: &str| {
         let pid = name.strip_prefix(PREFIX)?.strip_prefix('-')?.split('-').next()?;
         let pid: u32 = pid.parse().ok()?;
@@ -106,7 +128,7 @@ pub(crate) fn sweep() {
 }
 
 /// Removes a folder and the file systems that are mounted below it.
-pub(crate) fn remove_folder(folder: &Path) {
+pub fn remove_folder(folder: &Path) {
     for place in mounts_below(folder) {
         let _ = Command::new("umount").args(["--lazy", &place]).status();
     }
@@ -114,14 +136,14 @@ pub(crate) fn remove_folder(folder: &Path) {
 }
 
 /// The mount points below a folder, the newest first.
-pub(crate) fn mounts_below(folder: &Path) -> Vec<String> {
+pub fn mounts_below(folder: &Path) -> Vec<String> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let places = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1));
     places.filter(|place| Path::new(place).starts_with(folder)).map(str::to_owned).collect()
 }
 
 /// Runs `ip` and returns its output.
-pub(crate) fn ip(arguments: &[&str]) -> Result<String, String> {
+pub fn ip(arguments: &[&str]) -> Result<String, String> {
     let output = Command::new("ip").args(arguments).output().map_err(|error| format!("ip: {error}"))?;
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
@@ -129,9 +151,25 @@ pub(crate) fn ip(arguments: &[&str]) -> Result<String, String> {
     }
 }
 
+impl Sites {
+    pub fn evenly_apart(round_trip: Duration) -> Sites {
+        Sites { round_trips: [round_trip; 3], uplink_bits_per_s: None }
+    }
+
+    fn one_way(&self, from: usize, to: usize) -> Duration {
+        if from % 3 == to % 3 { Duration::ZERO } else { self.round_trips[from % 3 + to % 3 - 1] / 2 }
+    }
+
+    /// With jumbo frames fewer packets pass through this process, but one would hold a thin uplink for too long.
+    fn mtu(&self) -> &'static str {
+        if self.uplink_bits_per_s.is_some() { "1500" } else { "9000" }
+    }
+}
+
 impl Network {
     /// Namespaces for so many nodes, all linked with each other and with the clients.
-    pub(crate) fn new(nodes: usize, seed: u64) -> Network {
+    pub fn new(nodes: usize, seed: u64, sites: Sites) -> Network {
+        assert!(nodes <= NODES_MAX, "{nodes} nodes would share addresses");
         let pid = std::process::id();
         let mut devices = Vec::new();
         for node in 0..=nodes {
@@ -143,14 +181,17 @@ impl Network {
                 ip(&["netns", "add", &namespace]).expect("a namespace");
                 ip(&["link", "set", &device, "netns", &namespace]).expect("the device moves there");
                 ip(&["-n", &namespace, "link", "set", "lo", "up"]).expect("loopback");
-                set_up(&["-n", &namespace], &device, address(pid, node));
+                set_up(&["-n", &namespace], &device, address(pid, node), sites.mtu());
             } else {
-                set_up(&[], &device, address(pid, usize::from(CLIENTS) - 1));
+                set_up(&[], &device, address(pid, usize::from(CLIENTS) - 1), sites.mtu());
             }
         }
         let switch = Arc::new(Switch {
             nodes,
             devices,
+            sites,
+            hosts: (0..nodes).map(AtomicUsize::new).collect(),
+            bytes_between_nodes: AtomicU64::new(0),
             links: Mutex::new(vec![vec![Link::default(); nodes]; nodes]),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),
             late: Mutex::new(BinaryHeap::new()),
@@ -167,28 +208,62 @@ impl Network {
         Network { pid, switch }
     }
 
-    pub(crate) fn namespace(&self, node: usize) -> String {
+    pub fn namespace(&self, node: usize) -> String {
         namespace(self.pid, node)
     }
 
-    pub(crate) fn address(&self, node: usize, port: u16) -> SocketAddr {
+    /// Where clients reach a node.
+    pub fn address(&self, node: usize, port: u16) -> SocketAddr {
         SocketAddr::from((address(self.pid, node), port))
     }
 
+    /// Where the other nodes reach a node now.
+    pub fn peer_address(&self, node: usize) -> Ipv4Addr {
+        address(self.pid, self.switch.hosts[node].load(Relaxed))
+    }
+
+    /// Gives a node a new address towards its peers. Their packets to and from the old one are dropped without notice.
+    pub fn renumber(&self, node: usize) -> Result<(), String> {
+        let host = (self.switch.hosts[node].load(Relaxed) + NODES_MAX) % (NODES_MAX * ADDRESSES_PER_NODE);
+        let namespace = self.namespace(node);
+        let device = format!("tt{}-{node}", self.pid);
+        let new = address(self.pid, host).to_string();
+        let [a, b, c, _] = address(self.pid, host).octets();
+        ip(&["-n", &namespace, "address", "replace", &format!("{new}/24"), "dev", &device])?;
+        ip(&[
+            "-n",
+            &namespace,
+            "route",
+            "replace",
+            &format!("{a}.{b}.{c}.0/24"),
+            "dev",
+            &device,
+            "src",
+            &new,
+        ])?;
+        self.switch.hosts[node].store(host, Relaxed);
+        Ok(())
+    }
+
+    /// The bytes of all packets that nodes have sent to each other, with their IP headers.
+    pub fn bytes_between_nodes(&self) -> u64 {
+        self.switch.bytes_between_nodes.load(Relaxed)
+    }
+
     /// Changes the link from one node to another, in this direction alone.
-    pub(crate) fn change(&self, from: usize, to: usize, change: impl Fn(&mut Link)) {
+    pub fn change(&self, from: usize, to: usize, change: impl Fn(&mut Link)) {
         let mut links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut links[from][to]);
     }
 
     /// Whether two nodes can reach each other.
-    pub(crate) fn are_linked(&self, one: usize, other: usize) -> bool {
+    pub fn are_linked(&self, one: usize, other: usize) -> bool {
         let links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
         !links[one][other].is_cut && !links[other][one].is_cut
     }
 
-    /// Every link as it was in the beginning.
-    pub(crate) fn reconnect(&self) {
+    /// Ends the faults of all links.
+    pub fn reconnect(&self) {
         let mut links = self.switch.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.iter_mut().flatten().for_each(|link| *link = Link::default());
     }
@@ -209,10 +284,18 @@ impl Switch {
     fn forward_from(&self, from: usize) {
         let mut buffer = vec![0; 65_536];
         let mut number = 0;
+        let mut uplink_free = Instant::now();
         while let Ok(length) = self.devices[from].recv(&mut buffer) {
             let packet = &buffer[..length];
             let Some(to) = self.target_of(packet) else { continue };
-            let Some(delay) = self.fate(from, to) else { continue };
+            let delay = if from == self.nodes || to == self.nodes {
+                Duration::ZERO
+            } else {
+                self.bytes_between_nodes.fetch_add(length as u64, Relaxed);
+                let Some(departure) = self.departure(&mut uplink_free, length) else { continue };
+                let Some(travel) = self.travel(from, to, packet) else { continue };
+                departure + travel
+            };
             if delay.is_zero() {
                 // A namespace that is being removed takes nothing.
                 let _ = self.devices[to].send(packet);
@@ -232,27 +315,42 @@ impl Switch {
         }
         match *packet.get(19)? {
             CLIENTS => Some(self.nodes),
-            last => Some(usize::from(last).checked_sub(1)?).filter(|&node| node < self.nodes),
+            last => Some(usize::from(last).checked_sub(1)? % NODES_MAX).filter(|&node| node < self.nodes),
         }
     }
 
-    /// How long a packet takes; `None` if it is lost.
-    fn fate(&self, from: usize, to: usize) -> Option<Duration> {
-        if from == self.nodes || to == self.nodes {
-            return Some(Duration::ZERO);
+    /// Queues a packet at an uplink that is busy until `free`. Returns the time until it has left, or `None` if it is dropped.
+    fn departure(&self, free: &mut Instant, bytes: usize) -> Option<Duration> {
+        let Some(bits_per_s) = self.sites.uplink_bits_per_s else { return Some(Duration::ZERO) };
+        let now = Instant::now();
+        let wait = free.saturating_duration_since(now);
+        if wait > UPLINK_BUFFER {
+            return None;
+        }
+        let departure = wait + Duration::from_secs(8 * bytes as u64) / bits_per_s;
+        *free = now + departure;
+        Some(departure)
+    }
+
+    /// How long a packet takes between two nodes; `None` if it is lost.
+    fn travel(&self, from: usize, to: usize, packet: &[u8]) -> Option<Duration> {
+        let is_current = |node: usize, last: u8| usize::from(last) == self.hosts[node].load(Relaxed) + 1;
+        if !is_current(from, packet[15]) || !is_current(to, packet[19]) {
+            return None;
         }
         let link = self.links.lock().unwrap_or_else(PoisonError::into_inner)[from][to];
         if link.is_cut {
             return None;
         }
+        let delay = self.sites.one_way(from, to) + link.delay;
         if link.lost_percent == 0 && link.jitter.is_zero() {
-            return Some(link.delay);
+            return Some(delay);
         }
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         if rng.random_range(0..100) < link.lost_percent {
             return None;
         }
-        Some(link.delay + link.jitter.mul_f64(rng.random()))
+        Some(delay + link.jitter.mul_f64(rng.random()))
     }
 
     fn deliver_late(&self) {
@@ -297,15 +395,15 @@ fn namespace(pid: u32, node: usize) -> String {
     format!("{PREFIX}-{pid}-{node}")
 }
 
-fn address(pid: u32, node: usize) -> Ipv4Addr {
+fn address(pid: u32, host: usize) -> Ipv4Addr {
     let [_, _, high, low] = pid.to_be_bytes();
-    Ipv4Addr::new(10, 64 + high % 64, low, u8::try_from(node + 1).expect("few nodes"))
+    Ipv4Addr::new(10, 64 + high % 64, low, u8::try_from(host + 1).expect("few nodes"))
 }
 
-fn set_up(place: &[&str], device: &str, address: Ipv4Addr) {
+fn set_up(place: &[&str], device: &str, address: Ipv4Addr, mtu: &str) {
     let run = |arguments: &[&str]| {
         ip(&[place, arguments].concat()).unwrap_or_else(|error| panic!("{error}"));
     };
     run(&["address", "add", &format!("{address}/24"), "dev", device]);
-    run(&["link", "set", device, "mtu", MTU, "txqueuelen", "5000", "up"]);
+    run(&["link", "set", device, "mtu", mtu, "txqueuelen", "5000", "up"]);
 }

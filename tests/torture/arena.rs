@@ -1,8 +1,8 @@
 //! A cluster of real processes, each in a namespace of its own, and what is known of its state.
 
 use crate::caller::Findings;
-use crate::network::{self, Network, PREFIX};
 use crate::service::Service;
+use crate::standing::StandingCondition;
 use crate::volatile::VolatileDisks;
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use troupe_harness::network::{self, Network, PREFIX};
 use troupe_harness::tls::Signed;
 use troupe_harness::{
     Admin, BUCKET, Cli, Config, Connection, Credentials, Process, RPC_SECRET, Request, Response, faketime,
@@ -48,6 +49,8 @@ pub(crate) struct Member {
     pub(crate) is_recovering: bool,
     /// A fault under which the process may end by itself.
     pub(crate) may_end: bool,
+    /// Seconds by which its clock is ahead while no fault has set it.
+    pub(crate) clock_offset_s: i64,
 }
 
 pub(crate) struct Arena {
@@ -78,13 +81,14 @@ pub(crate) struct Plan {
     /// Nodes whose folder is on a disk that can lose power.
     pub(crate) has_volatile_disks: bool,
     pub(crate) fakes_clocks: bool,
+    pub(crate) standing: StandingCondition,
     pub(crate) extra: String,
 }
 
 impl Arena {
     /// So many nodes with a role in zones of their own, and one more without a role.
     pub(crate) fn start(plan: &Plan, service: Arc<Service>, findings: &Findings) -> Arena {
-        let network = Network::new(plan.nodes + 1, plan.seed);
+        let network = Network::new(plan.nodes + 1, plan.seed, plan.standing.sites());
         let root = std::env::temp_dir().join(format!("{PREFIX}-{}", std::process::id()));
         let member = |at: usize| Member {
             id: String::new(),
@@ -97,6 +101,7 @@ impl Arena {
             hindrances: 0,
             is_recovering: false,
             may_end: false,
+            clock_offset_s: plan.standing.clock_offset_s(plan.seed, at),
         };
         let mut arena = Arena {
             members: (0..=plan.nodes).map(member).collect(),
@@ -118,6 +123,11 @@ impl Arena {
         let folders = (0..=plan.nodes).map(|at| arena.meta(at)).collect();
         arena.volatile_disks =
             plan.has_volatile_disks.then(|| VolatileDisks::new(&arena.root, folders, 1 << 30));
+        if let Some((disks, time)) = arena.volatile_disks.as_ref().zip(plan.standing.flush_time()) {
+            disks.slow_down_flushes(time);
+        }
+        arena.publish_addresses();
+        (0..=plan.nodes).for_each(|at| arena.set_clock(at, 0));
         (0..=plan.nodes).for_each(|at| arena.learn_id(at));
         (0..=plan.nodes).for_each(|at| arena.start_node(at).unwrap_or_else(|error| panic!("{error}")));
         arena.wait_until_linked().unwrap_or_else(|error| panic!("{error}"));
@@ -240,6 +250,22 @@ impl Arena {
         self.look();
     }
 
+    /// Sets a node's wall clock this far ahead of its usual time. The plan must fake clocks.
+    pub(crate) fn set_clock(&self, at: usize, seconds: i64) {
+        let member = &self.members[at];
+        // A node reads the file at any moment, so it is replaced in one step.
+        let next = member.dir.join("next-clock");
+        fs::write(&next, format!("{:+}", member.clock_offset_s + seconds)).expect("a temporary folder");
+        fs::rename(next, member.dir.join("clock")).expect("a temporary folder");
+    }
+
+    /// Points the names of the nodes at their current addresses, as dynamic DNS does. The file is each node's `/etc/hosts`.
+    pub(crate) fn publish_addresses(&self) {
+        let line = |at| format!("{} node{at}\n", self.network.peer_address(at));
+        let hosts: String = (0..self.members.len()).map(line).collect();
+        fs::write(self.root.join("hosts"), hosts).expect("a temporary folder");
+    }
+
     pub(crate) fn pid(&self, at: usize) -> Option<u32> {
         self.members[at].process.as_ref().map(Process::id)
     }
@@ -343,6 +369,10 @@ impl Arena {
     fn program(&self, at: usize) -> Command {
         let mut command = unconfigured(Path::new("ip"));
         command.args(["netns", "exec", &self.network.namespace(at)]);
+        // `ip` has given the process a mount namespace of its own.
+        command
+            .args(["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
+            .arg(self.root.join("hosts"));
         command.args(["setpriv", "--pdeathsig", "KILL"]);
         if self.fakes_clocks {
             let offset = self.members[at].dir.join("clock");
@@ -358,16 +388,16 @@ impl Arena {
     }
 
     fn write_config(&self, at: usize) {
-        let others = self.members.iter().filter(|other| other.addr != self.members[at].addr);
+        let others = self.members.iter().enumerate().filter(|(number, _)| *number != at);
         let peers: Vec<String> = others
-            .filter(|other| !other.id.is_empty())
-            .map(|other| format!("{}@{}:{RPC_PORT}", other.id, other.addr))
+            .filter(|(_, other)| !other.id.is_empty())
+            .map(|(number, other)| format!("{}@node{number}:{RPC_PORT}", other.id))
             .collect();
         let dir = &self.members[at].dir;
         let address = |port| self.network.address(at, port);
         let admin = format!("[admin]\napi_bind_addr = \"{}\"", address(ADMIN_PORT));
-        Config::at(address(K2V_PORT), address(RPC_PORT), REPLICAS)
-            .with(&format!("rpc_public_addr = \"{}\"", address(RPC_PORT)))
+        Config::at(address(K2V_PORT), ([0, 0, 0, 0], RPC_PORT).into(), REPLICAS)
+            .with(&format!("rpc_public_addr = \"{}:{RPC_PORT}\"", self.network.peer_address(at)))
             .with_peers(RPC_SECRET, &peers)
             .with(&self.extra)
             .ending_with(&admin)
@@ -392,7 +422,6 @@ impl Drop for Arena {
 
 fn make_folder(dir: &Path, is_small: bool) {
     fs::create_dir_all(dir.join("meta")).expect("a temporary folder");
-    fs::write(dir.join("clock"), "+0").expect("a temporary folder");
     if is_small {
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=384m", PREFIX])

@@ -28,6 +28,11 @@ pub(crate) fn check(arena: &mut Arena, mut books: Books, at_rest: &Holdings) -> 
     if let Err(error) = &calm {
         findings.add(error.clone());
     }
+    // A node with a wrong clock refuses the signatures of clients, who are about to ask every node.
+    for at in 0..arena.members.len() {
+        arena.members[at].clock_offset_s = 0;
+        arena.set_clock(at, 0);
+    }
     arena.say("the books of the clients are compared with what each node shows");
     let addrs: Vec<IpAddr> = arena.replicas().iter().map(|&at| arena.members[at].addr).collect();
     books.check(&addrs, arena.lost_data, &findings);

@@ -10,6 +10,7 @@ use crate::holdings::Holdings;
 use crate::hostile_user::HostileUser;
 use crate::report::Report;
 use crate::service::Service;
+use crate::standing::StandingCondition;
 use crate::{number, set};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -30,6 +31,7 @@ pub(crate) struct Options {
     pub(crate) faults: Vec<String>,
     /// More lines for the nodes' configuration.
     pub(crate) extra: String,
+    pub(crate) standing: StandingCondition,
     pub(crate) pace: Pace,
 }
 
@@ -71,6 +73,7 @@ impl Options {
             faults: set("FAULTS")
                 .map_or_else(Vec::new, |names| names.split(',').map(str::to_owned).collect()),
             extra: set("CONFIG").unwrap_or_default(),
+            standing: StandingCondition::given(),
             pace,
         }
     }
@@ -120,6 +123,7 @@ pub(crate) fn disturb<T>(options: &Options, work: impl FnOnce(&Arena) -> JoinHan
 fn run(options: &Options) -> Report {
     let mut report = Report {
         faults: if options.faults.is_empty() { "mixed".to_owned() } else { options.faults.join("+") },
+        condition: options.standing.name(),
         seed: options.seed,
         nodes: options.nodes,
         seconds: options.seconds,
@@ -184,6 +188,9 @@ fn choose(options: &Options, not_done: &mut Vec<String>) -> Vec<&'static Fault> 
         not_done.extend(impossible.map(|fault| format!("{}: {why}", fault.name)));
     }
     // A run has one kind of disk.
+    if options.standing.flush_time().is_some() {
+        chosen.retain(|fault| fault.name != "full-disk");
+    }
     if is_chosen(&chosen, "full-disk") && chosen.iter().any(|fault| needs_block_device(fault.name)) {
         match options.seed.is_multiple_of(2) {
             true => chosen.retain(|fault| fault.name != "full-disk"),
@@ -201,8 +208,10 @@ impl Run {
             nodes: options.nodes,
             seed: options.seed,
             has_small_disks: is_chosen("full-disk"),
-            has_volatile_disks: chosen.iter().any(|fault| needs_volatile_disks(fault.name)),
-            fakes_clocks: is_chosen("clock"),
+            has_volatile_disks: chosen.iter().any(|fault| needs_volatile_disks(fault.name))
+                || options.standing.flush_time().is_some(),
+            fakes_clocks: is_chosen("clock") || options.standing == StandingCondition::WrongClock,
+            standing: options.standing,
             extra: options.extra.clone(),
         };
         Run {

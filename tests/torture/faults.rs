@@ -55,6 +55,7 @@ pub(crate) const ALL: &[Fault] = &[
     fault("delay", Kind::Link, links::delay, links::reconnect),
     fault("loss", Kind::Link, links::lose, links::reconnect),
     fault("reorder", Kind::Link, links::reorder, links::reconnect),
+    fault("new-address", Kind::Node, machines::renumber, machines::publish_address),
     fault("clock", Kind::Operator, machines::jump, machines::jump_back),
     fault("full-disk", Kind::Node, disks::fill, disks::empty),
     fault("slow-disk", Kind::Operator, disks::slow_down, disks::speed_up),

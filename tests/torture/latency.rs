@@ -4,6 +4,7 @@ use crate::arena::{Arena, Plan};
 use crate::caller::{Caller, Findings, call};
 use crate::number;
 use crate::service::Service;
+use crate::standing::StandingCondition;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ pub(crate) fn run() {
         has_volatile_disks: false,
         fakes_clocks: false,
         extra: String::new(),
+        standing: StandingCondition::None,
     };
     let findings = Findings::default();
     let mut arena = Arena::start(&plan, Arc::new(Service::new()), &findings);

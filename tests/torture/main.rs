@@ -2,7 +2,7 @@
 //!
 //! `cargo test --test torture` takes a minute and draws all faults from a seed. More, by the environment:
 //! `TROUPE_TORTURE_SECONDS`, `TROUPE_TORTURE_FAULTS` (names with commas between them), `TROUPE_TORTURE_SEED`,
-//! `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
+//! `TROUPE_TORTURE_CONDITION` (a standing condition), `TROUPE_TORTURE_NODES` (3 to 5), `TROUPE_TORTURE_REPORT` (a file that gets a line of JSON per run),
 //! `TROUPE_TORTURE_REST_MS` (between two calls of a client), and `TROUPE_TORTURE_CONFIG` (a line for the nodes'
 //! configuration). `TROUPE_TORTURE_MODE` asks for something longer: `backups`, `many` runs, a `soak`, what distance costs (`latency`), the
 //! `table` of a report, `power` cuts at each flush, an `upgrade`, or a `race` of conditional writes, transactions and takes.
@@ -28,17 +28,19 @@ mod holdings;
 mod hostile_user;
 mod latency;
 mod many;
-mod network;
 mod power;
 mod race;
 mod report;
 mod service;
 mod soak;
+mod standing;
 mod table;
 mod upgrade;
 mod volatile;
 
 use driver::{Options, Pace};
+use standing::StandingCondition;
+use troupe_harness::network;
 
 fn set(name: &str) -> Option<String> {
     std::env::var(format!("TROUPE_TORTURE_{name}")).ok().filter(|text| !text.is_empty())
@@ -64,7 +66,7 @@ fn whatever_is_done_to_a_cluster_it_keeps_its_promises() {
     if mode == "disks" {
         return volatile::server::run();
     }
-    if let Some(why) = network::obstacle() {
+    if let Some(why) = network::obstacle().or_else(|| StandingCondition::given().obstacle()) {
         panic!("this machine cannot run the suite: {why}");
     }
     network::sweep();

@@ -17,6 +17,7 @@ pub(crate) struct Struck {
 #[derive(Default)]
 pub(crate) struct Report {
     pub(crate) faults: String,
+    pub(crate) condition: &'static str,
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) seconds: u64,
@@ -43,11 +44,12 @@ pub(crate) struct Report {
 impl Report {
     pub(crate) fn print(&self) {
         println!(
-            "| faults | seed | nodes | seconds | strikes | operations | acknowledged | unknown | violations | longest gap | equal after | load |"
+            "| faults | condition | seed | nodes | seconds | strikes | operations | acknowledged | unknown | violations | longest gap | equal after | load |"
         );
         println!(
-            "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {:.1} s | {} | {} |",
+            "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {:.1} s | {} | {} |",
             self.faults,
+            self.condition,
             self.seed,
             self.nodes,
             self.seconds,
@@ -74,6 +76,7 @@ impl Report {
         let held = self.held.iter().map(|(at, held)| json!([at.as_secs(), held.to_json()]));
         let line = json!({
             "faults": self.faults,
+            "condition": self.condition,
             "seed": self.seed,
             "nodes": self.nodes,
             "seconds": self.seconds,

@@ -8,6 +8,7 @@ use crate::clients::{Books, Clients};
 use crate::driver::{self, Options, Pace};
 use crate::holdings::Holdings;
 use crate::service::Service;
+use crate::standing::StandingCondition;
 use crate::{checker, set};
 use serde_json::Value;
 use std::fs;
@@ -42,6 +43,7 @@ pub(crate) fn run() {
         has_volatile_disks: false,
         fakes_clocks: false,
         extra,
+        standing: StandingCondition::None,
     };
     let mut arena = Arena::start(&plan, Arc::clone(&service), &findings);
     arena.allows_unknown = false;

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use troupe_harness::Process;
 
 /// The disks of one cluster, numbered like its nodes. Dropping them unmounts them.
@@ -87,6 +88,11 @@ impl VolatileDisks {
     /// The flushes that those disks were asked for since `stall_after`, with the ones that wait.
     pub(crate) fn flushes(&self) -> u64 {
         self.order(&Order::CountFlushes)
+    }
+
+    /// From now on, each flush of each disk takes this long.
+    pub(crate) fn slow_down_flushes(&self, time: Duration) {
+        self.order(&Order::SlowDownFlushes { time });
     }
 
     pub(crate) fn resume(&self) {

@@ -2,7 +2,6 @@
 
 use super::processes::{start_or_report, start_recovering};
 use crate::arena::Arena;
-use crate::network::PREFIX;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::{self, File};
@@ -11,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use troupe_harness::network::PREFIX;
 
 fn problem(error: impl std::fmt::Display) -> String {
     error.to_string()

@@ -1,10 +1,10 @@
 //! Links that are cut, slow or lossy, or that reorder packets.
 
 use crate::arena::Arena;
-use crate::network::Link;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
+use troupe_harness::network::Link;
 
 /// Changes the links between all pairs of nodes for which `is_meant`, in the directions for which it is.
 fn change(arena: &Arena, is_meant: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {

@@ -1,5 +1,6 @@
-//! Clock jumps and resource limits.
+//! Clock jumps, new addresses and resource limits.
 
+use super::processes::start_or_report;
 use crate::arena::Arena;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -15,15 +16,30 @@ pub(super) fn jump(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(),
         _ => rng.random_range(-850..850),
     };
     arena.say(&format!("the clock of node {at} jumps by {seconds} s"));
-    set(arena, at, &format!("{seconds:+}"))
+    arena.set_clock(at, seconds);
+    Ok(())
 }
 
 pub(super) fn jump_back(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
-    set(arena, at, "+0")
+    arena.set_clock(at, 0);
+    Ok(())
 }
 
-fn set(arena: &Arena, at: usize, offset: &str) -> Result<(), String> {
-    fs::write(arena.members[at].dir.join("clock"), offset).map_err(|error| error.to_string())
+/// The machine gets a new address under the running node, and its old one drops packets. Its name still points there.
+pub(super) fn renumber(arena: &mut Arena, at: usize, _: &mut StdRng) -> Result<(), String> {
+    arena.hinder(at);
+    arena.network.renumber(at)
+}
+
+/// The name follows. Half of the nodes restart and advertise the new address, and the others keep advertising the old one.
+pub(super) fn publish_address(arena: &mut Arena, at: usize, rng: &mut StdRng) -> Result<(), String> {
+    arena.publish_addresses();
+    if rng.random() {
+        arena.stop(&[at]);
+        start_or_report(arena, at);
+    }
+    arena.unhinder(at);
+    Ok(())
 }
 
 /// Hardly any more files, or hardly any more memory, than the process has now. It may end, but not with a panic.

@@ -2,7 +2,6 @@
 
 use super::ledger::Ledger;
 use crate::arena::TIMEOUT;
-use crate::network::{self, PREFIX};
 use crate::volatile::VolatileDisks;
 use std::fs;
 use std::net::SocketAddr;
@@ -11,6 +10,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use troupe_harness::network::{self, PREFIX};
 use troupe_harness::{
     Admin, BUCKET, Cli, Config, KEY, Process, RPC_SECRET, Request, Response, free_address, program,
     unconfigured, unique, wait_until,

@@ -28,6 +28,7 @@ pub(super) enum Order {
     Remove { device: u64 },
     Stall { devices: Vec<u64>, flushes: u64 },
     CountFlushes,
+    SlowDownFlushes { time: Duration },
     Resume,
     FailWrite { device: u64, text: String },
     IgnoreFlushes { device: u64 },
@@ -39,6 +40,7 @@ struct Server {
     devices: BTreeMap<u64, Device>,
     last_inode: u64,
     stall: Stall,
+    flush_time: Duration,
 }
 
 #[derive(Default)]
@@ -58,9 +60,13 @@ pub(crate) fn run() {
     }));
     let files = PathBuf::from(crate::set("DEVICES").expect("the test names a folder"));
     let fuse = Arc::new(Fuse::mount(&files));
-    let (devices, stall) = Default::default();
-    let server =
-        Arc::new(Mutex::new(Server { fuse: Arc::clone(&fuse), devices, last_inode: fuse::ROOT, stall }));
+    let server = Arc::new(Mutex::new(Server {
+        fuse: Arc::clone(&fuse),
+        devices: BTreeMap::new(),
+        last_inode: fuse::ROOT,
+        stall: Stall::default(),
+        flush_time: Duration::ZERO,
+    }));
     let obey = |order| server.lock().expect("no panic").obey(order);
     let shared = Arc::clone(&server);
     std::thread::spawn(move || {
@@ -79,7 +85,7 @@ pub(crate) fn run() {
     }
     obey(Order::Resume);
     let root = files.parent().expect("the folder of the cluster");
-    for mount_point in crate::network::mounts_below(root) {
+    for mount_point in troupe_harness::network::mounts_below(root) {
         let _ = Command::new("umount").arg("--lazy").arg(&mount_point).status();
         let _ = Command::new("rmdir").arg(&mount_point).status();
     }
@@ -95,6 +101,7 @@ impl Server {
                 self.replace_stall(Stall { devices, flushes_allowed: flushes, ..Stall::default() });
             }
             Order::CountFlushes => {}
+            Order::SlowDownFlushes { time } => self.flush_time = time,
             Order::Resume => self.replace_stall(Stall::default()),
             Order::FailWrite { device, text } => self.device(device).failing_text = Some(text),
             Order::IgnoreFlushes { device } => self.device(device).ignores_flushes = true,
@@ -121,10 +128,23 @@ impl Server {
                     }
                 }
                 device.flush();
+                if !self.flush_time.is_zero() {
+                    return self.confirm_flush_later(id);
+                }
                 Ok(Vec::new())
             }
         };
         self.fuse.reply(id, result.as_deref().map_err(|error| *error));
+    }
+
+    /// The other disks are served meanwhile.
+    fn confirm_flush_later(&self, id: u64) {
+        let fuse = Arc::clone(&self.fuse);
+        let time = self.flush_time;
+        std::thread::spawn(move || {
+            std::thread::sleep(time);
+            fuse.reply(id, Ok(&[]));
+        });
     }
 
     fn replace_stall(&mut self, stall: Stall) {
