@@ -36,7 +36,7 @@ fresh_seeds() {
     cargo test --workspace --test blackbox model::
 }
 
-# A cluster in network namespaces, under faults from a new seed.
+# A cluster in network namespaces, under faults from a new seed, and then also under each standing condition.
 torture() {
     provide iproute2 e2fsprogs libfaketime || skip "clock jumps" "apt cannot install libfaketime"
     draw_seed TROUPE_TORTURE_SEED
@@ -47,6 +47,10 @@ torture() {
     done < <(sed -n 's/^not done: //p' "$scratch/torture")
     TROUPE_TORTURE_MODE=race TROUPE_TORTURE_SECONDS=20 run_torture "races under faults" keeps_its_promises
     TROUPE_TORTURE_MODE=backups TROUPE_TORTURE_SECONDS=45 run_torture "backups under faults" keeps_its_promises
+    local condition
+    for condition in distant triangle thin-uplink slow-flush wrong-clock; do
+        TROUPE_TORTURE_CONDITION=$condition TROUPE_TORTURE_SECONDS=30 run_torture "faults under $condition" keeps_its_promises
+    done
 }
 
 # The suite fails on a machine that cannot run it. This reports that as a skip.
@@ -100,6 +104,9 @@ benchmarks() {
     "${gateway[@]}" --no-disk-probe --program "$troupe" --against "$troupe" --stored 1000 --only random
     "${gateway[@]}" --no-disk-probe --others --only cold,refill,ycsb --span 0.1 \
         --cold-items 2000 --refill-items 2000 --records 2000 | tee -a "$scratch/gateway"
+    provide iproute2 || true
+    provide_conda garage || true
+    "${gateway[@]}" --no-disk-probe --others --only sites --idle 1 | tee -a "$scratch/gateway"
     python3 -B docs/images/ycsb.py "in memory" <"$scratch/gateway" >/dev/null
     while IFS= read -r why; do
         skip "the benchmark of ${why%%: *}" "${why#*: }"

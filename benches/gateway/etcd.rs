@@ -25,24 +25,13 @@ const START_PAUSE: Duration = Duration::from_millis(20);
 /// A shell runs `first` and then becomes the member. Fails if a member ends, as it does without enough memory.
 pub(crate) fn start(members: usize, folder: &Path, first: &str) -> Result<Server, String> {
     let addresses: Vec<_> = (0..members).map(|_| (free_address(), free_address())).collect();
-    let peers: Vec<_> =
-        addresses.iter().enumerate().map(|(at, (_, peer))| format!("member{at}=http://{peer}")).collect();
-    let member = |(at, (client, peer)): (usize, &(SocketAddr, SocketAddr))| {
-        let script = format!("{first}\nexec {PROGRAM} \"$@\"");
-        Process::spawn(Command::new("sh").args(["-c", &script, PROGRAM]).args([
-            format!("--name=member{at}"),
-            format!("--data-dir={}", folder.join(format!("member{at}")).display()),
-            format!("--listen-client-urls=http://{client}"),
-            format!("--advertise-client-urls=http://{client}"),
-            format!("--listen-peer-urls=http://{peer}"),
-            format!("--initial-advertise-peer-urls=http://{peer}"),
-            format!("--initial-cluster={}", peers.join(",")),
-            format!("--quota-backend-bytes={QUOTA_BYTES}"),
-            "--logger=zap".to_owned(),
-            "--log-level=error".to_owned(),
-        ]))
+    let script = format!("{first}\nexec {PROGRAM} \"$@\"");
+    let member = |at| {
+        Process::spawn(
+            Command::new("sh").args(["-c", &script, PROGRAM]).args(arguments(at, &addresses, folder)),
+        )
     };
-    let mut processes: Vec<Process> = addresses.iter().enumerate().map(member).collect();
+    let mut processes: Vec<Process> = (0..members).map(member).collect();
     let begun = Instant::now();
     while begun.elapsed() < PATIENCE {
         if let Some(status) = processes.iter_mut().find_map(Process::has_ended) {
@@ -54,6 +43,25 @@ pub(crate) fn start(members: usize, folder: &Path, first: &str) -> Result<Server
         std::thread::sleep(START_PAUSE);
     }
     Err(format!("it has no leader after {PATIENCE:?}"))
+}
+
+/// The command line of one member. `addresses` has each member's address for clients, and that for peers.
+pub(crate) fn arguments(at: usize, addresses: &[(SocketAddr, SocketAddr)], folder: &Path) -> Vec<String> {
+    let (client, peer) = addresses[at];
+    let peers: Vec<_> =
+        addresses.iter().enumerate().map(|(at, (_, peer))| format!("member{at}=http://{peer}")).collect();
+    vec![
+        format!("--name=member{at}"),
+        format!("--data-dir={}", folder.join(format!("member{at}")).display()),
+        format!("--listen-client-urls=http://{client}"),
+        format!("--advertise-client-urls=http://{client}"),
+        format!("--listen-peer-urls=http://{peer}"),
+        format!("--initial-advertise-peer-urls=http://{peer}"),
+        format!("--initial-cluster={}", peers.join(",")),
+        format!("--quota-backend-bytes={QUOTA_BYTES}"),
+        "--logger=zap".to_owned(),
+        "--log-level=error".to_owned(),
+    ]
 }
 
 /// A key is the partition key, a slash and the sort key. A batch is a transaction.
@@ -89,14 +97,14 @@ pub(crate) fn request(operation: &Operation, value: &[u8]) -> Vec<u8> {
     }
 }
 
-fn is_leader(member: SocketAddr) -> bool {
+pub(crate) fn is_leader(member: SocketAddr) -> bool {
     ask(member, Protocol::Http, &post("maintenance/status", "{}")).is_ok_and(|body| {
         let field = |name: &str| body.split(&format!(r#""{name}":""#)).nth(1)?.split('"').next();
         field("leader").is_some_and(|leader| field("member_id") == Some(leader))
     })
 }
 
-fn post(path: &str, body: &str) -> Vec<u8> {
+pub(crate) fn post(path: &str, body: &str) -> Vec<u8> {
     format!("POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}", body.len())
         .into_bytes()
 }

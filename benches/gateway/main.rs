@@ -27,6 +27,8 @@ mod refill;
 mod response;
 mod server;
 mod shape;
+#[cfg(target_os = "linux")]
+mod sites;
 mod slow_disk;
 mod table;
 mod transactions;
@@ -51,6 +53,9 @@ use workload::{BATCH, CONNECTIONS, Workload};
 
 /// The name of `--against` in the tables.
 const OTHER_BUILD: &str = "other build";
+
+/// The name of `sites.rs` for `--only`. That file needs Linux.
+const SITES: &str = "sites";
 
 /// A measurement is preceded by this share of its length as a warm-up, up to a limit.
 const WARM_UP_SHARE: f64 = 0.2;
@@ -79,7 +84,7 @@ struct Options {
     #[arg(long, value_name = "PATH")]
     against: Option<PathBuf>,
     /// Also measure etcd, with as many members, and without `--cluster` Redis; as root, install them with apt-get if
-    /// they are missing
+    /// they are missing. `sites` measures etcd, and a `garage` that is on the path
     #[arg(long = "others", conflicts_with_all = ["is_running", "stored"])]
     has_others: bool,
     /// Start this many nodes, with three replicas of everything; if nothing else is compared, also measure a single node
@@ -106,6 +111,9 @@ struct Options {
     /// wait for a checkpoint
     #[arg(long = "rest", value_name = "SECONDS", default_value_t = 12.0)]
     rest_seconds: f64,
+    /// Seconds for which `sites` counts the bytes of an idle cluster, after `--rest`
+    #[arg(long = "idle", value_name = "SECONDS", default_value_t = 60.0)]
+    idle_seconds: f64,
     /// Deleted items in the queue of `deletions`
     #[arg(long, value_name = "ITEMS", default_value_t = 200_000)]
     deleted: usize,
@@ -203,6 +211,7 @@ fn workloads() -> PossibleValuesParser {
         (cold::NAME, "A single node whose store is larger than its memory; only if named"),
         (refill::NAME, "A start of three nodes, and how fast they fill one that was emptied; only if named"),
         (backup::NAME, "Backups of three nodes, beside `k2v-cli export`; only if named"),
+        (SITES, "Round trips and idle bytes of three nodes that are 100 ms apart; needs root; only if named"),
         (users::NAME, "What a user notices of attacks by other users of its key; only if named"),
         (ycsb::NAME, "YCSB's workloads A to F on a single node, in memory and cold; only if named"),
     ];
@@ -224,7 +233,7 @@ fn main() {
     if !options.skips_disk_probe {
         disk::probe(&folder).expect("the disk can be written to");
     }
-    let apart = [cold::NAME, refill::NAME, users::NAME, ycsb::NAME];
+    let apart = [cold::NAME, refill::NAME, SITES, users::NAME, ycsb::NAME];
     if options.only.as_ref().is_none_or(|only| only.iter().any(|name| !apart.contains(&name.as_str()))) {
         compare(&options, &folder);
     }
@@ -243,6 +252,10 @@ fn main() {
     }
     if options.names(refill::NAME) {
         refill::print(&options);
+    }
+    #[cfg(target_os = "linux")]
+    if options.names(SITES) {
+        sites::print(&options, &folder);
     }
     if options.names(users::NAME) {
         users::print(&options);
