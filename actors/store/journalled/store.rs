@@ -695,6 +695,7 @@ impl<T: Tree, F: JournalFile> JournalledStore<T, F> {
                     return Ok(());
                 }
                 Ok(CheckpointStep::Finished) => {
+                    *rows = rows.after_last(took);
                     let mut writer = self.writer();
                     writer.last_checkpoint = monotonic_now().saturating_duration_since(began);
                     self.publish(&writer);
@@ -907,45 +908,54 @@ pub(super) fn rest(took: Duration, used_bytes: u64, capacity: u64) -> Duration {
 
 /// How many rows the next transaction of a checkpoint writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct StepRows(usize);
+struct StepRows {
+    rows: usize,
+    /// What a transaction costs however small it is: its flushes. The smallest ones measure it, and any may lower it.
+    overhead: Duration,
+}
 
 impl Default for StepRows {
     fn default() -> StepRows {
-        StepRows(1024)
+        StepRows { rows: *CHECKPOINT_STEP_ROWS.start(), overhead: Duration::ZERO }
     }
 }
 
 impl StepRows {
     /// The maximum.
     fn most() -> StepRows {
-        StepRows(*CHECKPOINT_STEP_ROWS.end())
+        StepRows { rows: *CHECKPOINT_STEP_ROWS.end(), ..StepRows::default() }
     }
 
     /// The number.
     fn get(self) -> usize {
-        self.0
+        self.rows
     }
 
-    /// Adapts the size to the duration of the last transaction.
+    /// Adapts the size to the duration of the last transaction. Fewer rows do not shorten its flushes, so these do not count.
     fn after(self, took: Duration) -> StepRows {
-        let meant = Duration::from_millis(CHECKPOINT_STEP_MS);
-        if took * 2 < meant {
-            self.to(self.0 * 2)
-        } else if took > meant {
-            self.to(self.0 / 2)
+        let is_smallest = self.rows <= *CHECKPOINT_STEP_ROWS.start();
+        let overhead = if is_smallest { took } else { self.overhead.min(took) };
+        let writing = took - overhead;
+        let meant = Duration::from_millis(CHECKPOINT_STEP_MS).max(overhead);
+        let rows = if writing * 2 < meant {
+            self.rows * 2
+        } else if writing > meant {
+            self.rows / 2
         } else {
-            self
-        }
+            self.rows
+        };
+        StepRows { rows: rows.clamp(*CHECKPOINT_STEP_ROWS.start(), *CHECKPOINT_STEP_ROWS.end()), overhead }
+    }
+
+    /// The last transaction of a checkpoint may have had few rows, so its duration only bounds the overhead.
+    fn after_last(self, took: Duration) -> StepRows {
+        StepRows { overhead: self.overhead.min(took), ..self }
     }
 
     /// Shrinks the size after a transaction ran out of space: LMDB copies pages on write, so fewer rows need fewer free
     /// pages. `None` if the size was already one row.
     fn after_no_space(self) -> Option<StepRows> {
-        (self.0 > 1).then_some(StepRows((self.0 / 4).max(1)))
-    }
-
-    fn to(self, rows: usize) -> StepRows {
-        StepRows(rows.clamp(*CHECKPOINT_STEP_ROWS.start(), *CHECKPOINT_STEP_ROWS.end()))
+        (self.rows > 1).then_some(StepRows { rows: (self.rows / 4).max(1), ..self })
     }
 }
 
@@ -998,13 +1008,30 @@ mod tests {
     }
 
     #[test]
+    fn slow_flushes_make_transactions_larger_and_only_while_they_last() {
+        // Two flushes, and ten rows a millisecond.
+        let settled = |rows: StepRows, flush_ms: u64| {
+            (0..20).fold(rows, |rows, _| {
+                rows.after(Duration::from_millis(2 * flush_ms + rows.get() as u64 / 10))
+            })
+        };
+        let fast = settled(StepRows::default(), 0);
+        assert_eq!(fast.get(), 1024);
+        assert_eq!(settled(StepRows::default(), 45).get(), 1024);
+        assert_eq!(settled(fast, 100).get(), 2048);
+        let slow = settled(fast, 250);
+        assert_eq!(slow.get(), 4096);
+        assert_eq!(settled(slow.after_last(Duration::from_millis(6)), 0).get(), 1024);
+    }
+
+    #[test]
     fn transactions_converge_on_their_target_duration() {
         // A disk that writes ten rows a millisecond.
         let mut rows = StepRows::default();
         for _ in 0..20 {
             rows = rows.after(Duration::from_millis(rows.get() as u64 / 10));
         }
-        let took_ms = rows.get() as u64 / 10;
+        let took_ms = rows.get() as u64 / 10 - rows.overhead.as_millis() as u64;
         assert!((CHECKPOINT_STEP_MS / 2..=CHECKPOINT_STEP_MS).contains(&took_ms), "{took_ms}");
         (0..20).for_each(|_| rows = rows.after(Duration::ZERO));
         assert_eq!(rows.get(), *CHECKPOINT_STEP_ROWS.end());
