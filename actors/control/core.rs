@@ -208,6 +208,8 @@ struct UnconfirmedChange {
     decree: Decree,
     held_by: BTreeSet<NodeId>,
     since_ms: u64,
+    /// Ticks to skip before the decree is sent again.
+    pause_ticks: u32,
 }
 
 impl ControlCore {
@@ -701,7 +703,7 @@ impl ControlCore {
                 self.waiting.extend(chosen.map(|decree| Job::ApplyDecree { decree, sender: None }));
                 Vec::new()
             }
-            // Retry at the next tick. Two proposers that retried at once would preempt each other forever.
+            // Retry at a later tick. Two proposers that retried at once would preempt each other forever.
             ProposerPhase::Preparing if is_refusal => Vec::new(),
             ProposerPhase::Preparing | ProposerPhase::Proposed => self.send_proposer_requests(now),
         }
@@ -886,7 +888,7 @@ impl ControlCore {
     fn retry_proposal(&mut self, now: WallMs) -> Vec<Effect> {
         let mut effects = self.refuse_late_commands();
         effects.extend(self.complete_abandoned_proposal(now));
-        let Some(Proposal { since_ms, proposer: Some(proposer), number, .. }) = &self.proposal else {
+        let Some(Proposal { since_ms, proposer: Some(proposer), number, .. }) = &mut self.proposal else {
             return effects;
         };
         let is_late = self.uptime_ms.saturating_sub(*since_ms) >= CONTROL_CONFIRM_S * 1000;
@@ -895,11 +897,13 @@ impl ControlCore {
             return effects;
         }
         if !is_late {
-            effects.extend(self.send_proposer_requests(now));
+            if proposer.tick() {
+                effects.extend(self.send_proposer_requests(now));
+            }
             return effects;
         }
         let missing: Vec<NodeId> = proposer.waits_for().into_iter().collect();
-        let error = match (proposer.has_proposed(), number) {
+        let error = match (proposer.has_proposed(), *number) {
             (true, _) => ControlError::Undecided { missing },
             (false, 1) => ControlError::NoMajority { needed: "every node that is to hold shards", missing },
             (false, _) => {
@@ -1015,6 +1019,7 @@ impl ControlCore {
         if let (Some(pending), Some(number)) = (pending, number) {
             self.next_change += 1;
             let change = UnconfirmedChange {
+                pause_ticks: decree.resend_pause_ticks(),
                 pending,
                 decree,
                 held_by: BTreeSet::from([self.node]),
@@ -1039,14 +1044,20 @@ impl ControlCore {
         let numbers: Vec<u64> = self.unconfirmed.keys().copied().collect();
         for number in numbers {
             effects.extend(self.settle_confirmation(number));
-            let Some(change) = self.unconfirmed.get(&number) else { continue };
+            let Some(change) = self.unconfirmed.get_mut(&number) else { continue };
             if self.uptime_ms.saturating_sub(change.since_ms) < CONTROL_CONFIRM_S * 1000 {
+                if change.pause_ticks > 0 {
+                    change.pause_ticks -= 1;
+                    continue;
+                }
+                change.pause_ticks = change.decree.resend_pause_ticks();
+                let change = &self.unconfirmed[&number];
                 let missing = self.linked.difference(&change.held_by);
                 let message = ControlMessage::Decided { change: Some(number), decree: change.decree.clone() };
                 effects.extend(missing.map(|peer| self.send(now, *peer, message.clone())));
                 continue;
             }
-            let (held, needed) = self.count(&change.held_by);
+            let (held, needed) = self.count(&self.unconfirmed[&number].held_by);
             let change = self.unconfirmed.remove(&number);
             let result = Err(ControlError::Unconfirmed { held, needed });
             effects.extend(change.into_iter().flat_map(|change| answer(&change.pending, result.clone())));

@@ -1,4 +1,12 @@
-//! Bounds on access keys and admin tokens.
+//! Bounds on access keys and admin tokens, and the pauses of a proposer.
+
+/// A proposer that was outbid pauses for as many ticks as it has run, since its rival needs as many round trips and flushes.
+/// It pauses at most this many, because the rival may have died: a phase takes less with flushes of 250 ms.
+pub(crate) const OUTBID_PAUSE_TICKS_MAX: u32 = 8;
+
+/// An unanswered decree is sent again one tick later for each so many of its bytes, so that its copies do not fill a thin
+/// uplink. That is 0.5 Mbit/s for each peer.
+pub(crate) const RESENT_BYTES_PER_TICK: usize = 16 << 10;
 
 /// The shortest id of an access key, as in Garage. Below it: 400.
 pub(crate) const KEY_ID_CHARS_MIN: usize = 8;

@@ -45,6 +45,7 @@ mod tests;
 
 pub use proposer::{Proposer, ProposerPhase};
 
+use crate::limits::RESENT_BYTES_PER_TICK;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage;
@@ -64,6 +65,14 @@ pub struct Decree {
     pub founders: BTreeSet<NodeId>,
     /// The rows that it writes, to be merged with the existing ones.
     pub rows: ControlRows,
+}
+
+impl Decree {
+    /// The ticks to skip before a message with this decree is sent again.
+    pub(crate) fn resend_pause_ticks(&self) -> u32 {
+        let bytes: usize = self.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+        u32::try_from(bytes / RESENT_BYTES_PER_TICK).unwrap_or(u32::MAX)
+    }
 }
 
 /// The turns of an era, a power of two. Proposers take at most four a second, and seldom more than two for one decree.

@@ -1,4 +1,5 @@
 use super::{Accepted, Ballot, Decree, DecreeMessage};
+use crate::limits::OUTBID_PAUSE_TICKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
@@ -35,6 +36,9 @@ pub struct Proposer {
     /// Under this ballot or an earlier one.
     has_proposed: bool,
     chosen: Option<Box<Decree>>,
+    age_ticks: u32,
+    /// Ticks to skip before the requests are sent again.
+    pause_ticks: u32,
 }
 
 impl Proposer {
@@ -55,6 +59,8 @@ impl Proposer {
             accepted_by: BTreeSet::new(),
             has_proposed: false,
             chosen: None,
+            age_ticks: 0,
+            pause_ticks: 0,
         }
     }
 
@@ -92,7 +98,18 @@ impl Proposer {
         }
     }
 
-    /// The requests to send now, and to resend periodically.
+    /// Counts a tick, and returns whether the [`Proposer::requests`] are due again.
+    pub fn tick(&mut self) -> bool {
+        self.age_ticks = self.age_ticks.saturating_add(1);
+        if self.pause_ticks > 0 {
+            self.pause_ticks -= 1;
+            return false;
+        }
+        self.pause_ticks = self.proposed.as_deref().map_or(0, Decree::resend_pause_ticks);
+        true
+    }
+
+    /// The requests that have no answer yet.
     pub fn requests(&self) -> Vec<(NodeId, DecreeMessage)> {
         let request = match (&self.proposed, self.stage()) {
             (_, ProposerPhase::Chosen | ProposerPhase::Promised) => return Vec::new(),
@@ -125,6 +142,7 @@ impl Proposer {
             }
             DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
                 coverage::reach(Situation::ProposerOutbid);
+                self.pause_ticks = self.age_ticks.min(OUTBID_PAUSE_TICKS_MAX);
                 self.try_above(promised.round)
             }
             DecreeMessage::Promise { .. }
@@ -164,6 +182,7 @@ impl Proposer {
             return self.try_above(0);
         }
         coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || self.mine.as_deref() != Some(&decree));
+        self.pause_ticks = decree.resend_pause_ticks();
         self.proposed = Some(Box::new(decree));
         self.has_proposed = true;
         true

@@ -369,3 +369,19 @@ fn accepting_the_losses_ends_a_recovery_in_the_next_era() {
     recovery.accept_losses();
     assert_eq!(recovery.recovered(), Some(RecoveredPromise { number: 5, ballot: of_era(1), accepted: None }));
 }
+
+#[test]
+fn a_large_decree_is_sent_again_less_often() {
+    let due_ticks = |bytes: usize| {
+        let voter = NodeId([1; 32]);
+        let mut proposer = Proposer::new(voter, BTreeSet::from([voter]), 2, 0);
+        let Some((_, DecreeMessage::Prepare { number, ballot })) = proposer.requests().pop() else {
+            panic!()
+        };
+        proposer.on_reply(voter, DecreeMessage::Promise { number, ballot, accepted: None });
+        proposer.propose(Decree { number, rows: vec![(vec![1], vec![0; bytes])], ..Decree::default() });
+        (1..=10).filter(|_| proposer.tick()).collect::<Vec<_>>()
+    };
+    assert_eq!(due_ticks(100).len(), 10);
+    assert_eq!(due_ticks(64 << 10), [5, 10]);
+}

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::format::{FormatRange, FormatVersion};
-use troupe_base::limits::CONTROL_TICK_MS;
+use troupe_base::limits::{CONTROL_CONFIRM_S, CONTROL_TICK_MS};
 use troupe_base::mutation::{Mutation, turn_on};
 use troupe_store::CommitError;
 use troupe_store::lane::PersistError;
@@ -529,13 +529,7 @@ impl Cluster {
         self.rest(15);
         let asked = self.promises.len() + self.members.len() - self.strangers.len();
         for node in self.members.keys().copied().collect::<Vec<_>>() {
-            self.next += 1;
-            let request = RequestId(self.next);
-            let id = self.fresh_bucket();
-            let member = self.members.get_mut(&node).unwrap();
-            member.asked.insert(request, Promise::Bucket(id));
-            let command = Command::CreateBucket { id, global_alias: None, local_alias: None };
-            self.step(node, Event::Command { request, command });
+            self.create_bucket_at(node);
         }
         self.rest(8);
         if self.members.keys().all(|node| !self.state(*node).layouts.is_empty())
@@ -545,6 +539,16 @@ impl Cluster {
         }
         let found = self.difference();
         self.broken = self.broken.take().or(found);
+    }
+
+    fn create_bucket_at(&mut self, node: NodeId) {
+        self.next += 1;
+        let request = RequestId(self.next);
+        let id = self.fresh_bucket();
+        let member = self.members.get_mut(&node).unwrap();
+        member.asked.insert(request, Promise::Bucket(id));
+        let command = Command::CreateBucket { id, global_alias: None, local_alias: None };
+        self.step(node, Event::Command { request, command });
     }
 
     fn difference(&self) -> Option<String> {
@@ -616,6 +620,46 @@ fn nodes_agree_in_the_end_and_keep_what_they_promised() {
         versions += summary.version;
     }
     assert!(promises > 40 && versions > 9, "{promises} promises, {versions} versions");
+}
+
+/// Three nodes get a command each, `apart` steps of 50 ms after one another. A message takes one step, and a write
+/// `flush` steps. Returns how many commands succeed.
+fn compete(seed: u64, apart: u64, flush: u64) -> usize {
+    const TICK: u64 = CONTROL_TICK_MS / 50;
+    let mut cluster = Cluster::new(seed, 3);
+    cluster.found();
+    cluster.rest(5);
+    let before = cluster.promises.len();
+    let nodes: Vec<NodeId> = cluster.members.keys().copied().collect();
+    let phases = [(); 3].map(|()| cluster.random.random_range(0..TICK));
+    let mut flushing = [0; 3];
+    for step in 0..(CONTROL_CONFIRM_S + 5) * 20 {
+        for (from, to, envelope) in std::mem::take(&mut cluster.messages) {
+            cluster.step(to, Event::Received { from, envelope });
+        }
+        for (at, node) in nodes.iter().copied().enumerate() {
+            if step == at as u64 * apart {
+                cluster.create_bucket_at(node);
+            }
+            if step % TICK == phases[at] {
+                cluster.tick(node);
+            }
+            flushing[at] += u64::from(cluster.members[&node].writing.is_some());
+            if flushing[at] > flush {
+                flushing[at] = 0;
+                cluster.disk(node, false);
+            }
+        }
+    }
+    assert_eq!(cluster.broken, None);
+    cluster.promises.len() - before
+}
+
+#[test]
+fn commands_at_distant_nodes_with_slow_disks_do_not_starve_each_other() {
+    let runs = [2, 5].into_iter().flat_map(|flush| (0..10).map(move |apart| (apart, flush)));
+    let starved: Vec<_> = runs.filter(|(apart, flush)| compete(*apart, *apart, *flush) < 3).collect();
+    assert_eq!(starved, []);
 }
 
 #[test]
