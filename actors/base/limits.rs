@@ -1,4 +1,8 @@
 //! Every limit of the system in one place, with its reason and with what a caller sees at the limit.
+//!
+//! A time that waits for a peer or a disk follows a measurement, or says why it is a constant. A constant must hold on a *slow
+//! cluster*: round trips of 110 ms, uplinks of 2 Mbit/s, and flushes of 250 ms. A commit takes up to 0.5 s there, because it
+//! waits for the one before it.
 
 // ---- Keys, values and tokens ----
 
@@ -171,7 +175,8 @@ pub const LARGE_WRITE_COST_PER_MS: usize = 32 << 10;
 /// Milliseconds without another request after which the next large write need not keep that pace.
 pub const LARGE_WRITE_QUIET_MS: u64 = 50;
 
-/// Seconds that a user's write waits for admission. Beyond it: 503, nothing applied.
+/// Seconds that a user's write waits for admission. It follows the patience of clients, not the disk: a slower cluster should
+/// refuse more of a backlog. Beyond it: 503, nothing applied.
 pub const ADMISSION_TIMEOUT_S: u64 = 10;
 
 /// The same for a transaction, in milliseconds: while a backup waits for its bucket, and otherwise. It counts as a running
@@ -207,7 +212,8 @@ pub const TAKE_ITEMS_MAX: usize = CONDITIONAL_ITEMS_MAX;
 /// reached only if writers keep replacing the head of the range. Beyond it: 503, not applied.
 pub const TAKE_ATTEMPTS_MAX: usize = 16;
 
-/// How long a take may read its range without finding an item, in seconds. Beyond it: 503, not applied.
+/// How long a take may read its range without finding an item, in seconds. It follows the patience of clients, and is
+/// some ninety pages on a slow cluster. Beyond it: 503, not applied.
 pub const TAKE_SEARCH_TIMEOUT_S: u64 = 10;
 
 /// The shortest and the longest pause of a waiting take that no write wakes, in milliseconds. A job may be due by this
@@ -332,7 +338,8 @@ pub const STALL_WAIT_S: u64 = 15;
 /// How long a leader waits for another one to settle its proposal, in seconds. It then tries again itself.
 pub const SETTLE_TIMEOUT_S: u64 = 3;
 
-/// How long a stopping node waits for the writes that it coordinates for other nodes, in seconds.
+/// How long a stopping node waits for the writes that it coordinates for other nodes, in seconds. It is a third of the
+/// service manager's patience, and several transactions on a slow cluster. Beyond it their outcome is unknown.
 pub const DRAIN_TIMEOUT_S: u64 = 10;
 
 /// How long a leader waits for one replica's promise or acceptance, in seconds. It asks the other replicas much sooner.
@@ -357,10 +364,11 @@ pub const REPLICA_READ_TIMEOUT_S: u64 = 5;
 /// expose one slow disk. The measured round trip is added to the upper bound.
 pub const HEDGE_MS: std::ops::RangeInclusive<u64> = 2..=200;
 
-/// The hedge delay before any response was timed.
+/// The hedge delay beyond the round trip, before any response was timed.
 pub const HEDGE_MS_DEFAULT: u64 = 50;
 
-/// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds. Beyond it: 503.
+/// How long a poll waits until it is subscribed at as many replicas as it needs, in milliseconds. That takes one round
+/// trip of a small message for each replica that is tried, and no flush. Beyond it: 503.
 pub const SUBSCRIBE_TIMEOUT_MS: u64 = 5_000;
 
 /// If a replica answers a poll's read but refuses its subscription, the poll tries again after this many milliseconds.
@@ -465,11 +473,13 @@ pub const REPLICATION_FACTOR_MAX: usize = 7;
 /// Control plane commands queued behind the current one. Beyond it: 503, nothing applied.
 pub const CONTROL_QUEUE_MAX: usize = 256;
 
-/// How long a control plane change waits for a majority of the storage nodes, in seconds: many times what reachable
-/// nodes take. Beyond it: 503, with what is known about the outcome.
+/// How long a control plane change waits for a majority of the storage nodes, in seconds. It follows the patience of callers,
+/// and includes the wait behind other changes. Each takes three round trips and four commits, so a slow cluster completes
+/// about five that arrive together. Beyond it: 503, with what is known about the outcome.
 pub const CONTROL_CONFIRM_S: u64 = 10;
 
-/// Milliseconds between two ticks of the control plane. Each tick resends unanswered messages.
+/// Milliseconds between two ticks of the control plane. A tick resends small unanswered messages. Their copies
+/// cost no flush, so it may be shorter than a round trip.
 pub const CONTROL_TICK_MS: u64 = 250;
 
 /// Milliseconds between two digest exchanges that a node begins, round-robin over its peers. The next exchange finds a
@@ -498,10 +508,13 @@ pub const DECREES_KEPT_MAX: usize = 64;
 /// Bytes of the rows of those decrees.
 pub const DECREES_KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// Milliseconds after which a voter completes a proposal that its proposer abandoned.
+/// Milliseconds after which a voter completes a proposal that its proposer abandoned. It counts from the last request
+/// of any proposer. The outcome follows that after a round trip and at most three commits: 1.6 s on a slow cluster. A voter
+/// that acts too early proposes the same decree.
 pub const DECREE_FINISHED_AFTER_MS: u64 = 2000;
 
-/// Milliseconds that each further voter waits longer, so that two voters do not preempt each other.
+/// Milliseconds that each further voter waits longer, so that two voters do not preempt each other. The first one's
+/// request must arrive in that time, which takes no flush.
 pub const DECREE_STAGGER_MS: u64 = 1000;
 
 /// The latest wall clock time, in milliseconds since 1970: the year 6429. A later reading is clamped, so that stamps,
@@ -550,11 +563,11 @@ pub const REPORTED_STORES_MAX: usize = 1024;
 pub const STARTS_REMEMBERED_MAX: usize = 256;
 
 /// Seconds that a starting node waits for the remaining replicas once a majority has reported the last commit it saw of
-/// this node.
+/// this node. On a slow cluster a link and an answer take under a second. A replica that is down delays the start this long.
 pub const ANSWERS_AWAITED_TICKS: u32 = 3;
 
-/// Seconds between two saves of the newest commits that peers reported. A crash loses at most this interval, which
-/// could hide only a restored image that is younger than the interval.
+/// Seconds between two saves of the newest commits that peers reported. A crash loses at most this interval and one
+/// save, which could hide only a restored image that is younger than that.
 pub const PEER_COMMITS_SAVE_TICKS: u32 = 2;
 
 // ---- Store and journal ----
@@ -573,7 +586,8 @@ pub const READER_STACK_BYTES: usize = 1 << 20;
 /// Seconds without work after which such a thread ends.
 pub const READER_IDLE_S: u64 = 10;
 
-/// How long a request waits for its rows to be read from the disk, in seconds. Then it fails without effect.
+/// How long a request waits for its rows to be read from the disk, in seconds. It follows the patience of clients:
+/// a read needs no flush, and waits behind few. Then it fails without effect.
 pub const DISK_READ_TIMEOUT_S: u64 = 10;
 
 /// While pages are found in memory, one read in this many is checked for absent pages. About as many reads wait in place
@@ -651,7 +665,7 @@ pub const CHECKPOINT_ITEM_REMOVALS: usize = 4_096;
 pub const CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 
 /// Bounds of the rows per checkpoint transaction (fewer when space is short). The number adapts so that a transaction
-/// takes about [`CHECKPOINT_STEP_MS`], because a group's sync waits while the disk writes its pages.
+/// writes for about [`CHECKPOINT_STEP_MS`], because a group's sync waits while the disk writes its pages.
 pub const CHECKPOINT_STEP_ROWS: std::ops::RangeInclusive<usize> = 64..=16_384;
 
 /// Bytes of rows that one transaction of a checkpoint writes, unless a single row is larger. LMDB keeps the pages that it
@@ -665,14 +679,17 @@ pub const CHECKPOINT_STEP_PARTITIONS_MAX: usize = 1_024;
 /// Leaves behind a full one in which a checkpoint looks for room before it splits that one. More gain under 1 % each.
 pub const SHIFT_LEAVES_MAX: usize = 3;
 
-/// Target duration of one checkpoint transaction, in milliseconds.
+/// Target duration of one checkpoint transaction without its flushes, in milliseconds. If those are measured to take longer, their
+/// time is the target.
 pub const CHECKPOINT_STEP_MS: u64 = 100;
 
 /// Longest delay of a group when the journal is nearly full, in milliseconds. The delay slows writers to the rate of
-/// the checkpoints. Without it they would fill the journal and stall.
+/// the checkpoints. Without it they would fill the journal and stall. It adds to the group's flush, which slows writers by
+/// itself on a slow disk.
 pub const BACK_PRESSURE_MS_MAX: u64 = 100;
 
-/// How often a relaxed journal is synced, in milliseconds. A machine crash may lose the writes of this interval.
+/// The pause between two syncs of a relaxed journal, in milliseconds. A machine crash may lose the writes of this pause and of
+/// two flushes.
 pub const RELAXED_SYNC_INTERVAL_MS: u64 = 100;
 
 // ---- Store maintenance ----
@@ -707,7 +724,8 @@ pub const ROW_CHECK_ROWS_MAX: usize = 10_000;
 pub const ROW_CHECKS_MAX: usize = 16;
 
 /// How long a read, or a write that this node coordinates, waits for the row check of its segments, in milliseconds.
-/// Then another replica is asked. If no replica is ready, the client gets a 503.
+/// Then another replica is asked. If no replica is ready, the client gets a 503. The check only reads the local disk, and goes
+/// on meanwhile, so a later request finds it done.
 pub const ROW_CHECK_WAIT_MS: u64 = 500;
 
 /// Bytes of items that the row check reads each second in the background: 100 GB in seven hours. Requests do not wait
@@ -766,7 +784,8 @@ pub const ANTI_ENTROPY_RETRY_MS: u64 = 1_000;
 pub const ANTI_ENTROPY_FULL_PAUSE_MS: u64 = 30_000;
 
 /// How long a difference must last before it is repaired, in milliseconds: writes in flight to the other replica look
-/// like differences for as long as a commit takes.
+/// like differences for as long as a commit takes. The round trip of the second look adds to it. On a disk that is slower than
+/// both, a round may send a write in flight a second time, which changes nothing.
 pub const ANTI_ENTROPY_RECHECK_MS: u64 = 100;
 
 /// How long another replica may work on one request, in milliseconds: more than a busy disk takes for a commit. Beyond it the
@@ -1100,7 +1119,8 @@ pub const CLOCK_SAVE_INTERVAL_MS: u64 = 60_000;
 /// saved time counts for deletions for [`CLOCK_DISTRUST_MS`], unless its peers or an operator confirm the clock.
 pub const CLOCK_START_GAP_MS_MAX: u64 = 5 * 60_000;
 
-/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first.
+/// A peer's clock that seems to have fallen back by more than this is taken for a delayed message at first. Distance
+/// does not matter, because it delays every report alike.
 pub const PEER_CLOCK_DELAY_MS_MAX: u64 = 100;
 
 /// How long a peer's clock must seem to have fallen back before that is believed. A queue of delayed messages drains

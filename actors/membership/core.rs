@@ -408,11 +408,11 @@ impl Timers {
     }
 }
 
-/// The probe period. A member that has not answered by its end is suspected. A healthy link answers within
-/// milliseconds.
+/// The probe period. A member that has not answered by its end is suspected. It holds a direct and an indirect probe,
+/// which are three round trips, at 300 ms each. No probe waits for a disk, and no request is routed by the verdict.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a direct probe waits before other members are asked to probe indirectly.
+/// How long a direct probe waits before other members are asked to probe indirectly. A later answer still counts.
 const PROBE_ROUND_TRIP: Duration = Duration::from_millis(400);
 
 /// How long a suspect has to refute. The suspicion must reach it and its refutation must reach all members, each in

@@ -50,5 +50,6 @@ pub(super) const GUESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const GUESS_QUEUES: usize = 16;
 
 /// How long `GetKeyInfo` waits for a count of what the key stores. Commands look a key up before they revoke it, also
-/// while nodes hang. At the limit: the answer lacks `storedBytes`.
+/// while nodes hang. So it follows the operator's patience, and allows for nine round trips between distant sites.
+/// At the limit: the answer lacks `storedBytes`.
 pub(crate) const KEY_COUNT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -115,8 +115,9 @@ pub(crate) const FAN_OUT_BURST: Duration = Duration::from_millis(40);
 /// What a page is taken to cost beyond its measured time: waking its watch, and writing to the socket.
 pub(crate) const FAN_OUT_PAGE_OVERHEAD: Duration = Duration::from_micros(50);
 
-/// How long a stopping node still accepts connections that were being established.
-pub(crate) const HANDSHAKE: Duration = Duration::from_millis(100);
+/// How long a stopping node still accepts connections that were being established. Nothing is measured of their
+/// clients yet, so this covers a round trip to a distant site. A slower one is reset.
+pub(crate) const HANDSHAKE: Duration = Duration::from_millis(200);
 
 /// How long the accepting thread gets to stop.
 pub(crate) const ACCEPT_PAUSED: Duration = Duration::from_millis(2);
@@ -129,7 +130,8 @@ pub(crate) const LEAVE: Duration = Duration::from_millis(500);
 /// closes the idle ones. A request that crosses the close gets 408.
 pub(crate) const LEAVE_ROUNDS_MAX: usize = 6;
 
-/// Requests in progress have this long to finish after a stop was asked for, in seconds.
+/// Requests in progress have this long to finish after a stop was asked for, in seconds. It is a third of the
+/// service manager's patience, and several transactions between distant sites with slow disks.
 pub(crate) const DRAIN_S: u64 = 10;
 
 /// How far `issued` in a policy and `now` in a revocation may be ahead of the node's clock. Credentials from the future
