@@ -24,6 +24,7 @@ const PAGES: &str = concat!(
     include_str!("../../docs/how-to/disk-space.md"),
     include_str!("../../docs/how-to/scrub.md"),
 );
+const SEVERAL_SITES: &str = include_str!("../../docs/how-to/several-sites.md");
 const SECRET: &str = "TROUPE_RPC_SECRET=6c1f0e0b3c2d4a5968778695a4b3c2d1e0f00112233445566778899aabbccdde\n";
 
 /// Machines that are no part of the cluster.
@@ -188,7 +189,7 @@ fn every_guide_with_marked_steps_is_followed_by_a_test() {
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/how-to")).unwrap() {
         let path = entry.unwrap().path();
         let page = fs::read_to_string(&path).unwrap();
-        let is_followed = [PAGES, crate::growth::PAGES, crate::backup::guide::PAGES]
+        let is_followed = [PAGES, SEVERAL_SITES, crate::growth::PAGES, crate::backup::guide::PAGES]
             .iter()
             .any(|pages| pages.contains(&page));
         assert!(is_followed || !page.contains("<!-- tried on "), "no test follows {}", path.display());
@@ -253,6 +254,38 @@ fn the_guide_leads_from_empty_machines_to_a_cluster_and_keeps_it_running() {
     }
     let buckets = machines[0].run("troupe bucket list");
     assert!(buckets.contains("data") && !snapshot.is_empty() && !dead.is_empty(), "{buckets}");
+}
+
+/// Addresses stand in for the names, which only root could define. The torture suite uses names. The last site is behind NAT,
+/// so no node knows where it listens.
+#[test]
+fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_reached() {
+    const NAMES: [&str; 3] = ["north", "east", "south"];
+    let _permit = ClusterPermit::take(3);
+    let machines = [7, 8, 9].map(|number| Machine::new(Site::Operating, number));
+    let installation: Vec<Step> =
+        steps().into_iter().take_while(|step| !step.script.contains("troupe.toml")).collect();
+    for Step { place, script } in steps_of(SEVERAL_SITES) {
+        if place == "one site" {
+            machines.iter().for_each(serves);
+            machines[2].run(script);
+            continue;
+        }
+        let script = script
+            .replace(", \"south.example.org:3901\"", "")
+            .replace("north.example.org", &machines[0].address())
+            .replace("east.example.org", &machines[1].address());
+        for (machine, name) in machines.iter().zip(NAMES) {
+            installation.iter().for_each(|step| _ = machine.run(step.script));
+            let script = match name {
+                "south" => script.replace("rpc_public_addr", "#").replace("[::]:3901", "0.0.0.0:0"),
+                _ => script.replace("$site.example.org", "$ADDRESS"),
+            };
+            machine.run(&script.replace("[::]", "$ADDRESS").replace("site=north", &format!("site={name}")));
+        }
+    }
+    let layout = machines[2].run("troupe layout show");
+    assert!(NAMES.iter().all(|zone| layout.contains(zone)) && layout.contains("degraded"), "{layout}");
 }
 
 /// The configuration names no peers.
