@@ -1,7 +1,10 @@
 //! Bounds on access keys and admin tokens, and the pauses of a proposer.
 
-/// A proposer that was outbid pauses for as many ticks as it has run, since its rival needs as many round trips and flushes.
-/// It pauses at most this many, because the rival may have died: a phase takes less with flushes of 250 ms.
+/// A proposer that was outbid pauses this many times as long as it has run. That was about one flush, and its rival needs up
+/// to four until the decree is stored here, which ends the pause.
+pub(crate) const OUTBID_PAUSE_FACTOR: u32 = 4;
+
+/// The longest such pause, because the rival may have died. A rival needs less with flushes of 250 ms.
 pub(crate) const OUTBID_PAUSE_TICKS_MAX: u32 = 8;
 
 /// An unanswered decree is sent again one tick later for each so many of its bytes, so that its copies do not fill a thin

@@ -1,5 +1,5 @@
 use super::{Accepted, Ballot, Decree, DecreeMessage};
-use crate::limits::OUTBID_PAUSE_TICKS_MAX;
+use crate::limits::{OUTBID_PAUSE_FACTOR, OUTBID_PAUSE_TICKS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
@@ -142,7 +142,10 @@ impl Proposer {
             }
             DecreeMessage::Refused { number, ballot, promised } if self.is_current(number, ballot) => {
                 coverage::reach(Situation::ProposerOutbid);
-                self.pause_ticks = self.age_ticks.min(OUTBID_PAUSE_TICKS_MAX);
+                // The first tick may have come at once.
+                let whole_ticks = self.age_ticks.saturating_sub(1);
+                self.pause_ticks =
+                    whole_ticks.saturating_mul(OUTBID_PAUSE_FACTOR).min(OUTBID_PAUSE_TICKS_MAX);
                 self.try_above(promised.round)
             }
             DecreeMessage::Promise { .. }
