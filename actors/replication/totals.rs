@@ -20,8 +20,9 @@ use troupe_control::layout::ShardSet;
 use troupe_store::partition::{PartitionState, StoredPartition};
 use troupe_store::range::KeyRange;
 use troupe_store::totals::{BucketTotal, Growth};
+use troupe_transport::LinkState;
 
-/// How long another node may take for totals from its memory, before the next replica is asked.
+/// How long another node may take for totals from its memory, beyond the transit. Then the next replica is asked.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The totals of some buckets in some shards. It is also the answer to [`Message::BucketTotals`], fields in this order.
@@ -71,7 +72,8 @@ pub(super) async fn collect(router: &Router, buckets: &[BucketId]) -> CollectedT
     while let Some(asked) = next_replicas(router, &found.shards, &mut tried) {
         let answers = asked.into_iter().map(|(node, shards)| {
             let request = Message::BucketTotals { buckets: buckets.to_vec(), shards: Box::new(shards) };
-            timeout(RESPONSE_TIMEOUT, ask::<CollectedTotals>(router, node, request))
+            let transit = router.peers().links().get(&node).map(LinkState::transit).unwrap_or_default();
+            timeout(RESPONSE_TIMEOUT + transit, ask::<CollectedTotals>(router, node, request))
         });
         for answer in join_all(answers).await.into_iter().flatten().flatten() {
             for (bucket, total) in answer.held {

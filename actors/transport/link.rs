@@ -3,7 +3,8 @@ use std::time::Duration;
 use troupe_base::format::FormatRange;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    DUPLICATES_REPORTED_MAX, LOCATION_BYTES_MAX, PING_TIMEOUT_MS, TRANSFER_MS_DEFAULT,
+    DUPLICATES_REPORTED_MAX, LINK_ROUND_TRIP_MS_MAX, LINK_ROUND_TRIPS, LOCATION_BYTES_MAX, PING_TIMEOUT_MS,
+    TRANSFER_MS_DEFAULT,
 };
 
 /// One of the two connections to a peer.
@@ -72,6 +73,14 @@ pub struct LinkState {
     pub environments: Vec<Environment>,
     /// The health that the peer reported in its latest ping.
     pub condition: NodeCondition,
+}
+
+impl LinkState {
+    /// What a plain timeout for a small request should add for this link: [`LINK_ROUND_TRIPS`] of its round trips.
+    pub fn transit(&self) -> Duration {
+        let round_trip = Duration::from_micros(self.round_trip_us.unwrap_or(0));
+        round_trip.min(Duration::from_millis(LINK_ROUND_TRIP_MS_MAX)) * LINK_ROUND_TRIPS
+    }
 }
 
 /// Whether a node's disk accepts writes.

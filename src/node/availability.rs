@@ -16,9 +16,9 @@ use troupe_control::Control;
 use troupe_control::layout::{Layout, ReplicaSet};
 use troupe_gateway::metrics::CountedPeers;
 use troupe_shard::Shards;
-use troupe_transport::DiskState;
+use troupe_transport::{DiskState, LinkState, Transport};
 
-/// How long a replica may take to respond. A slower one also delays clients.
+/// How long a replica may take to respond, beyond the transit. A slower one also delays clients.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a result is cached. Load balancers ask often, and unauthenticated clients may too.
@@ -57,8 +57,9 @@ impl Prober {
         let others = layout.nodes().into_iter().filter(|node| *node != self.node);
         let asked = others.map(|node| {
             let answer = operator::ask(&*self.rpc, node, &LocalCall::GetServing);
+            let transit = self.rpc.links().get(&node).map(LinkState::transit).unwrap_or_default();
             async move {
-                match timeout(RESPONSE_TIMEOUT, answer).await {
+                match timeout(RESPONSE_TIMEOUT + transit, answer).await {
                     Ok(LocalAnswer::Success(answer)) => Some((node, serde_json::from_value(answer).ok()?)),
                     Ok(LocalAnswer::Error(_)) | Err(_) => None,
                 }

@@ -28,7 +28,8 @@ use troupe_transport::PeerAddr;
 /// Nodes that one call may connect to, because the call waits for each. At the limit: 400.
 const CONNECTS_MAX: usize = 100;
 
-/// How long other nodes have to report their free space, memory and totals. The rest of the status does not depend on them.
+/// How long other nodes have to report their free space, memory and totals. The rest of the status does not depend on them,
+/// so this follows the operator's patience. It is nine round trips between distant sites.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn endpoints() -> Vec<Endpoint> {
