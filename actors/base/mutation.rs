@@ -278,6 +278,8 @@ mutations! {
     OnlyTheLeadersPurgeCounts,
     /// A group that only reads is answered although the replies show a part of a newer leader's proposal.
     NewerProposalReadInPart,
+    /// A new leader answers without a proposal, so an older one that its majority lacks can still take effect.
+    AnsweredBeforeTheFirstProposal,
     /// A leader drops a proposal that its own replica refuses, although it has sent it to another one.
     SentProposalWithdrawn,
     /// A leader that finds its previous proposal open again takes it for the present one.

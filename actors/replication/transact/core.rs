@@ -1,18 +1,20 @@
 //! The leader's state machine: it decides one group of transactions.
 //!
 //! This is CASPaxos (Rystsov: "CASPaxos: Replicated State Machines without logs", 2018), in which the register's value
-//! is the newest change and the state lies in the rows. Four rules go beyond the paper:
+//! is the newest change and the state lies in the rows. Five rules go beyond the paper:
 //!
 //! * A proposal is *finished* before the next one is evaluated: chosen, and stored at a majority of each live layout
 //!   version. So the rows of any majority show all earlier conditional writes.
 //! * The leader's own replica is part of every majority. So a replica that loses its disk finds at the leader whatever
 //!   its answers have helped to decide.
 //! * A leader keeps its ballot from one group to the next, unless one of its proposals may be open.
+//! * A leader gives no answer before a proposal is finished under its ballot. That voids the open proposals of earlier
+//!   leaders, which would otherwise take effect after answers that did not see them.
 //! * A leader that is interrupted after it has proposed finds out what became of its proposal, from the [`Lineage`] of
 //!   the newest one. If its own replica fails or stalls, it hands the proposal over to another leader.
 
 use super::apply::LeaderTime;
-use super::group::{Evaluation, Group, MergedItems, QueuedTransaction};
+use super::group::{Evaluation, Group, MergedItems, Predecessor, QueuedTransaction};
 use super::request::RequestOutcome;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -333,6 +335,7 @@ impl Decision {
 
     /// Proposes the open proposal of `register` under this leader's ballot.
     fn propose(&mut self, mut register: Register, effects: &mut Vec<Effect>) {
+        debug_assert!(register.open.is_some(), "a finished proposal is not proposed again");
         // The replicas that have just answered are the likeliest to answer again.
         let votes = &self.votes;
         self.plan.peers.sort_by_key(|peer| !matches!(votes.get(peer), Some(Vote::Granted { .. })));
@@ -379,7 +382,8 @@ impl Decision {
             }
             Phase::Accept(_) | Phase::Store(_) | Phase::HandOver(_) | Phase::Pause | Phase::Done => return,
         };
-        self.votes.insert(node, Vote::Asked);
+        let earlier = self.votes.insert(node, Vote::Asked);
+        debug_assert_eq!(earlier, None, "a replica has one vote in a phase");
         effects.push(Effect::Ask { phase: self.phase_id, node, request });
     }
 
@@ -532,7 +536,8 @@ impl Decision {
             && self.doubted.is_none()
             && self.group.is_repeated(items)
         {
-            return self.finish(self.group.evaluate(items, (0, 0), now, self.plan.limits).outcomes, effects);
+            let evaluation = self.group.evaluate(items, Predecessor::default(), now, self.plan.limits);
+            return self.finish(evaluation.outcomes, effects);
         }
         if is_on(Mutation::OpenProposalIgnored) {
             newest.open = None;
@@ -582,15 +587,22 @@ impl Decision {
         effects: &mut Vec<Effect>,
     ) {
         let previous = self.term.finished.time;
+        debug_assert!(self.evaluation.is_none(), "a group is evaluated again only once its proposal is void");
+        debug_assert_eq!(self.term.ballot, Some(self.ballot), "a majority has promised the ballot");
+        let may_have_rival = self.term.finished.ballot != self.ballot
+            && !self.plan.layout.is_sole_holder(self.plan.node, self.plan.shard)
+            && !is_on(Mutation::AnsweredBeforeTheFirstProposal);
+        let predecessor = Predecessor { time: previous, newest_time, may_have_rival };
         let Evaluation { outcomes, states, recorded, time } =
-            self.group.evaluate(items, (previous, newest_time), now, self.plan.limits);
-        if time.is_none() && (states.is_empty() || is_on(Mutation::RefusedWithoutTheRepair)) {
+            self.group.evaluate(items, predecessor, now, self.plan.limits);
+        if time.is_none() && states.is_empty() {
             return self.finish(outcomes, effects);
         }
         self.evaluation = Some(outcomes);
         // The contexts are in the states.
         let states = Arc::new(States { clock: Context::empty(), items: states, outcomes: recorded });
         let Some(time) = time else { return self.store(states, None, effects) };
+        debug_assert!(time > previous, "times ascend from one proposal to the next");
         let id = ProposalId { ballot: self.ballot, time };
         let open = Some(Proposal { origin: id.ballot, previous, states });
         let register =
@@ -665,6 +677,7 @@ impl Decision {
     }
 
     fn finish(&mut self, outcomes: Vec<RequestOutcome>, effects: &mut Vec<Effect>) {
+        debug_assert!(outcomes.len() <= self.group.len(), "a request has one outcome");
         self.enter(Phase::Done);
         effects.push(Effect::Finish(outcomes));
     }

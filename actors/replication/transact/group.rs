@@ -92,6 +92,17 @@ struct MergedItem {
     differs: bool,
 }
 
+/// What the leader knows of the proposals before a group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Predecessor {
+    /// The time of the newest one, which is finished.
+    pub(super) time: u64,
+    /// The newest time that a replica has reported to be used.
+    pub(super) newest_time: u64,
+    /// Whether a replica that was not asked may hold an open proposal that outranks it.
+    pub(super) may_have_rival: bool,
+}
+
 /// What a group comes to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evaluation {
@@ -254,16 +265,16 @@ impl Group {
         !self.is_empty() && merged.outcomes.iter().filter(|known| known.bytes() > 0).count() == self.len()
     }
 
-    /// Decides the requests in order, each by the state that those before it left. `finished` is the time of the newest
-    /// proposal that the leader knows, and `used` the newest time that a replica has reported.
+    /// Decides the requests in order, each by the state that those before it left.
     pub(super) fn evaluate(
         &self,
         merged: &MergedItems,
-        (finished, used): (u64, u64),
+        predecessor: Predecessor,
         now: LeaderTime,
         limits: ShardLimits,
     ) -> Evaluation {
-        let time = merged.newest_time().max(used).max(finished);
+        let finished = predecessor.time;
+        let time = merged.newest_time().max(predecessor.newest_time).max(finished);
         let applier = Applier { now, limits, time };
         let written = BTreeMap::new();
         let recorded = BTreeMap::new();
@@ -273,13 +284,19 @@ impl Group {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
             None => evaluator.decide(at, None),
         });
-        let outcomes = outcomes.collect();
+        let outcomes: Vec<RequestOutcome> = outcomes.collect();
         let Evaluator { mut applier, mut written, recorded, .. } = evaluator;
         // Rows spread one by one, so the replies may show a part of a newer leader's proposal. Then the group is proposed
         // even if it only reads. That fails if there is such a leader, and otherwise moves the register past the trace.
         let is_overtaken = time > finished && !is_on(Mutation::NewerProposalReadInPart);
-        let time = (is_overtaken || !written.is_empty() || !recorded.is_empty()).then(|| applier.next_time());
-        for ((at, key), item) in self.items.iter().zip(&merged.items).filter(|(_, item)| item.differs) {
+        let voids_rival = predecessor.may_have_rival
+            && outcomes.iter().any(|outcome| *outcome != Err(WriteError::Contended));
+        let has_changes = !written.is_empty() || !recorded.is_empty();
+        let time = (has_changes || is_overtaken || voids_rival).then(|| applier.next_time());
+        let repairs = has_changes || !is_on(Mutation::RefusedWithoutTheRepair);
+        for ((at, key), item) in
+            self.items.iter().zip(&merged.items).filter(|(_, item)| item.differs && repairs)
+        {
             written
                 .entry(key.clone())
                 .or_insert((&self.requests[*at].transaction.partition, item.state.borrowed()));

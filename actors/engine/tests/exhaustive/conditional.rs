@@ -234,9 +234,26 @@ const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "a read of two items while another leader writes them, and repair moves one",
         versions: THREE,
-        racers: &[Racer { wish: Wish::Read, ..at(0, &[2]) }, copy_at(1, &[0])],
-        bounds: Bounds { repairs: 1, steps: 22, ..NONE },
+        // The first read gives its leader a finished proposal, so that the second needs none.
+        racers: &[
+            Racer { wish: Wish::Read, ..at(0, &[2]) },
+            Racer { wish: Wish::Read, ..at(0, &[2]) },
+            copy_at(1, &[0]),
+        ],
+        bounds: Bounds { repairs: 1, steps: 27, ..NONE },
         mutations: &[Mutation::NewerProposalReadInPart],
+        is_long: false,
+    },
+    Scenario {
+        name: "a read without the replica of a leader that has crashed, and that leader's return",
+        versions: THREE,
+        racers: &[
+            copy_at(0, &[2]),
+            Racer { wish: Wish::Read, waits: true, ..at(1, &[2]) },
+            Racer { wish: Wish::Nothing, waits: true, ..at(0, &[2]) },
+        ],
+        bounds: Bounds { crashes: 1, steps: 20, ..NONE },
+        mutations: &[Mutation::AnsweredBeforeTheFirstProposal],
         is_long: false,
     },
     Scenario {

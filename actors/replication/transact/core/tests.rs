@@ -291,14 +291,24 @@ fn each_live_version_needs_its_majority_and_replicas_that_are_still_filled_count
 
 #[test]
 fn a_refusal_is_answered_at_once_unless_it_rests_on_a_value_that_a_majority_may_lack() {
-    let mut leader = Leader { item: existing(), ..Leader::new(plan(3)) };
+    let mut earlier = Leader::proposing();
+    earlier.finished();
+    let mut leader = Leader { item: existing(), ..earlier.next(create()) };
     assert_eq!(leader.promised(), "ConditionFailed");
 
-    let mut leader = Leader::new(plan(5));
+    let mut leader = Leader::of(Decision::start(earlier.decision.term(), plan(5), create()));
     assert_eq!([leader.promise(1), leader.promise(2)], ["prepare 2, prepare 3", ""]);
     leader.item = existing();
     assert_eq!(leader.promise(3), "prepare 2", "an equal hash does not show what its clock covers");
     assert_eq!([leader.promise(2), leader.stored()], ["store 1", "ConditionFailed"]);
+}
+
+#[test]
+fn a_new_leader_proposes_before_its_first_answer_unless_it_is_the_only_replica() {
+    let mut leader = Leader { item: existing(), ..Leader::new(plan(3)) };
+    assert_eq!([leader.promised(), leader.finished()], ["accept 1, accept 2", "ConditionFailed"]);
+    assert_eq!(Leader { item: existing(), ..leader.next(create()) }.promised(), "ConditionFailed");
+    assert_eq!(Leader { item: existing(), ..Leader::new(plan(1)) }.promise(1), "ConditionFailed");
 }
 
 #[test]
@@ -369,7 +379,8 @@ fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
     let (effect, mut void) = interrupted(Lineage::default());
     assert_eq!((effect.as_str(), void.decision.proposed()), ("prepare 1", None));
     void.item = existing();
-    assert_eq!(void.promised(), "ConditionFailed", "it is evaluated again, on the rows after the rival's");
+    void.promised();
+    assert_eq!(void.finished(), "ConditionFailed", "it is evaluated again, on the rows after the rival's");
     assert_eq!(interrupted(displaced()).0, format!("{UNKNOWN:?}"));
 }
 

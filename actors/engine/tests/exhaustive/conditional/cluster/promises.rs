@@ -80,6 +80,14 @@ impl Cluster {
     fn check_reads(&self) -> Checked {
         for (racer, found) in &self.reads {
             require(found[0] == found[1], "a read sees all of a transaction or nothing")?;
+            // A racer that waits begins when the leaders before it have ended.
+            let is_repeated =
+                self.racers[*racer..].iter().any(|later| matches!(later.wish, Wish::Count { .. }));
+            let is_last_word = self.racers[*racer].waits && !is_repeated;
+            require(
+                found[0] || !is_last_word || self.counts.is_empty(),
+                "a request that had ended takes no effect after a read that did not see it",
+            )?;
             match found[0] {
                 true => require(self.is_read(has_counted), "every read finds what an earlier one found")?,
                 false => require(
