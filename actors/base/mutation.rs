@@ -298,6 +298,8 @@ mutations! {
     StalledLeaderStays,
     /// A take does not check whether its candidates still have a value.
     TakeTrustsItsCandidates,
+    /// A take misses the items that transactions have written since its candidates were read.
+    TakeMissesNewItems,
     /// A commit leaves a deleted run as it is although it writes a value into it.
     ValueLeftInDeletedRun,
     /// A range read takes a tombstone that a replica omitted from its page for an item without a row.

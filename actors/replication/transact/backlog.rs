@@ -58,7 +58,8 @@ impl<C> Backlog<C> {
     }
 
     /// The next group; empty if nothing waits. Only a key's own credentials get a large one, while no other account waits.
-    pub(super) fn next_group(&mut self) -> Vec<BacklogEntry<C>> {
+    /// `complete` gives a take its candidates.
+    pub(super) fn next_group(&mut self, complete: impl Fn(&mut BacklogEntry<C>)) -> Vec<BacklogEntry<C>> {
         let Some((first, _)) = self.queue.peek() else {
             // An idle shard keeps no memory for accounts.
             self.queue = FairQueue::default();
@@ -78,8 +79,7 @@ impl<C> Backlog<C> {
                 self.queue.charge(account, cost as u64);
             }
         }
-        // Takes share their candidates only while they are neighbours.
-        group.sort_by_key(|entry| (entry.account != first, entry.account));
+        group.iter_mut().for_each(complete);
         let size = group_size(group.iter().map(|entry| &entry.request));
         self.put_back(group.split_off(size));
         group
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn next(backlog: &mut Backlog<char>) -> String {
-        backlog.next_group().iter().map(|entry| entry.client).collect()
+        backlog.next_group(|_| ()).iter().map(|entry| entry.client).collect()
     }
 
     #[test]
@@ -160,7 +160,7 @@ mod tests {
         push(&mut backlog, "eeee", 900);
         assert_eq!(next(&mut backlog), "e");
         push(&mut backlog, "aba", 1);
-        assert_eq!([(); 2].map(|()| next(&mut backlog)), ["aab", "e"]);
+        assert_eq!([(); 2].map(|()| next(&mut backlog)), ["aba", "e"]);
     }
 
     #[test]

@@ -45,6 +45,13 @@ pub struct LeaderTerm {
     was_refused: bool,
 }
 
+impl LeaderTerm {
+    /// A time up to which all chosen proposals are finished.
+    pub fn finished_time(&self) -> u64 {
+        self.finished.time
+    }
+}
+
 /// The circumstances in which a group is decided.
 #[derive(Clone, Debug)]
 pub struct DecisionPlan {
@@ -133,6 +140,8 @@ pub struct Decision {
     /// A register that holds the proposal whose fate the decision has to find out: the group's, or one to be settled.
     doubted: Option<Register>,
     verdict: Option<Verdict>,
+    /// See [`Decision::last_finished`].
+    last_finished: Option<Register>,
 }
 
 #[derive(Clone, Debug)]
@@ -209,6 +218,7 @@ impl Decision {
             evaluation: None,
             doubted,
             verdict: None,
+            last_finished: None,
         };
         let mut effects = Vec::new();
         match term.ballot {
@@ -273,6 +283,11 @@ impl Decision {
     /// The result of [`Decision::settle`], once the decision has finished. `None` if it could not find out.
     pub fn verdict(&self) -> Option<Verdict> {
         self.verdict
+    }
+
+    /// A register that holds the last proposal which this decision has finished.
+    pub fn last_finished(&self) -> Option<&Register> {
+        self.last_finished.as_ref()
     }
 
     /// What the next decision starts with, once this one has finished.
@@ -632,6 +647,7 @@ impl Decision {
             self.term.finished = *accepted;
             self.term.lineage = *lineage;
             self.term.ballot = Some(self.ballot);
+            self.last_finished.clone_from(chosen);
         }
         match self.evaluation.take_if(|_| is_own) {
             Some(outcomes) => self.finish(outcomes, effects),

@@ -7,6 +7,7 @@
 //! ```
 
 use super::apply::{Applier, ItemsByKey, LeaderTime};
+use super::candidates::TakeCandidates;
 use super::request::{
     Idempotency, ItemOperation, OperationResult, RequestOutcome, TakeQuery, Transaction, TransactionBody,
 };
@@ -26,7 +27,7 @@ use troupe_store::outcomes::{KnownOutcome, Outcomes, TransactionId};
 pub struct QueuedTransaction {
     /// The client's request.
     pub transaction: Arc<Transaction>,
-    /// For a take, the head of its range. Takes that follow each other in the queue may share it.
+    /// For a take, the head of its range. Several takes may share it.
     pub candidates: Option<Arc<TakeCandidates>>,
     /// The quotas of its bucket and its caller together.
     pub quota: Option<Quota>,
@@ -34,24 +35,15 @@ pub struct QueuedTransaction {
     pub may_record: bool,
 }
 
-/// The first items of a range, as a read found them after the take had begun. The evaluation skips those that are gone.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TakeCandidates {
-    /// At most [`CONDITIONAL_ITEMS_MAX`], in the order of the range.
-    pub keys: Vec<SortKey>,
-    /// Whether the range had more. A take that finds all candidates gone then gets [`WriteError::Contended`].
-    pub has_more: bool,
-}
-
 /// How many requests from the front of a queue form the next group. The first one always fits.
 pub fn group_size<'r>(queue: impl Iterator<Item = &'r QueuedTransaction>) -> usize {
     let mut requests = 0;
     let mut items = 0;
     let mut bytes = 0;
-    let mut previous = None;
+    let mut seen = BTreeSet::new();
     for request in queue {
         let operations = request.transaction.operations();
-        items += operations.len() + request.new_candidates(previous.replace(request)).len();
+        items += operations.len() + request.new_candidates(&mut seen).map_or(0, |new| new.keys().len());
         bytes += operations.iter().map(ItemOperation::value_bytes).sum::<usize>();
         let is_full = items.max(requests + 1) > CONDITIONAL_ITEMS_MAX || bytes > CONDITIONAL_GROUP_BYTES_MAX;
         if requests > 0 && is_full {
@@ -126,21 +118,20 @@ struct Evaluator<'g> {
     recorded: BTreeMap<TransactionId, ByteBuf>,
     /// The size of the new states and the answers so far.
     bytes: usize,
-    /// How many candidates of the last take are gone.
-    taken: usize,
+    /// The candidates that are current, as the requests so far have left them.
+    candidates: BTreeMap<CandidatesId, TakeCandidates>,
 }
+
+/// Equal for takes that share their candidates.
+type CandidatesId = *const TakeCandidates;
 
 /// The new states and the results of one transaction, or its refusal.
 type Applied<'g> = Result<(ItemsByKey<'g>, Vec<OperationResult>), WriteError>;
 
 impl QueuedTransaction {
-    /// Its candidates, unless it shares them with the request before it.
-    fn new_candidates(&self, previous: Option<&QueuedTransaction>) -> &[SortKey] {
-        match (&self.candidates, previous.and_then(|previous| previous.candidates.as_ref())) {
-            (Some(own), Some(other)) if Arc::ptr_eq(own, other) => &[],
-            (Some(own), _) => &own.keys,
-            (None, _) => &[],
-        }
+    /// Its candidates, unless it shares them with a request that was `seen` before.
+    fn new_candidates<'r>(&'r self, seen: &mut BTreeSet<CandidatesId>) -> Option<&'r TakeCandidates> {
+        self.candidates.as_ref().filter(|shared| seen.insert(Arc::as_ptr(shared))).map(|shared| &**shared)
     }
 
     fn key(&self, sort_key: &SortKey) -> ItemKey {
@@ -208,9 +199,11 @@ impl Group {
     pub(super) fn new(requests: Vec<QueuedTransaction>) -> Group {
         let mut items = Vec::new();
         let mut places = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         for (at, request) in requests.iter().enumerate() {
             let named = request.transaction.operations().iter().filter_map(ItemOperation::item);
-            for sort_key in named.chain(request.new_candidates(requests[..at].last())) {
+            let candidates = request.new_candidates(&mut seen).into_iter().flat_map(TakeCandidates::keys);
+            for sort_key in named.chain(candidates) {
                 places.entry(request.key(sort_key)).or_insert_with_key(|key| {
                     items.push((at, key.clone()));
                     items.len() - 1
@@ -278,7 +271,14 @@ impl Group {
         let applier = Applier { now, limits, time };
         let written = BTreeMap::new();
         let recorded = BTreeMap::new();
-        let mut evaluator = Evaluator { group: self, merged, applier, written, recorded, bytes: 0, taken: 0 };
+        let mut candidates = BTreeMap::new();
+        for shared in self.requests.iter().filter_map(|request| request.candidates.as_ref()) {
+            if shared.are_current(finished) {
+                candidates.entry(Arc::as_ptr(shared)).or_insert_with(|| TakeCandidates::clone(shared));
+            }
+        }
+        let mut evaluator =
+            Evaluator { group: self, merged, applier, written, recorded, bytes: 0, candidates };
         let mut known = merged.outcomes.iter();
         let outcomes = (0..self.len()).map_while(|at| match self.requests[at].transaction.once {
             Some(once) => evaluator.decide(at, Some((once, known.next()?))),
@@ -315,9 +315,6 @@ impl<'g> Evaluator<'g> {
         let group = self.group;
         let bytes_max = self.applier.limits.proposal_bytes_max;
         let request = &group.requests[at];
-        if !request.new_candidates(group.requests[..at].last()).is_empty() {
-            self.taken = 0;
-        }
         if group.abandoned.contains(&at) && !is_on(Mutation::AbandonedRequestEvaluated) {
             return Some(Err(WriteError::Contended));
         }
@@ -342,9 +339,7 @@ impl<'g> Evaluator<'g> {
                     Err(WriteError::AnswerTooLarge { bytes: answered })
                 } else {
                     self.bytes += written + answered;
-                    let partition = &request.transaction.partition;
-                    self.written
-                        .extend(news.into_iter().map(|(key, new)| (request.key(&key), (partition, new))));
+                    self.write(request, news);
                     Ok(results)
                 }
             }
@@ -413,15 +408,20 @@ impl<'g> Evaluator<'g> {
     /// The operations of a take: one for each of its first candidates that still has a value. `None` if it needs new ones.
     fn choose(&mut self, request: &QueuedTransaction, query: &TakeQuery) -> Option<Vec<ItemOperation>> {
         let bytes_max = request.transaction.answer_bytes_max.min(self.applier.limits.proposal_bytes_max);
+        let id = Arc::as_ptr(request.candidates.as_ref()?);
+        let candidates = self.candidates.get(&id)?;
+        let mut has_more = candidates.has_more();
         let mut operations = Vec::new();
         let mut bytes = 0;
-        for sort_key in request.candidates.iter().flat_map(|found| &found.keys).skip(self.taken) {
+        let mut gone = 0;
+        for sort_key in candidates.keys() {
             let Some(item) = self.state(&request.key(sort_key)) else {
-                return Some(operations).filter(|operations| !operations.is_empty());
+                has_more = true;
+                break;
             };
             let shown = self.applier.shown(&item);
             if shown.is_tombstone() && !is_on(Mutation::TakeTrustsItsCandidates) {
-                self.taken += usize::from(operations.is_empty());
+                gone += usize::from(operations.is_empty());
                 continue;
             }
             bytes += weight(sort_key.as_str(), &shown);
@@ -430,8 +430,19 @@ impl<'g> Evaluator<'g> {
             }
             operations.push(query.kind.operation(sort_key.clone()));
         }
-        let has_more = request.candidates.as_ref().is_some_and(|found| found.has_more);
+        self.candidates.get_mut(&id)?.skip(gone);
         Some(operations).filter(|operations| !operations.is_empty() || !has_more)
+    }
+
+    /// Makes the new states of a request visible to those after it.
+    fn write(&mut self, request: &'g QueuedTransaction, news: ItemsByKey<'g>) {
+        let partition = &request.transaction.partition;
+        for (key, new) in news {
+            for candidates in self.candidates.values_mut().filter(|_| !new.is_tombstone()) {
+                candidates.add_written(partition.hash, &key, self.applier.now.jobs);
+            }
+            self.written.insert(request.key(&key), (partition, new));
+        }
     }
 
     fn states(&self, request: &QueuedTransaction, operations: &[ItemOperation]) -> Option<ItemsByKey<'g>> {

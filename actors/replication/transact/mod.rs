@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `request` | a transaction and its answer |
 //! | `route` | brings it to the shard's leader |
-//! | `take` | finds the candidates of takes, and waits until there are some |
+//! | `take`, `candidates` | finds the candidates of takes, keeps them current, and waits until there are some |
 //! | `backlog` | the leader's queue, which is fair between accounts |
 //! | `shell`, [`core`] | the leader's task, and its part in Paxos |
 //! | `group` | evaluates queued transactions in turn, each of them once |
@@ -22,6 +22,7 @@
 
 mod apply;
 mod backlog;
+mod candidates;
 pub mod core;
 mod group;
 pub mod outcomes;
@@ -31,7 +32,8 @@ pub(super) mod shell;
 pub(super) mod take;
 
 pub use apply::LeaderTime;
-pub use group::{QueuedTransaction, TakeCandidates, group_size};
+pub use candidates::TakeCandidates;
+pub use group::{QueuedTransaction, group_size};
 pub use request::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
     Transaction, TransactionBody,

@@ -209,6 +209,23 @@ impl ItemOperation {
 }
 
 impl TakeKind {
+    /// The keys among which a take chooses at `now`.
+    pub(super) fn range_at(&self, now: WallMs) -> KeyRange {
+        match self {
+            TakeKind::Delete(range) => range.clone(),
+            TakeKind::Lease { .. } => JobKey::due_range(now),
+        }
+    }
+
+    /// A lease takes only jobs. A deleting take leaves them alone, unless its range asks for them.
+    pub(super) fn offers(&self, sort_key: &str) -> bool {
+        let is_job = JobKey::parse(sort_key).is_some();
+        match self {
+            TakeKind::Delete(range) => !is_job || JobKey::begins(range),
+            TakeKind::Lease { .. } => is_job,
+        }
+    }
+
     pub(super) fn operation(&self, sort_key: SortKey) -> ItemOperation {
         let action = match *self {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
@@ -275,7 +292,7 @@ impl<'k> JobKey<'k> {
     }
 
     /// Whether the low end of a range lies among the keys of jobs.
-    pub(super) fn begins(range: &KeyRange) -> bool {
+    fn begins(range: &KeyRange) -> bool {
         matches!(&range.low, Bound::Included(low) | Bound::Excluded(low) if low.starts_with(PREFIX.as_bytes()))
     }
 

@@ -2,10 +2,11 @@
 
 use super::apply::LeaderTime;
 use super::backlog::{Backlog, BacklogEntry};
+use super::candidates::TakeCandidates;
 use super::core::{Decision, DecisionPlan, Effect, Event, LeaderTerm, PhaseId};
-use super::group::{QueuedTransaction, TakeCandidates};
+use super::group::QueuedTransaction;
 use super::outcomes::{OutcomeAccount, OutcomeBudget};
-use super::request::{RequestOutcome, Transaction};
+use super::request::{RequestOutcome, TakeKind, Transaction};
 use crate::message::{Message, RegisterAnswer, decode};
 use crate::router::Router;
 use crate::write::core::write_plan;
@@ -20,7 +21,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ExpiryTime;
-use troupe_base::ids::{NodeId, ShardIndex};
+use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
     PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
@@ -52,6 +53,19 @@ struct LeaderQueue {
     settlements: VecDeque<(Register, oneshot::Sender<Verdict>)>,
     /// `None` while a task decides the queue.
     term: Option<LeaderTerm>,
+    /// The candidates that follow the leader's proposals.
+    candidates: Vec<Weak<SharedCandidates>>,
+    /// The time of the newest finished proposal that they can have followed.
+    finished_time: u64,
+}
+
+/// The candidates of some takes, from the beginning of their read. A group gets those of the moment when it is formed.
+pub(super) struct SharedCandidates(Mutex<Arc<TakeCandidates>>);
+
+impl SharedCandidates {
+    pub(super) fn change(&self, change: impl FnOnce(&mut TakeCandidates)) {
+        change(Arc::make_mut(&mut lock(&self.0)));
+    }
 }
 
 type Waiting = BacklogEntry<Client>;
@@ -60,6 +74,7 @@ struct Client {
     ids: CorrelationIds,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
+    candidates: Option<Arc<SharedCandidates>>,
     answer: oneshot::Sender<RequestOutcome>,
 }
 
@@ -91,6 +106,24 @@ impl LeaderQueues {
             *last = now;
         }
         *last
+    }
+
+    /// Empty candidates for a read at `now`, which must begin after this call.
+    pub(super) fn begin_candidates(
+        &self,
+        router: &Router,
+        partition: &Partition,
+        kind: TakeKind,
+        now: WallMs,
+    ) -> Arc<SharedCandidates> {
+        let finished_here = router.shards().register(partition.shard()).finished_time();
+        let mut queue = self.of(partition.shard());
+        let candidates =
+            TakeCandidates::new(partition.hash, kind, now, queue.finished_time.max(finished_here));
+        let shared = Arc::new(SharedCandidates(Mutex::new(Arc::new(candidates))));
+        queue.candidates.retain(|shared| shared.strong_count() > 0);
+        queue.candidates.push(Arc::downgrade(&shared));
+        shared
     }
 
     fn of(&self, shard: ShardIndex) -> MutexGuard<'_, LeaderQueue> {
@@ -161,7 +194,7 @@ pub(super) fn enqueue(
     queues: &LeaderQueues,
     RequestOrigin { account, ids }: RequestOrigin,
     transaction: &Arc<Transaction>,
-    candidates: Option<Arc<TakeCandidates>>,
+    candidates: Option<Arc<SharedCandidates>>,
     waits_for_disk: bool,
 ) -> oneshot::Receiver<RequestOutcome> {
     let of_bucket = router.shards().quota(transaction.partition.bucket);
@@ -175,10 +208,11 @@ pub(super) fn enqueue(
             quota.and_then(|quota| quota.outcome_bytes_max),
         )
     };
-    let request = QueuedTransaction { transaction: Arc::clone(transaction), candidates, quota, may_record };
+    let request =
+        QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };
     let (answer, answered) = oneshot::channel();
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client = Client { ids, waits_for_disk, answer };
+        let client = Client { ids, waits_for_disk, candidates, answer };
         if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));
         }
@@ -275,7 +309,9 @@ impl Leader {
             return Some(LeaderWork::Settlement(Box::new(register), answer));
         }
         queue.waiting.extract(|client| client.answer.is_closed());
-        let group = queue.waiting.next_group();
+        let group = queue.waiting.next_group(|Waiting { request, client, .. }| {
+            request.candidates = client.candidates.as_ref().map(|shared| Arc::clone(&lock(&shared.0)));
+        });
         if group.is_empty() {
             queue.term = self.term.take();
             queue.settlements = VecDeque::new();
@@ -305,6 +341,19 @@ impl Leader {
         }
     }
 
+    /// Keeps what the next decision needs of one that has finished.
+    fn conclude(&mut self, decision: &Decision) {
+        self.term = Some(decision.term());
+        let now = self.queues.job_time(&self.router);
+        let mut queue = self.queues.of(self.shard);
+        queue.finished_time = decision.term().finished_time();
+        queue.candidates.retain(|shared| shared.strong_count() > 0);
+        let Some(register) = decision.last_finished() else { return };
+        for shared in queue.candidates.iter().filter_map(Weak::upgrade) {
+            shared.change(|candidates| candidates.follow(register, now));
+        }
+    }
+
     fn plan(&self, layout: &Layout) -> Result<DecisionPlan, WriteError> {
         let node = self.router.node();
         let shard = self.shard;
@@ -320,7 +369,7 @@ impl Leader {
         group: &[Waiting],
         settled: Option<Register>,
     ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
-        let router = &*self.router;
+        let router = &*Arc::clone(&self.router);
         let shard = self.shard;
         let term = self.term.unwrap_or_default();
         let layout = router.layout();
@@ -348,7 +397,7 @@ impl Leader {
                     hedge.as_mut().reset(Instant::now() + hedge_delay);
                 }
                 if let Effect::Finish(outcomes) = effect {
-                    self.term = Some(decision.term());
+                    self.conclude(&decision);
                     return Ok((outcomes, decision.verdict()));
                 }
                 pending.extend(carry_out(router, &layout, shard, effect));

@@ -4,7 +4,6 @@
 //! for the leader with these keys. So the cost of a take does not grow with the number of takers, and a slow read holds up
 //! no other transaction. Only the leader's evaluation decides which take gets an item.
 
-use super::group::TakeCandidates;
 use super::request::{JobKey, RequestOutcome, TakeKind, TakeQuery, Transaction};
 use super::shell::{self, LeaderQueues};
 use crate::error::ReadError;
@@ -29,14 +28,13 @@ use troupe_base::limits::{
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_causality::Item;
 use troupe_shard::{UnknownCause, Watched, WriteError};
-use troupe_store::range::KeyRange;
 
 /// What takes compete for.
 #[derive(Clone)]
 struct TakeSource {
     partition: Partition,
-    /// `None` for the partition's jobs.
-    range: Option<KeyRange>,
+    /// The length of a lease does not matter.
+    kind: TakeKind,
 }
 
 /// Equal for takes of the same source.
@@ -58,8 +56,7 @@ struct WaitingTake {
 
 impl TakeSource {
     fn new(partition: &Partition, kind: &TakeKind) -> TakeSource {
-        let range = if let TakeKind::Delete(range) = kind { Some(range.clone()) } else { None };
-        TakeSource { partition: partition.clone(), range }
+        TakeSource { partition: partition.clone(), kind: kind.clone() }
     }
 
     fn key(&self) -> SourceKey {
@@ -67,31 +64,31 @@ impl TakeSource {
     }
 
     fn is_of_jobs(&self) -> bool {
-        self.range.is_none()
+        matches!(self.kind, TakeKind::Lease { .. })
     }
 
     /// Every key that a take may ever get.
     fn watched(&self) -> Watched {
-        Watched::Range(self.partition.hash, self.range_at(WallMs(u64::MAX)))
+        Watched::Range(self.partition.hash, self.kind.range_at(WallMs(u64::MAX)))
     }
 
-    /// Reads up to `wanted` keys that can be taken at `now`. It ends with the first page that has one.
-    async fn candidates(
+    /// Reads up to `wanted` keys that can be taken at `now`, and whether there are more. It ends with the first page that has one.
+    async fn read(
         &self,
         router: &Router,
         now: WallMs,
         wanted: usize,
-    ) -> Result<TakeCandidates, ReadError> {
+    ) -> Result<(Vec<SortKey>, bool), ReadError> {
         let reader_of = |range, limit: usize| {
             ItemsReader::new(Selection::Range(range), ItemFilter::default(), Some(limit as u64))
         };
-        let mut range = self.range_at(now);
+        let mut range = self.kind.range_at(now);
         let limits = PageLimits::default();
         let mut keys = Vec::new();
         let mut reader = reader_of(range.clone(), wanted);
         loop {
             let emit = &mut |key: &str, _: &Item<'_>| {
-                if self.offers(key) {
+                if self.kind.offers(key) {
                     keys.extend(SortKey::new(key));
                 }
             };
@@ -100,12 +97,10 @@ impl TakeSource {
             let read =
                 range_read::read_one(router, partition, &mut reader, limits, BeforeAnswer, budget, emit);
             match read.await? {
-                ReadProgress::End if keys.len() <= wanted => {
-                    return Ok(TakeCandidates { keys, has_more: false });
-                }
+                ReadProgress::End if keys.len() <= wanted => return Ok((keys, false)),
                 _ if !keys.is_empty() => {
                     keys.truncate(wanted);
-                    return Ok(TakeCandidates { keys, has_more: true });
+                    return Ok((keys, true));
                 }
                 // Items that are not offered are passed in whole pages.
                 ReadProgress::Limit(next) => {
@@ -116,16 +111,6 @@ impl TakeSource {
             }
             tokio::task::yield_now().await;
         }
-    }
-
-    /// A lease takes only jobs. A deleting take leaves them alone, unless its range asks for them.
-    fn offers(&self, sort_key: &str) -> bool {
-        let is_job = JobKey::parse(sort_key).is_some();
-        self.range.as_ref().map_or(is_job, |range| !is_job || JobKey::begins(range))
-    }
-
-    fn range_at(&self, now: WallMs) -> KeyRange {
-        self.range.clone().unwrap_or_else(|| JobKey::due_range(now))
     }
 }
 
@@ -166,13 +151,18 @@ impl TakeQueues {
         let key = source.key();
         let mut batch = Vec::new();
         while let Some(wanted) = self.fill(&key, &mut batch) {
-            // One account for the batch, whose takes must keep their order at the leader.
+            // The read runs on the account of the take that has waited longest.
             let account = batch[0].origin.account;
             let ids = batch.iter().flat_map(|take| take.origin.ids.iter()).collect();
             let context = RequestContext::from(RequestOrigin { account, ids });
-            let read = context.scope(source.candidates(&router, leaders.job_time(&router), wanted));
+            let now = leaders.job_time(&router);
+            let shared = leaders.begin_candidates(&router, &source.partition, source.kind.clone(), now);
+            let read = context.scope(source.read(&router, now, wanted));
             let candidates = match timeout(Duration::from_secs(TAKE_SEARCH_TIMEOUT_S), read).await {
-                Ok(Ok(candidates)) => Ok(Arc::new(candidates)),
+                Ok(Ok((keys, has_more))) => {
+                    shared.change(|candidates| candidates.add_read(&keys, has_more));
+                    Ok(shared)
+                }
                 Ok(Err(ReadError::Store(error))) => Err(error.into()),
                 Ok(Err(_)) | Err(_) => Err(WriteError::NoCoordinator),
             };
@@ -181,7 +171,7 @@ impl TakeQueues {
                     shell::enqueue(
                         &router,
                         &leaders,
-                        RequestOrigin { account, ids: take.origin.ids.clone() },
+                        RequestOrigin { account: take.origin.account, ids: take.origin.ids.clone() },
                         &take.transaction,
                         Some(candidates),
                         take.waits_for_disk,
@@ -322,8 +312,8 @@ async fn until_due(
     let now = leaders.job_time(router);
     let [shortest_ms, mut pause_ms] = TAKE_PAUSE_MS;
     if source.is_of_jobs() {
-        let next = source.candidates(router, WallMs(now.0 + pause_ms), 1).await?;
-        if let Some(job) = next.keys.first().and_then(|key| JobKey::parse(key.as_str())) {
+        let (next, _) = source.read(router, WallMs(now.0 + pause_ms), 1).await?;
+        if let Some(job) = next.first().and_then(|key| JobKey::parse(key.as_str())) {
             pause_ms = job.due_ms.saturating_sub(now.0);
         }
     }

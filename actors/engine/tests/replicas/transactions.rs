@@ -9,15 +9,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use troupe_base::account::Account;
 use troupe_base::clock::wall_now;
 use troupe_base::limits::{OUTCOME_KEPT_MS, OUTCOME_PURGE_INTERVAL_S};
+use troupe_base::mutation::Mutation;
+use troupe_base::request_context::on_account;
 use troupe_causality::{Context, Expiry, Value};
 use troupe_replication::transact::outcomes::keep_purging;
 use troupe_replication::transact::{
     Idempotency, ItemAction, ItemOperation, JobKey, OperationResult, RequestOutcome, TakeKind, TakeQuery,
     Transaction, TransactionBody,
 };
-use troupe_shard::{Condition, FailureReason, ShardLimits, WriteError};
+use troupe_shard::{Condition, FailureReason, Quota, ShardLimits, WriteError};
 use troupe_store::outcomes::{self, KnownOutcome, TransactionId};
 use troupe_store::range::KeyRange;
 
@@ -221,6 +224,57 @@ fn a_deleting_take_leaves_jobs_alone_unless_it_asks_for_them() {
                 cluster.send(1, &transaction(TransactionBody::Take(query))).await.expect("a majority is up");
             assert_eq!(taken.pop().and_then(|mut item| item.values.pop()), expected.map(value));
         }
+    });
+}
+
+#[test]
+fn a_take_sees_all_of_a_transaction_that_is_decided_while_it_reads_or_waits() {
+    let sees_half = |replicas, mutation| {
+        simulate(replicas, mutation, async |cluster| {
+            for (from, to) in
+                cluster.nodes.iter().flat_map(|from| cluster.nodes.iter().map(move |to| (from, to)))
+            {
+                cluster.network.delay(from.id, to.id, Duration::from_millis(2));
+            }
+            let leader = cluster.leaders()[0];
+            let set = |key, text| operation(key, Some(ItemAction::Set(value(text))));
+            let query = TakeQuery { kind: TakeKind::Delete(KeyRange::all()), items_max: 9, will_wait: false };
+            let take = transaction(TransactionBody::Take(query));
+            let mut sees_half = false;
+            for lead_ms in 0..12 {
+                cluster.apply(set("b", "alone")).await;
+                cluster.nodes[leader].disk.stall(Duration::from_millis(8));
+                let pair = cluster.decide(leader, vec![set("a", "pair"), set("b", "pair")]);
+                let late_take = async {
+                    sleep(Duration::from_millis(2 * lead_ms)).await;
+                    cluster.send(leader, &take).await.expect("a majority is up")
+                };
+                let (_, taken) = join(pair, late_take).await;
+                sees_half |= taken.iter().filter(|item| item.values == [value("pair")]).count() == 1;
+                cluster.send(leader, &take).await.expect("a majority is up");
+            }
+            sees_half
+        })
+    };
+    for replicas in [1, 3] {
+        assert!(!sees_half(replicas, None));
+        assert!(sees_half(replicas, Some(Mutation::TakeMissesNewItems)));
+    }
+}
+
+#[test]
+fn a_take_is_charged_to_its_own_account_although_it_shares_the_read_of_another() {
+    simulate(1, None, async |cluster| {
+        let quota = Some(Quota { items: None, bytes: None, outcome_bytes_max: Some(1) });
+        let take = |user: &'static str, id| {
+            let account = Account::of_key([1; 12]).user("app", user);
+            let request = Arc::new(Transaction { quota, ..once(id, lease(false)) });
+            on_account(Some(account), cluster.nodes[0].replicas.transact(request))
+        };
+        assert_eq!(take("eve", 1).await, Ok(vec![]));
+        let outcomes = join(take("eve", 2), take("ann", 3)).await;
+        assert_eq!(outcomes, (Err(WriteError::TooManyOutcomes), Ok(vec![])));
+        assert_eq!(take("ann", 4).await, Err(WriteError::TooManyOutcomes));
     });
 }
 

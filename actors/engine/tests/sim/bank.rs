@@ -48,22 +48,17 @@ impl Bank {
         }
     }
 
-    /// A take gets the first of its candidates that are left. It may get fewer than it wants, but none only if none is left.
+    /// A take gets the first jobs. It may get fewer than it wants, but none only if there is none.
     fn operations(&self, request: &QueuedTransaction, results: usize) -> Option<Vec<ItemOperation>> {
-        let (TransactionBody::Take(query), Some(candidates)) =
-            (&request.transaction.body, &request.candidates)
-        else {
+        let TransactionBody::Take(query) = &request.transaction.body else {
             return Some(request.transaction.operations().to_vec());
         };
         let action = match query.kind {
             TakeKind::Delete(_) => ItemAction::Set(Value::Tombstone),
             TakeKind::Lease { lease_ms } => ItemAction::Requeue { delay_ms: lease_ms, is_attempt: true },
         };
-        let left = candidates.keys.iter().filter(|key| self.0.contains_key(*key));
-        let taken = left
-            .take(results.clamp(1, query.items_max))
-            .map(|key| operation(key.as_str(), Some(action.clone())));
-        (results > 0 || !candidates.has_more).then(|| taken.collect())
+        let taken = self.jobs().into_iter().take(results.clamp(1, query.items_max));
+        Some(taken.map(|key| operation(key.as_str(), Some(action.clone()))).collect())
     }
 
     fn apply(&mut self, operation: &ItemOperation, result: &OperationResult) -> Option<()> {

@@ -216,6 +216,7 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
     (Mutation::OutcomesNotCopied, &[of_a_cluster::serial::KEPT]),
     (Mutation::PurgedIdEvaluatedAnew, &[of_a_cluster::serial::ONCE]),
     (Mutation::TakeTrustsItsCandidates, &[of_a_cluster::serial::SERIAL]),
+    (Mutation::TakeMissesNewItems, &[of_a_cluster::serial::SERIAL]),
 ];
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.

@@ -114,7 +114,13 @@ impl Cluster {
     }
 
     pub(super) fn lead_copy(&mut self, node: usize, copy: usize) -> Result<(), Violation> {
-        let request = self.transactions.queued(copy);
+        let shares = self.random.percent(40);
+        let Some(process) = &mut self.machines[node].process else { return Ok(()) };
+        let queue = process.leading.queues.entry(BANK_SHARD).or_default();
+        let shared = queue.waiting.iter().find_map(|waiting| waiting.request.candidates.clone());
+        let finished_time =
+            queue.term.finished_time().max(process.shards[BANK_SHARD].register().finished_time());
+        let request = self.transactions.queued(copy, shared.filter(|_| shares), finished_time);
         self.lead(node, BANK_SHARD, Waiting { sender: Sender::Bank { copy }, request })
     }
 
@@ -279,10 +285,16 @@ impl Cluster {
                     self.later(node, pause_us, place, Event::Resumed(peers));
                 }
                 Effect::Finish(outcomes) => {
-                    let Some(Deciding { core, layout, group, .. }) = queue.deciding.take() else {
+                    let Some(Deciding { core, layout, mut group, .. }) = queue.deciding.take() else {
                         return Ok(());
                     };
                     queue.term = core.term();
+                    let undecided = group[outcomes.len()..].iter_mut().chain(&mut queue.waiting);
+                    for candidates in undecided.filter_map(|waiting| waiting.request.candidates.as_mut()) {
+                        if let Some(register) = core.last_finished() {
+                            Arc::make_mut(candidates).follow(register, WallMs(u64::MAX));
+                        }
+                    }
                     return self.answer_group(node, shard, group, outcomes, &layout);
                 }
             }

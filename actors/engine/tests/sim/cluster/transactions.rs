@@ -10,6 +10,7 @@ use crate::invariants::{Violation, refused, require};
 use crate::keyspace::{BANK, BANK_SHARD};
 use crate::shape::Part;
 use std::sync::Arc;
+use troupe_base::clock::WallMs;
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::SortKey;
 use troupe_base::limits::OUTCOME_KEPT_MS;
@@ -37,8 +38,6 @@ pub(crate) struct Transactions {
     history: Vec<Bank>,
     /// The newest of those states that an answer has shown.
     shown: usize,
-    /// The candidates of the last take.
-    candidates: Arc<TakeCandidates>,
     /// No newer id was purged.
     purged_upto_ms: u64,
 }
@@ -76,13 +75,27 @@ impl Transactions {
             copies: Vec::new(),
             history: vec![Bank::default()],
             shown: 0,
-            candidates: Arc::default(),
             purged_upto_ms: 0,
         }
     }
 
-    pub(super) fn queued(&self, copy: usize) -> QueuedTransaction {
-        self.copies[copy].queued.clone()
+    /// A copy as it joins a leader's queue. A take reads its candidates now, unless it shares them. All jobs count as due.
+    pub(super) fn queued(
+        &mut self,
+        copy: usize,
+        shared: Option<Arc<TakeCandidates>>,
+        finished_time: u64,
+    ) -> QueuedTransaction {
+        let queued = &mut self.copies[copy].queued;
+        if let TransactionBody::Take(query) = &queued.transaction.body {
+            let mut keys = self.history[self.history.len() - 1].jobs();
+            let has_more = !keys.split_off(keys.len().min(3)).is_empty();
+            let mut read =
+                TakeCandidates::new(BANK.hash, query.kind.clone(), WallMs(u64::MAX), finished_time);
+            read.add_read(&keys, has_more);
+            queued.candidates = shared.or(Some(Arc::new(read)));
+        }
+        queued.clone()
     }
 
     /// Checks the outcome that a copy has in a chosen proposal or in an answer. The first final one is applied to the bank.
@@ -103,7 +116,7 @@ impl Transactions {
             what: format!("{:?} has {outcome:?} in {bank:?}", sent.queued),
         })?;
         coverage::reach_if(Situation::TakeWithStaleCandidates, || {
-            let mut candidates = sent.queued.candidates.iter().flat_map(|found| &found.keys);
+            let mut candidates = sent.queued.candidates.iter().flat_map(|found| found.keys());
             after != *bank && candidates.any(|key| !bank.0.contains_key(key))
         });
         *decided = Some((outcome.clone(), self.history.len()));
@@ -253,7 +266,7 @@ impl Cluster {
             (0..2, _) => all(vec![add(account, amount)]),
             (2..5, _) => all(vec![add(account, amount), add(1 - account, -amount)]),
             (5..8, _) => all(ACCOUNTS.map(|account| operation(account, None)).into()),
-            (8, _) => take(TakeKind::Delete(KeyRange::prefix("~"))),
+            (8, _) => take(TakeKind::Delete(KeyRange::prefix("~job/"))),
             (9..12, Some(_)) => take(TakeKind::Lease { lease_ms: 50 }),
             (12, Some(job)) => {
                 all(vec![on_job(job, ItemAction::Set(Value::Tombstone)), add(account, amount)])
@@ -285,19 +298,12 @@ impl Cluster {
     /// Sends a copy to the leader that a random node would ask first.
     fn send_copy(&mut self, request: usize, delay_us_max: u64) {
         let transaction = Arc::clone(&self.transactions.requests[request].transaction);
-        let is_take = matches!(transaction.body, TransactionBody::Take(_));
-        if is_take && self.random.percent(60) {
-            let mut keys = self.recent_jobs();
-            let has_more = !keys.split_off(keys.len().min(3)).is_empty();
-            self.transactions.candidates = Arc::new(TakeCandidates { keys, has_more });
-        }
-        let candidates = is_take.then(|| Arc::clone(&self.transactions.candidates));
         let may_record = self.is_settling() || self.random.percent(95);
-        let queued = QueuedTransaction { transaction, candidates, quota: None, may_record };
+        let queued = QueuedTransaction { transaction, candidates: None, quota: None, may_record };
         let copy = self.transactions.copies.len();
         let shown = self.transactions.shown;
         self.note("a client sends transaction {} as copy {}", &[request as u64, copy as u64]);
-        self.trace.explain(|| format!("{:?}, {:?}", queued.transaction.body, queued.candidates));
+        self.trace.explain(|| format!("{:?}", queued.transaction.body));
         self.transactions.copies.push(SentCopy { request, queued, shown, has_effect: false, answer: None });
         let node = self.any_with_role();
         let delay_us = self.random.between(0, delay_us_max);
