@@ -308,8 +308,14 @@ pub const CONDITIONAL_QUEUE_MAX: usize = 4096;
 /// replica rejects, and two for lost messages.
 pub const CONDITIONAL_BALLOTS_MAX: u32 = 4;
 
-/// The longest pauses, in milliseconds, of a leader that another one has outbid several times in a row. After the last
-/// one: 503, nothing applied.
+/// Phases that a leader needs to take a shard over: a new ballot at two replicas in turn, and three phases each for the open
+/// proposal and for its own. An outbid leader pauses for that long, by the phases that it has measured.
+pub const TAKEOVER_PHASES: u64 = 8;
+
+/// The longest time that a takeover is granted, in milliseconds, so that a write outlasts several pauses.
+pub const TAKEOVER_MS_MAX: u64 = 4000;
+
+/// The bounds of the random part of an outbid leader's pauses, in milliseconds. After the last one: 503, nothing applied.
 pub const CONDITIONAL_PAUSES_MS: [u64; 5] = [8, 32, 128, 256, 512];
 
 /// Pauses of a leader whose proposal may have been chosen. The longest pause is repeated. After them: 503, outcome
@@ -335,8 +341,20 @@ pub const STALL_CHECK_MS: u64 = 100;
 /// nothing applied.
 pub const STALL_WAIT_S: u64 = 15;
 
-/// How long a leader waits for another one to settle its proposal, in seconds. It then tries again itself.
+/// How long a leader waits for another one to settle its proposal, in seconds, beyond the time of two takeovers. It then
+/// tries again itself.
 pub const SETTLE_TIMEOUT_S: u64 = 3;
+
+/// How often a transaction starts again at the first leader, because a leader has stepped down for one that has returned.
+/// Beyond it, the next replica leads.
+pub const LEADER_RESTARTS_MAX: usize = 2;
+
+/// Milliseconds between two searches for a third node that reaches a leader to which this node has no link. Only a
+/// transaction starts one, and none waits for it.
+pub const RELAY_PROBE_MS: u64 = 500;
+
+/// How long such a node is used after it last reached the leader, in milliseconds: many probes, and any round trip.
+pub const RELAY_KEPT_MS: u64 = 5000;
 
 /// How long a stopping node waits for the writes that it coordinates for other nodes, in seconds. It is a third of the
 /// service manager's patience, and several transactions on a slow cluster. Beyond it their outcome is unknown.

@@ -149,6 +149,8 @@ pub enum Message<'a> {
         call: u64,
         /// Whether a leader whose disk has stalled is to wait for it, because no other replica can lead.
         waits_for_disk: bool,
+        /// The leader, if the sender has no link to it. The receiver then only passes the request on.
+        relay_to: Option<NodeId>,
         #[serde(borrow)]
         transaction: WireTransaction<'a>,
     },
@@ -203,6 +205,8 @@ pub enum Message<'a> {
         /// Partitions to read at most, at least one.
         rows_max: u32,
     },
+    /// Checks that the receiver can pass transactions on to a leader, or is that leader. The answer is empty.
+    Probe { leader: NodeId },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -304,6 +308,7 @@ impl<'a> Message<'a> {
             | Message::Coordinate { .. }
             | Message::Check { .. }
             | Message::Transact { .. }
+            | Message::Probe { .. }
             | Message::Withdraw { .. }
             | Message::PartitionsPage { .. }
             | Message::Subscribe { .. }
@@ -358,6 +363,7 @@ impl<'a> Message<'a> {
             Message::ItemDigest { .. }
             | Message::ItemState { .. }
             | Message::Transact { .. }
+            | Message::Probe { .. }
             | Message::Withdraw { .. }
             | Message::Subscribe { .. }
             | Message::Unsubscribe { .. }

@@ -374,7 +374,7 @@ impl Replicas {
     /// Sends other nodes' writes and transactions to other replicas from now on, and waits for those that have begun here. A
     /// node calls this before it closes its links, so that its stop leaves no outcome unknown.
     pub async fn drain(&self) {
-        self.router().calls().drain().await;
+        self.router().calls().drain_after(self.operations.leader_queues.drain()).await;
     }
 
     /// Counters since the node started.

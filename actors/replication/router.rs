@@ -9,12 +9,15 @@ use futures_util::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{RwLock, oneshot};
 use tokio::task::JoinHandle;
+use troupe_base::clock::monotonic_now;
 use troupe_base::ids::{NodeId, PartitionHash, ShardIndex};
-use troupe_base::limits::{DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, REPLICA_READ_TIMEOUT_S};
+use troupe_base::limits::{
+    DRAIN_TIMEOUT_S, HEDGE_MS, HEDGE_MS_DEFAULT, RELAY_KEPT_MS, RELAY_PROBE_MS, REPLICA_READ_TIMEOUT_S,
+};
 use troupe_control::layout::{CurrentLayout, Layout};
 use troupe_shard::{Shards, UnknownCause, WriteError};
 use troupe_store::segments::SegmentSet;
@@ -30,6 +33,16 @@ pub(crate) struct Router {
     runtime: Handle,
     counts: Counts,
     calls: Calls,
+    /// By leader.
+    relays: Arc<Mutex<BTreeMap<NodeId, Relay>>>,
+}
+
+/// The search for a third node that reaches a leader to which this node has no working link.
+#[derive(Clone, Copy)]
+struct Relay {
+    probe_at: Instant,
+    /// The last node that has reached the leader, and until when that counts.
+    found: Option<(NodeId, Instant)>,
 }
 
 impl Router {
@@ -46,6 +59,7 @@ impl Router {
             runtime,
             counts: Counts::default(),
             calls: Calls::default(),
+            relays: Arc::default(),
         }
     }
 
@@ -102,14 +116,65 @@ impl Router {
         (self.nearest(&set.nodes), set.read_quorum)
     }
 
-    /// The reachable replicas that may lead the shard's conditional writes, in the order in which all nodes try them.
-    /// Those that have stopped answering pings come last.
+    /// The replicas that may lead the shard's transactions and can be reached, if only through a [relay](Router::relay_to),
+    /// in the order in which all nodes try them. Those that have stopped answering pings come last.
     pub(super) fn leaders(&self, layout: &Layout, shard: ShardIndex) -> Vec<NodeId> {
         let links = self.peers.links();
-        let is_up = |node: &NodeId| *node == self.node || links.get(node).is_some_and(|link| link.is_up);
-        let mut leaders: Vec<NodeId> = leaders(layout, shard).filter(is_up).collect();
-        leaders.sort_by_key(|node| links.get(node).is_some_and(|link| link.is_suspected));
-        leaders
+        let mut reachable = Vec::new();
+        let mut suspected = Vec::new();
+        for leader in leaders(layout, shard) {
+            let is_direct = leader == self.node || is_working(&links, leader);
+            // Leading beside a better leader would slow both down.
+            if !is_direct && reachable.is_empty() {
+                self.seek_relay(leader, &layout.read_set(shard).nodes, &links);
+            }
+            if is_direct || self.relay_to(leader).is_some() {
+                reachable.push(leader);
+            } else if links.get(&leader).is_some_and(|link| link.is_up) {
+                suspected.push(leader);
+            }
+        }
+        reachable.append(&mut suspected);
+        reachable
+    }
+
+    /// Whether this node is the first of [`Router::leaders`].
+    pub(super) fn is_first_leader(&self, shard: ShardIndex) -> bool {
+        let layout = self.layout();
+        let is_first_of_all = leaders(&layout, shard).next() == Some(self.node);
+        is_first_of_all || self.leaders(&layout, shard).first() == Some(&self.node)
+    }
+
+    /// A node that has lately reached `leader`, unless this node has a working link to it.
+    pub(super) fn relay_to(&self, leader: NodeId) -> Option<NodeId> {
+        let links = self.peers.links();
+        if is_working(&links, leader) {
+            return None;
+        }
+        let (relay, until) = lock(&self.relays).get(&leader)?.found?;
+        (monotonic_now() < until && is_working(&links, relay)).then_some(relay)
+    }
+
+    /// Asks `replicas` in the background whether they reach `leader`. Their links alone do not tell: the leader may hang.
+    fn seek_relay(&self, leader: NodeId, replicas: &[NodeId], links: &BTreeMap<NodeId, LinkState>) {
+        let now = monotonic_now();
+        let mut relays = lock(&self.relays);
+        let relay = relays.entry(leader).or_insert(Relay { probe_at: now, found: None });
+        if now < relay.probe_at {
+            return;
+        }
+        relay.probe_at = now + Duration::from_millis(RELAY_PROBE_MS);
+        drop(relays);
+        for replica in replicas.iter().copied().filter(|replica| is_working(links, *replica)) {
+            let probe = self.ask(replica, &Message::Probe { leader });
+            let relays = Arc::clone(&self.relays);
+            self.spawn(async move {
+                if probe.await.is_ok() {
+                    let until = monotonic_now() + Duration::from_millis(RELAY_KEPT_MS);
+                    lock(&relays).entry(leader).and_modify(|relay| relay.found = Some((replica, until)));
+                }
+            });
+        }
     }
 
     pub(super) fn nearest(&self, nodes: &[NodeId]) -> Vec<NodeId> {
@@ -200,16 +265,21 @@ impl Calls {
         self.served().retain(|(from, _), _| *from != peer);
     }
 
-    /// Refuses new calls from now on, and waits for those that are being served, at most [`DRAIN_TIMEOUT_S`].
-    pub(crate) async fn drain(&self) {
-        match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), self.admission.write()).await {
+    /// Waits for `first`, refuses new calls from then on, and waits for those that are being served. All of that takes at
+    /// most [`DRAIN_TIMEOUT_S`].
+    pub(crate) async fn drain_after(&self, first: impl Future<Output = ()>) {
+        let drained = async {
+            first.await;
+            self.admission.write().await
+        };
+        match tokio::time::timeout(Duration::from_secs(DRAIN_TIMEOUT_S), drained).await {
             Ok(exclusive) => std::mem::forget(exclusive),
             Err(_) => log::warn!("writes of other nodes' clients have not ended within {DRAIN_TIMEOUT_S} s"),
         }
     }
 
     fn served(&self) -> MutexGuard<'_, BTreeMap<(NodeId, u64), oneshot::Sender<()>>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.served)
     }
 }
 
@@ -244,6 +314,14 @@ fn hedge_delay(candidates: &[NodeId], links: &BTreeMap<NodeId, LinkState>) -> Du
     let usual_us = nearest().filter_map(|link| link.answer_p95_us).max();
     let usual_ms = usual_us.map_or(round_trip_ms + HEDGE_MS_DEFAULT, |time_us| time_us.div_ceil(1000));
     Duration::from_millis(usual_ms.clamp(*HEDGE_MS.start(), round_trip_ms + HEDGE_MS.end()))
+}
+
+fn is_working(links: &BTreeMap<NodeId, LinkState>, node: NodeId) -> bool {
+    links.get(&node).is_some_and(|link| link.is_up && !link.is_suspected)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The replicas of `nodes` that can be asked at all, the nearest first. A replica whose link is down is left out. One

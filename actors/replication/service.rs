@@ -202,15 +202,25 @@ impl Inner {
             Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
                 &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
             )),
-            Message::Transact { version, call, waits_for_disk, transaction } => {
+            Message::Transact { version, call, waits_for_disk, relay_to, transaction } => {
                 let transaction = Arc::new(transaction.open().map_err(malformed)?);
                 let layout = self.router.layout();
                 if layout.version().number < version {
                     return Err(Refusal::NotServed);
                 }
-                let decided = self.operations.transactions().run_here(&layout, &transaction, waits_for_disk);
+                let decided =
+                    self.operations.transactions().serve(&layout, &transaction, waits_for_disk, relay_to);
                 let outcome = self.router.calls().serve_unless_withdrawn((from, call), decided).await?;
                 Ok(encode(&outcome.unwrap_or(Err(WITHDRAWN))))
+            }
+            Message::Probe { leader } => {
+                if leader != self.router.node() {
+                    self.router
+                        .ask(leader, &Message::Probe { leader })
+                        .await
+                        .map_err(|_| Refusal::NotServed)?;
+                }
+                self.router.calls().serve(async { Vec::new() }).await
             }
             Message::Withdraw { .. } | Message::Unsubscribe { .. } | Message::Signal { .. } => {
                 Err(Refusal::NotServed)

@@ -43,12 +43,20 @@ pub struct LeaderTerm {
     lineage: Lineage,
     /// Whether the leader was outbid, or its own replica has failed, since that replica last accepted a value.
     was_refused: bool,
+    /// Whether it has lately learned the ballots of its peers. A higher one then belongs to a leader that is at work.
+    is_current: bool,
 }
 
 impl LeaderTerm {
     /// A time up to which all chosen proposals are finished.
     pub fn finished_time(&self) -> u64 {
         self.finished.time
+    }
+
+    /// The term of a leader that was idle for so long that another one may have come and gone.
+    #[must_use]
+    pub fn after_idling(self) -> LeaderTerm {
+        LeaderTerm { is_current: false, ..self }
     }
 }
 
@@ -93,6 +101,8 @@ pub enum Event {
     Abandoned(usize),
     /// This node's disk has stalled, and other replicas may be able to lead.
     Stalled,
+    /// A replica that comes before this one among the leaders can be reached again.
+    Superseded,
     /// The result of [`Effect::HandOver`]; `None` if no other leader could tell.
     Settled(Option<Verdict>),
     /// An [`Effect::Pause`] is over. These replicas can be reached now, as in [`DecisionPlan::peers`].
@@ -114,7 +124,7 @@ pub enum Effect {
     Store(PhaseId, Arc<States>),
     /// Have another leader [settle](Decision::settle) the open proposal of this register.
     HandOver(Box<Register>),
-    /// Wait for a random time below this many milliseconds. Pauses of different lengths let one of two leaders finish.
+    /// Wait until another leader can have finished a group, and then for a random time below this many milliseconds.
     Pause(u64),
     /// Answer the first requests of the group, and queue the others again. This is the last effect.
     Finish(Vec<RequestOutcome>),
@@ -129,6 +139,8 @@ pub struct Decision {
     ballot: RegisterBallot,
     ballots_used: u32,
     pauses_made: usize,
+    /// Whether it has given way to a leader that has returned. It does so once.
+    has_yielded: bool,
     phase: Phase,
     phase_id: PhaseId,
     /// The replicas that were asked in this phase.
@@ -211,6 +223,7 @@ impl Decision {
             ballot: term.ballot.unwrap_or_default(),
             ballots_used: 0,
             pauses_made: 0,
+            has_yielded: false,
             phase: Phase::Done,
             phase_id: PhaseId::default(),
             votes: BTreeMap::new(),
@@ -251,6 +264,12 @@ impl Decision {
                 self.term.was_refused = true;
                 self.fail(WriteError::Overloaded, &mut effects);
             }
+            Event::Superseded
+                if matches!(self.phase, Phase::Prepare { .. } | Phase::Pause) && !self.has_yielded =>
+            {
+                self.has_yielded = true;
+                self.fail(WriteError::NotHere, &mut effects);
+            }
             Event::Settled(verdict) => self.settled(verdict, &mut effects),
             Event::Resumed(peers) if matches!(self.phase, Phase::Pause) => {
                 self.plan.peers = peers;
@@ -262,6 +281,7 @@ impl Decision {
             | Event::Late
             | Event::PeerLostData
             | Event::Stalled
+            | Event::Superseded
             | Event::Resumed(_) => {}
         }
         effects
@@ -309,6 +329,8 @@ impl Decision {
 
     /// Waits before the next ballot, or gives up because of `cause`.
     fn pause(&mut self, cause: WriteError, effects: &mut Vec<Effect>) {
+        self.term.ballot = None;
+        self.term.is_current = false;
         let pauses_max =
             if self.is_in_doubt() { CONDITIONAL_PAUSES_IN_DOUBT_MAX } else { CONDITIONAL_PAUSES_MS.len() };
         if self.pauses_made >= pauses_max {
@@ -421,6 +443,8 @@ impl Decision {
             self.evaluation = None;
             self.doubted = None;
         }
+        let was_current = self.term.is_current;
+        self.term.is_current = was_current || (!is_own && reply.is_ok());
         let vote = match (reply, &self.phase) {
             (Ok(RegisterReply::Rejected(promised)), _) => {
                 coverage::reach_if(Situation::LeaderOutbidDuringAccept, || {
@@ -430,6 +454,10 @@ impl Decision {
                 self.term.was_refused = true;
                 if is_on(Mutation::OutbidLeaderGivesUp) && self.is_in_doubt() {
                     return self.give_up(WriteError::Contended, effects);
+                }
+                // A new ballot would interrupt the rival, which would do the same in turn.
+                if was_current {
+                    return self.pause(WriteError::Contended, effects);
                 }
                 return self.retry(effects);
             }

@@ -1,5 +1,5 @@
 //! Brings a transaction to the leader of its shard. The next replica is asked only if the one before has certainly
-//! written nothing.
+//! written nothing. A leader behind a cut link is reached through a third node.
 
 use super::request::{RequestOutcome, Transaction, TransactionBody};
 use super::shell::{LeaderQueues, enqueue};
@@ -14,8 +14,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, STALL_WAIT_S, STALLED_AFTER_MS, TRANSACTION_ADMISSION_MS,
-    WRITE_TIMEOUT_S,
+    COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, STALL_WAIT_S, STALLED_AFTER_MS,
+    TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::{RequestOrigin, current_account};
@@ -50,9 +50,25 @@ impl TransactionRouter<'_> {
         }
     }
 
+    /// Decides the transaction of another node, or passes it on to the leader `relay_to`.
+    pub(crate) async fn serve(
+        self,
+        layout: &Layout,
+        transaction: &Arc<Transaction>,
+        waits_for_disk: bool,
+        relay_to: Option<NodeId>,
+    ) -> RequestOutcome {
+        let Some(leader) = relay_to else { return self.run_here(layout, transaction, waits_for_disk).await };
+        match self.run_at(leader, None, layout, transaction, waits_for_disk).await {
+            Ok(outcome) => outcome,
+            Err(RequestError::NotSent(_) | RequestError::Refused(_)) => Err(WriteError::NoCoordinator),
+            Err(RequestError::Unknown(_)) => Err(WriteError::Unknown(UnknownCause::Remote)),
+        }
+    }
+
     /// Decides a transaction with this node as its leader. If its disk has stalled, it refuses with
     /// [`WriteError::Overloaded`], unless it `waits_for_disk`.
-    pub(crate) async fn run_here(
+    async fn run_here(
         self,
         layout: &Layout,
         transaction: &Arc<Transaction>,
@@ -113,8 +129,9 @@ impl TransactionRouter<'_> {
     ) -> RequestOutcome {
         let router = self.router;
         let shard = transaction.partition.shard();
-        let (mut coordination, mut effect) =
-            Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
+        let start = || Coordination::start(router.leaders(layout, shard), &layout.read_set(shard).nodes);
+        let (mut coordination, mut effect) = start();
+        let mut restarts = 0;
         let mut results = Vec::new();
         loop {
             let attempt = match effect {
@@ -122,10 +139,13 @@ impl TransactionRouter<'_> {
                     let outcome = self.run_here(layout, transaction, waits_for_disk).await;
                     WriteAttempt::Local(outcome.map(|answered| results = answered))
                 }
-                Effect::Ask(node) => match self.run_at(node, layout, transaction, waits_for_disk).await {
-                    Ok(outcome) => WriteAttempt::Remote(outcome.map(|answered| results = answered)),
-                    Err(error) => WriteAttempt::NoAnswer(error),
-                },
+                Effect::Ask(node) => {
+                    match self.run_at(node, router.relay_to(node), layout, transaction, waits_for_disk).await
+                    {
+                        Ok(outcome) => WriteAttempt::Remote(outcome.map(|answered| results = answered)),
+                        Err(error) => WriteAttempt::NoAnswer(error),
+                    }
+                }
                 Effect::Answer(Err(WriteError::Unknown(_))) if !transaction.writes() => {
                     WriteAttempt::Remote(Err(WriteError::NoCoordinator))
                 }
@@ -134,22 +154,37 @@ impl TransactionRouter<'_> {
                     return outcome.map(|()| results);
                 }
             };
-            effect = coordination.step(attempt);
+            // A leader answers this when it steps down for one that comes before it.
+            let has_yielded = matches!(
+                attempt,
+                WriteAttempt::Local(Err(WriteError::NotHere))
+                    | WriteAttempt::Remote(Err(WriteError::NotHere))
+            );
+            if has_yielded && restarts < LEADER_RESTARTS_MAX {
+                restarts += 1;
+                (coordination, effect) = start();
+            } else {
+                effect = coordination.step(attempt);
+            }
         }
     }
 
     async fn run_at(
         self,
-        node: NodeId,
+        leader: NodeId,
+        relay: Option<NodeId>,
         layout: &Layout,
         transaction: &Transaction,
         waits_for_disk: bool,
     ) -> Result<RequestOutcome, RequestError> {
         let peers = self.router.peers();
+        let node = relay.unwrap_or(leader);
+        let relay_to = relay.map(|_| leader);
         let call = self.router.calls().begin(peers, node);
         let version = layout.version().number;
         let transaction = WireTransaction::of(transaction);
-        let body = Message::Transact { version, call: call.number, waits_for_disk, transaction }.encode();
+        let body =
+            Message::Transact { version, call: call.number, waits_for_disk, relay_to, transaction }.encode();
         let deadline = Duration::from_secs(COORDINATE_TIMEOUT_S);
         let answer =
             peers.request(node, Link::Request, Subsystem::Replication, body.into(), deadline).await?;

@@ -13,11 +13,12 @@ use crate::write::core::write_plan;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep};
 use troupe_base::clock::{WallMs, wall_now};
 use troupe_base::cluster_time::ExpiryTime;
@@ -25,12 +26,15 @@ use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
     CONDITIONAL_QUEUE_MAX, JOB_TIME_SETBACK_MS_MAX, OUTCOME_PART_BYTES, PROPOSAL_IDLE_MS,
     PROPOSAL_KEPT_BYTES_MAX, PROPOSAL_REMINDER_TICKS, REGISTER_TIMEOUT_S, SETTLE_TIMEOUT_S, STALL_CHECK_MS,
+    TAKEOVER_MS_MAX, TAKEOVER_PHASES,
 };
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_base::request_context::CorrelationIds;
 use troupe_base::request_context::{RequestContext, RequestOrigin};
 use troupe_control::layout::Layout;
-use troupe_shard::{ProposalId, Quota, Register, RegisterRequest, UnknownCause, Verdict, WriteError};
+use troupe_shard::{
+    ProposalId, Quota, Register, RegisterReply, RegisterRequest, UnknownCause, Verdict, WriteError,
+};
 use troupe_transport::{Link, Subsystem};
 
 /// The queues of the shards that this node leads. Clones share them.
@@ -44,6 +48,30 @@ struct Leadership {
     started: Instant,
     /// The last result of [`LeaderQueues::job_time`].
     job_time: Mutex<WallMs>,
+    /// Each decision holds it for reading. A node that stops takes it for writing, for good.
+    leading: RwLock<()>,
+}
+
+/// How fast the decisions of one shard have been lately.
+#[derive(Clone, Copy, Default)]
+struct Pace {
+    /// The last waits for a replica that did what it was asked.
+    waits_ms: [u16; 8],
+    /// When the last decision ended.
+    ended_ms: u64,
+}
+
+impl Pace {
+    fn note(&mut self, wait_ms: u64) {
+        self.waits_ms.rotate_right(1);
+        self.waits_ms[0] = u16::try_from(wait_ms).unwrap_or(u16::MAX);
+    }
+
+    /// How long another leader needs for its first group. The longest wait is left out, because a disk may have stalled.
+    fn takeover_ms(mut self) -> u64 {
+        self.waits_ms.sort_unstable_by_key(|wait| Reverse(*wait));
+        (TAKEOVER_PHASES * u64::from(self.waits_ms[1])).min(TAKEOVER_MS_MAX)
+    }
 }
 
 #[derive(Default)]
@@ -57,6 +85,21 @@ struct LeaderQueue {
     candidates: Vec<Weak<SharedCandidates>>,
     /// The time of the newest finished proposal that they can have followed.
     finished_time: u64,
+    pace: Pace,
+}
+
+impl LeaderQueue {
+    /// Refuses some transactions, and all settlements.
+    fn step_down(&mut self, cause: &WriteError, is_refused: fn(&Client) -> bool) {
+        self.settlements.clear();
+        self.refuse(cause, is_refused);
+    }
+
+    fn refuse(&mut self, cause: &WriteError, is_refused: fn(&Client) -> bool) {
+        for waiting in self.waiting.extract(is_refused) {
+            let _ = waiting.client.answer.send(Err(cause.clone()));
+        }
+    }
 }
 
 /// The candidates of some takes, from the beginning of their read. A group gets those of the moment when it is formed.
@@ -74,6 +117,8 @@ struct Client {
     ids: CorrelationIds,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
+    /// Whether this node was the first leader within reach when the request came. Otherwise a better one has refused it.
+    is_first_choice: bool,
     candidates: Option<Arc<SharedCandidates>>,
     answer: oneshot::Sender<RequestOutcome>,
 }
@@ -89,11 +134,18 @@ impl Default for LeaderQueues {
             budget: Mutex::default(),
             started,
             job_time: Mutex::new(WallMs(0)),
+            leading: RwLock::default(),
         }))
     }
 }
 
 impl LeaderQueues {
+    /// Waits for the decisions that are under way. After its decision, each shard refuses its requests, and so the next
+    /// leader never competes with this one.
+    pub(crate) async fn drain(&self) {
+        std::mem::forget(self.0.leading.write().await);
+    }
+
     /// The time by which jobs are due. It is the time that hides expired values, without small steps back.
     pub(super) fn job_time(&self, router: &Router) -> WallMs {
         self.job_time_at(router.shards().time().now())
@@ -211,8 +263,9 @@ pub(super) fn enqueue(
     let request =
         QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };
     let (answer, answered) = oneshot::channel();
+    let is_first_choice = router.is_first_leader(transaction.partition.shard());
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client = Client { ids, waits_for_disk, candidates, answer };
+        let client = Client { ids, waits_for_disk, is_first_choice, candidates, answer };
         if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));
         }
@@ -230,10 +283,12 @@ fn submit(
     let mut queue = queues.of(shard);
     add(&mut queue);
     let idle = queue.term.take();
+    let pace = queue.pace;
     drop(queue);
     if let Some(term) = idle {
         // Half of a leader's requests go to its own shard, and then wake no other thread.
-        let leader = Leader { router: Arc::clone(router), queues: queues.clone(), shard, term: Some(term) };
+        let leader =
+            Leader { router: Arc::clone(router), queues: queues.clone(), shard, term: Some(term), pace };
         router.shards().spawn_beside(shard, leader.run());
     }
 }
@@ -245,6 +300,7 @@ struct Leader {
     shard: ShardIndex,
     /// `None` once it is back in the queue.
     term: Option<LeaderTerm>,
+    pace: Pace,
 }
 
 /// What one decision is about.
@@ -255,7 +311,13 @@ enum LeaderWork {
 
 impl Leader {
     async fn run(mut self) {
-        while let Some(work) = self.next_work() {
+        let queues = self.queues.clone();
+        loop {
+            let leading = queues.0.leading.try_read();
+            if leading.is_err() {
+                queues.of(self.shard).step_down(&WriteError::Stopping, |client| !client.waits_for_disk);
+            }
+            let Some(work) = self.next_work() else { return };
             match work {
                 LeaderWork::Group(mut group) => {
                     while !group.is_empty() {
@@ -302,7 +364,7 @@ impl Leader {
 
     /// The next work that still has a client. If there is none, the task has to end.
     fn next_work(&mut self) -> Option<LeaderWork> {
-        self.step_down_if_stalled();
+        self.step_down_if_needed();
         let mut queue = self.queues.of(self.shard);
         queue.settlements.retain(|(_, answer)| !answer.is_closed());
         if let Some((register, answer)) = queue.settlements.pop_front() {
@@ -320,21 +382,33 @@ impl Leader {
         Some(LeaderWork::Group(group))
     }
 
-    /// If the disk has stalled, refuses the queued work that another replica can do, and returns `true`.
-    fn step_down_if_stalled(&self) -> bool {
-        let is_stalled = self.router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays);
-        if is_stalled {
-            let mut queue = self.queues.of(self.shard);
-            queue.settlements.clear();
-            for waiting in queue.waiting.extract(|client| !client.waits_for_disk) {
-                let _ = waiting.client.answer.send(Err(WriteError::Overloaded));
-            }
+    /// If the disk has stalled or a better leader has returned, refuses the queued work that another replica can do, and
+    /// returns that as an event.
+    fn step_down_if_needed(&self) -> Option<Event> {
+        if self.router.shards().is_stalled() && !is_on(Mutation::StalledLeaderStays) {
+            self.queues.of(self.shard).step_down(&WriteError::Overloaded, |client| !client.waits_for_disk);
+            return Some(Event::Stalled);
         }
-        is_stalled
+        if self.router.is_first_leader(self.shard) {
+            return None;
+        }
+        self.queues.of(self.shard).refuse(&WriteError::NotHere, |client| client.is_first_choice);
+        Some(Event::Superseded)
     }
 
-    fn note_reads(&self, group: &[Waiting], read: Vec<usize>) {
+    /// Notes how long the decision has waited for an event, and what was read for its requests.
+    fn measure(&mut self, group: &[Waiting], decision: &Decision, event: &Event, waits_since_ms: &mut u64) {
         let now_ms = self.queues.now_ms();
+        match event {
+            Event::Late | Event::Stalled | Event::Superseded => return,
+            Event::Replied { reply: Ok(reply), .. } if !matches!(reply, RegisterReply::Rejected(_)) => {
+                self.pace.note(now_ms - *waits_since_ms);
+            }
+            Event::Stored(_, Ok(())) => self.pace.note(now_ms - *waits_since_ms),
+            _ => {}
+        }
+        *waits_since_ms = now_ms;
+        let Some(read) = decision.bytes_read(event) else { return };
         let mut queue = self.queues.of(self.shard);
         for (waiting, bytes) in group.iter().zip(read) {
             queue.waiting.has_read(now_ms, &waiting.request.transaction, bytes);
@@ -346,6 +420,8 @@ impl Leader {
         self.term = Some(decision.term());
         let now = self.queues.job_time(&self.router);
         let mut queue = self.queues.of(self.shard);
+        self.pace.ended_ms = self.queues.now_ms();
+        queue.pace = self.pace;
         queue.finished_time = decision.term().finished_time();
         queue.candidates.retain(|shared| shared.strong_count() > 0);
         let Some(register) = decision.last_finished() else { return };
@@ -371,7 +447,9 @@ impl Leader {
     ) -> Result<(Vec<RequestOutcome>, Option<Verdict>), WriteError> {
         let router = &*Arc::clone(&self.router);
         let shard = self.shard;
-        let term = self.term.unwrap_or_default();
+        let mut waits_since_ms = self.queues.now_ms();
+        let is_busy = waits_since_ms <= self.pace.ended_ms + self.pace.takeover_ms();
+        let term = self.term.map(|term| if is_busy { term } else { term.after_idling() }).unwrap_or_default();
         let layout = router.layout();
         let shards = router.shards();
         let plan = self.plan(&layout)?;
@@ -388,8 +466,9 @@ impl Leader {
         let mut hedge = pin!(sleep(hedge_delay));
         let mut hedges = false;
         let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
-        // A decision steps down once. If no other leader settles its proposal, the proposal waits for the disk.
-        let mut may_step_down = !group.iter().any(|waiting| waiting.client.waits_for_disk);
+        // A decision reports a stall once. If no other leader settles its proposal, the proposal waits for the disk.
+        let mut may_stall = !group.iter().any(|waiting| waiting.client.waits_for_disk);
+        let may_yield = !group.is_empty() && group.iter().all(|waiting| waiting.client.is_first_choice);
         loop {
             for effect in std::mem::take(&mut effects) {
                 hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
@@ -400,7 +479,7 @@ impl Leader {
                     self.conclude(&decision);
                     return Ok((outcomes, decision.verdict()));
                 }
-                pending.extend(carry_out(router, &layout, shard, effect));
+                pending.extend(carry_out(router, &layout, shard, self.pace, effect));
             }
             let event = tokio::select! {
                 biased;
@@ -411,15 +490,14 @@ impl Leader {
                 }
                 () = &mut stall_check => {
                     stall_check.as_mut().reset(Instant::now() + Duration::from_millis(STALL_CHECK_MS));
-                    if !(self.step_down_if_stalled() && std::mem::take(&mut may_step_down)) {
-                        continue;
+                    match self.step_down_if_needed() {
+                        Some(Event::Stalled) if std::mem::take(&mut may_stall) => Event::Stalled,
+                        Some(Event::Superseded) if may_yield => Event::Superseded,
+                        Some(_) | None => continue,
                     }
-                    Event::Stalled
                 }
             };
-            if let Some(read) = decision.bytes_read(&event) {
-                self.note_reads(group, read);
-            }
+            self.measure(group, &decision, &event, &mut waits_since_ms);
             let cluster = shards.time().now();
             let now = LeaderTime { wall: wall_now(), cluster, jobs: self.queues.job_time_at(cluster) };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
@@ -444,6 +522,7 @@ fn carry_out<'r>(
     router: &'r Router,
     layout: &'r Layout,
     shard: ShardIndex,
+    pace: Pace,
     effect: Effect,
 ) -> Option<BoxFuture<'r, Event>> {
     Some(match effect {
@@ -456,7 +535,7 @@ fn carry_out<'r>(
             let others = router.leaders(layout, shard).into_iter().filter(|node| *node != router.node());
             for node in others {
                 if let Some(verdict) =
-                    settle_at(router, node, layout.version().number, shard, &register).await
+                    settle_at(router, node, layout.version().number, shard, pace, &register).await
                 {
                     return Event::Settled(Some(verdict));
                 }
@@ -464,7 +543,9 @@ fn carry_out<'r>(
             Event::Settled(None)
         }),
         Effect::Pause(pause_ms) => Box::pin(async move {
-            sleep(Duration::from_millis(router.shards().random() % pause_ms)).await;
+            let takeover_ms = pace.takeover_ms();
+            let random_ms = router.shards().random() % pause_ms.max(takeover_ms / 2);
+            sleep(Duration::from_millis(takeover_ms + random_ms)).await;
             Event::Resumed(peers(router, layout, shard))
         }),
         Effect::Finish(_) => return None,
@@ -477,10 +558,11 @@ fn settle_at(
     node: NodeId,
     version: u64,
     shard: ShardIndex,
+    pace: Pace,
     register: &Register,
 ) -> impl Future<Output = Option<Verdict>> + use<> {
     let body = Message::Settle { version, shard, register: Box::new(register.clone()) }.encode();
-    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S);
+    let deadline = Duration::from_secs(SETTLE_TIMEOUT_S) + Duration::from_millis(2 * pace.takeover_ms());
     let answer = router.peers().request(node, Link::Request, Subsystem::Replication, body.into(), deadline);
     async move { decode(&answer.await.ok()?).ok()? }
 }
@@ -490,10 +572,7 @@ impl Drop for Leader {
     fn drop(&mut self) {
         if self.term.is_some() {
             let mut queue = self.queues.of(self.shard);
-            for waiting in queue.waiting.extract(|_| true) {
-                let _ = waiting.client.answer.send(Err(WriteError::Stopping));
-            }
-            queue.settlements.clear();
+            queue.step_down(&WriteError::Stopping, |_| true);
             queue.term = Some(LeaderTerm::default());
         }
     }
@@ -550,10 +629,11 @@ pub(crate) async fn finish_idle_proposals(router: Weak<Router>, queues: LeaderQu
                     let queues = queues.clone();
                     tokio::spawn(async move { settle(&router, &queues, shard, Register::default()).await });
                 }
-                Some(leader) => {
+                // A leader that answers through a third node finishes or outranks the proposal itself.
+                Some(leader) if router.relay_to(leader).is_none() => {
                     tokio::spawn(remind(Arc::clone(&router), queues.clone(), leader, shard, register));
                 }
-                None => {}
+                Some(_) | None => {}
             }
         }
         drop((router, layout));
@@ -572,7 +652,8 @@ async fn remind(
     register: Register,
 ) {
     let version = router.layout().version().number;
-    if settle_at(&router, leader, version, shard, &register).await.is_none() {
+    let pace = queues.of(shard).pace;
+    if settle_at(&router, leader, version, shard, pace, &register).await.is_none() {
         settle(&router, &queues, shard, register).await;
     }
 }

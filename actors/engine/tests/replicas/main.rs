@@ -8,6 +8,7 @@ mod hangs;
 mod holds;
 mod index;
 mod items;
+mod leaders;
 mod markers;
 mod polls;
 mod queues;

@@ -41,7 +41,7 @@ enum Trouble {
     StalledLeader,
     /// The same for another replica.
     StalledFollower,
-    /// The first two leaders cannot reach each other, so both lead.
+    /// The first two leaders cannot reach each other, so both lead until the second has found a relay.
     CutLink,
 }
 

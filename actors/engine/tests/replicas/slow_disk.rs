@@ -12,11 +12,27 @@ use troupe_store::lane::PersistAll;
 #[derive(Clone, Default)]
 pub(crate) struct SlowDisk {
     resumes_at: Rc<Cell<Option<Instant>>>,
+    flush: Rc<Cell<Duration>>,
 }
 
 struct Gate {
     disk: SlowDisk,
     lane: Recipient<PersistAll>,
+    /// The batches that wait for the next flush; `None` while none runs.
+    unflushed: Option<Vec<PersistAll>>,
+}
+
+impl Gate {
+    /// Passes `group` on after a flush. What arrives meanwhile shares the next one.
+    fn flush(&mut self, group: Vec<PersistAll>, context: &mut Context<Gate>) {
+        self.unflushed = Some(Vec::new());
+        context.run_later(self.disk.flush.get(), |gate, context| {
+            group.into_iter().for_each(|batches| gate.lane.try_send(batches).expect("the lane runs"));
+            if let Some(next) = gate.unflushed.take().filter(|next| !next.is_empty()) {
+                gate.flush(next, context);
+            }
+        });
+    }
 }
 
 impl SlowDisk {
@@ -25,9 +41,14 @@ impl SlowDisk {
         let disk = SlowDisk::default();
         let gate = Gate::create(|context| {
             context.set_mailbox_capacity(LANE_BATCHES_MAX);
-            Gate { disk: disk.clone(), lane }
+            Gate { disk: disk.clone(), lane, unflushed: None }
         });
         (disk, gate.recipient())
+    }
+
+    /// Makes each commit take this long from now on.
+    pub(crate) fn set_flush(&self, time: Duration) {
+        self.flush.set(time);
     }
 
     /// Commits nothing for this long from now on.
@@ -44,6 +65,12 @@ impl Handler<PersistAll> for Gate {
     type Result = ();
 
     fn handle(&mut self, batches: PersistAll, context: &mut Context<Gate>) {
+        if let Some(unflushed) = &mut self.unflushed {
+            return unflushed.push(batches);
+        }
+        if !self.disk.flush.get().is_zero() {
+            return self.flush(vec![batches], context);
+        }
         let pass = |gate: &mut Gate| gate.lane.try_send(batches).expect("the lane runs");
         match self.disk.resumes_at.get().filter(|at| *at > Instant::now()) {
             Some(at) => context.wait(sleep_until(at).into_actor(self).map(|(), gate, _| pass(gate))),

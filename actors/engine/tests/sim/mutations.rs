@@ -221,11 +221,11 @@ pub(crate) const OF_CONDITIONAL_WRITES: &[(Mutation, &[&str])] = &[
 
 /// Those of them that take dozens of runs to catch, each with a seed that catches it.
 pub(crate) const SLOW_IN_CONDITIONAL_WRITES: &[(Mutation, u64)] = &[
-    (Mutation::ConditionCheckedAtTheLeaderOnly, 139),
-    (Mutation::AcceptedBelowThePromise, 174),
-    (Mutation::RefusedWithoutTheRepair, 102),
+    (Mutation::ConditionCheckedAtTheLeaderOnly, 189),
+    (Mutation::AcceptedBelowThePromise, 186),
+    (Mutation::RefusedWithoutTheRepair, 114),
     (Mutation::OpenProposalIgnored, 178),
-    (Mutation::ProposalKnownByItsBallot, 202),
+    (Mutation::ProposalKnownByItsBallot, 240),
     (Mutation::AnsweredBeforeTheStore, 10),
-    (Mutation::OutcomeReadAtTheLeaderOnly, 21),
+    (Mutation::OutcomeReadAtTheLeaderOnly, 43),
 ];

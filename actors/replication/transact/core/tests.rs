@@ -207,12 +207,18 @@ impl Leader {
         Register { promised: id.ballot, accepted: id, open: Some(proposal), lineage }
     }
 
+    /// Node 2 rejects the proposal, and the leader starts again after a pause.
+    fn outbid(&mut self) -> String {
+        assert_eq!(self.reply(2, OUTBID), "pause 8");
+        self.step(Event::Resumed(vec![node(2), node(3)]))
+    }
+
     /// Outbids every ballot. Returns the pauses and the last effect.
     fn outbid_for_ever(&mut self) -> (Vec<u64>, String) {
         let mut pauses = Vec::new();
         loop {
-            (1..CONDITIONAL_BALLOTS_MAX).for_each(|_| assert_eq!(self.reply(1, OUTBID), "prepare 1"));
-            let effect = self.reply(1, OUTBID);
+            let mut effects = (0..CONDITIONAL_BALLOTS_MAX).map(|_| self.reply(1, OUTBID));
+            let effect = effects.find(|effect| effect != "prepare 1").expect("it pauses or gives up");
             let Some(ms) = effect.strip_prefix("pause ") else { return (pauses, effect) };
             pauses.push(ms.parse().unwrap());
             assert_eq!(self.step(Event::Resumed(vec![node(2)])), "prepare 1");
@@ -325,6 +331,32 @@ fn an_outbid_leader_pauses_ever_longer_and_tries_harder_once_it_has_proposed() {
 }
 
 #[test]
+fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() {
+    let mut leader = Leader::new(plan(3));
+    assert_eq!([leader.reply(1, OUTBID), leader.promise(1)], ["prepare 1", "prepare 2"]);
+    assert_eq!([leader.reply(2, OUTBID), leader.promise(1)], ["prepare 1", "prepare 2"]);
+    assert_eq!(leader.reply(2, OUTBID), "pause 8");
+
+    let mut busy = Leader::proposing();
+    busy.finished();
+    assert_eq!(busy.next(create()).reply(1, OUTBID), "pause 8");
+    let mut idle = Leader::of(Decision::start(busy.decision.term().after_idling(), plan(3), create()));
+    assert_eq!(idle.reply(1, OUTBID), "prepare 1");
+}
+
+#[test]
+fn a_leader_gives_way_once_to_one_that_has_returned_unless_it_is_about_to_finish() {
+    assert_eq!(Leader::new(plan(3)).step(Event::Superseded), "NotHere");
+    let mut leader = Leader::proposing();
+    assert_eq!([leader.step(Event::Superseded), leader.reply(2, OUTBID)], ["", "pause 8"]);
+    assert_eq!(
+        [leader.step(Event::Superseded), leader.step(Event::Settled(None))],
+        ["hand over", "pause 32"]
+    );
+    assert_eq!(leader.step(Event::Superseded), "");
+}
+
+#[test]
 fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
     let mut refused = Leader::new(plan(3));
     assert_eq!(refused.fail(1, UNKNOWN), "NoCoordinator");
@@ -336,7 +368,7 @@ fn a_proposal_is_withdrawn_only_if_no_replica_can_have_it() {
     assert_eq!(leader.fail(1, WriteError::Overloaded), "hand over", "node 2 was asked too");
     assert!(leader.next(create()).ballot() > leader.ballot());
     let mut leader = Leader::proposing();
-    assert_eq!([leader.reply(2, OUTBID), leader.promised()], ["prepare 1", "accept 1"]);
+    assert_eq!([leader.outbid(), leader.promised()], ["prepare 1", "accept 1"]);
     assert_eq!(leader.fail(1, WriteError::Overloaded), "hand over", "node 2 was asked before");
 }
 
@@ -371,7 +403,7 @@ fn a_leader_that_has_handed_over_answers_by_the_verdict() {
 fn an_interrupted_leader_finds_the_fate_of_its_proposal_in_the_lineage() {
     let interrupted = |lineage: Lineage| {
         let mut leader = Leader { newer: Some(finished_after(lineage)), ..Leader::proposing() };
-        leader.reply(2, OUTBID);
+        leader.outbid();
         (leader.promised(), leader)
     };
     let (effect, mut chosen) = interrupted(Leader::proposing().proposal().lineage);
@@ -390,7 +422,7 @@ fn an_open_proposal_that_outranks_the_own_one_is_finished_first_and_not_taken_fo
     for (origin, time) in [(RIVAL, own.time), (own.ballot, own.time - 1)] {
         let mut leader =
             Leader { newer: Some(open(ProposalId { ballot: RIVAL, time }, origin)), ..Leader::proposing() };
-        assert_eq!([leader.reply(2, OUTBID), leader.promised()], ["prepare 1", "accept 1"]);
+        assert_eq!([leader.outbid(), leader.promised()], ["prepare 1", "accept 1"]);
         assert_eq!(leader.proposal().origin(), Some(ProposalId { ballot: origin, time }));
         assert!(leader.decision.proposed().is_some(), "the own one is void only once that is chosen");
         assert_eq!([leader.finished(), leader.promised()], ["prepare 1", "accept 1"]);
