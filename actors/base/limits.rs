@@ -459,7 +459,7 @@ pub const NEWCOMER_ABSENT_MS: u64 = CUT_OFF_AFTER_MS + 2000;
 pub const CLOCK_PULL_MAX_MS: u64 = 60_000;
 
 /// How far a peer's wall clock may be off before the log and `status` report it, in milliseconds. A node whose own
-/// clock is further than this from the cluster time stamps by the cluster time.
+/// clock is further than this from the cluster time stamps and serves by the cluster time.
 pub const CLOCK_OFF_MS: u64 = 60_000;
 
 /// Causality token keys that a cluster keeps: one per node that started before it met the others. Beyond it, tokens

@@ -594,7 +594,7 @@ impl ShardCore {
 
     /// Stages the deletion of the values that are due at `upto` in the items that `due` names. [`Event::Submit`] must be
     /// the next event. `due` are rows of the stored schedule, each with its partition. No other replica is told: each has
-    /// its own schedule.
+    /// its own schedule. An item whose row is not due yet is stored again as it is, which only wakes its followers.
     ///
     /// # Errors
     /// [`WriteError`]. Nothing was applied.
@@ -632,7 +632,9 @@ impl ShardCore {
             let mut put =
                 Write::put_item(partition.clone(), key.sort_key.clone(), Position(changed.time), &old, &new);
             // An item row that was lost or replaced has left its rows in the schedule.
-            put.unschedule(*at);
+            if at.is_due(upto) {
+                put.unschedule(*at);
+            }
             if new.sibling_count() == 0 {
                 staged.batch.emptied.insert(key.clone());
             }

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_garage::TROUPE_HEADER;
 use troupe_gateway::edge;
 use troupe_gateway::edge::{PROBES, Purpose, ShareUsedUp};
@@ -35,7 +36,7 @@ impl Admin {
         if bearer(request.headers()).is_some() {
             return Ok(());
         }
-        let admitted = admit(self, request.method(), request.path(), request.headers(), wall_now());
+        let admitted = admit(self, request.method(), request.path(), request.headers(), cluster_now());
         admitted.map(|_| ()).map_err(|error| error.response(&self.identity.region, request.path()).into())
     }
 }
@@ -61,7 +62,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
     let login = match admin.access {
         ListenerAuth::Socket => Some(Login::Operator),
         ListenerAuth::Port => {
-            token.and_then(|token| admin.tokens.identify(token, &admin.control.snapshot(), wall_now()))
+            token.and_then(|token| admin.tokens.identify(token, &admin.control.snapshot(), cluster_now()))
         }
     };
     // Strangers get no line, or they could fill the disk. A token that was unknown just now must not act without one.
@@ -69,7 +70,7 @@ async fn dispatch(request: &HttpRequest, payload: web::Payload, admin: &Admin) -
         (false, _) => AuditLine::default(),
         (true, Some(login)) => audit::begin(admin, login, admin.access.name(), request, endpoint.name),
         (true, None) => {
-            admit(admin, request.method(), request.path(), request.headers(), wall_now())?;
+            admit(admin, request.method(), request.path(), request.headers(), cluster_now())?;
             return Err(AdminError::TokenRefused);
         }
     });
@@ -85,15 +86,22 @@ async fn serve(
     admin: &Admin,
     line: Rc<AuditLine>,
 ) -> AdminResult {
-    let check = || admit(admin, request.method(), request.path(), request.headers(), wall_now());
+    let check = || admit(admin, request.method(), request.path(), request.headers(), cluster_now());
     let (endpoint, caller) = check()?;
     claim_slot(request, admin, endpoint, &caller)?;
     let body = read_body(payload, &caller, endpoint.body_bytes_max).await?;
     // The token may have been revoked while the body arrived.
     let (_, caller) = check()?;
     check_request(endpoint, &query, &body)?;
-    let call =
-        AdminCall::new(request, endpoint.name, query.into_iter().collect(), body, caller, wall_now(), line);
+    let call = AdminCall::new(
+        request,
+        endpoint.name,
+        query.into_iter().collect(),
+        body,
+        caller,
+        cluster_now(),
+        line,
+    );
     execute(admin, endpoint, &call, || check().map(drop)).await
 }
 

@@ -10,7 +10,8 @@ use super::{Admin, NodeStatus, PeerInfo, PeerLiveness, upgrade};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::SHARD_COUNT;
 use troupe_config::Bytes;
@@ -69,7 +70,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     findings.extend(of_service(admin, &snapshot, served.by_quorum));
     findings.extend(status.turned_away.iter().filter_map(|(addr, why)| of_refusal(addr, why)));
     findings.extend(of_disk(status.disk, "this node").or_else(|| of_free_space(space?)));
-    findings.extend(of_expiry(&status, &snapshot, wall_now()));
+    findings.extend(of_expiry(&status, &snapshot, cluster_now()));
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_upgrade(admin));
     findings.extend(of_withdrawal(&snapshot));

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use std::rc::Rc;
 use troupe_audit::AuditLine;
 use troupe_base::account::Account;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_gateway::edge::{self, Purpose, ShareUsedUp};
 
 /// Makes calls on behalf of a login. Each call looks up the login's token again.
@@ -110,8 +110,15 @@ impl InProcessClient {
             self.require(name)?;
             let query = query.into_iter().collect();
             let caller = self.caller(name)?;
-            let call =
-                AdminCall::new(&self.head, endpoint.name, query, body, caller, wall_now(), Rc::clone(&line));
+            let call = AdminCall::new(
+                &self.head,
+                endpoint.name,
+                query,
+                body,
+                caller,
+                cluster_now(),
+                Rc::clone(&line),
+            );
             Ok(execute(&self.admin, endpoint, &call, || self.caller(name).map(drop)).await?)
         };
         let answer: Result<_, CallFailure> = answer.await;
@@ -120,6 +127,8 @@ impl InProcessClient {
     }
 
     fn caller(&self, name: &str) -> Result<Caller, AdminError> {
-        self.login.authorise(name, &self.admin.control.snapshot(), wall_now()).ok_or(AdminError::TokenRefused)
+        self.login
+            .authorise(name, &self.admin.control.snapshot(), cluster_now())
+            .ok_or(AdminError::TokenRefused)
     }
 }

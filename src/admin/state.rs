@@ -13,7 +13,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_control::Control;
 use troupe_garage::GarageService;
 use troupe_gateway::edge;
@@ -58,7 +59,7 @@ pub struct ConsoleEntrance {
 impl Admin {
     /// Refuses foreign pages and slows guessing. Nothing may reveal whether `token` is right before this returns.
     pub(super) async fn screen(&self, request: &HttpRequest, token: Option<&str>) -> Result<(), AdminError> {
-        let proof = token.map(|token| self.tokens.proof(token, &self.control.snapshot(), wall_now()));
+        let proof = token.map(|token| self.tokens.proof(token, &self.control.snapshot(), cluster_now()));
         if self.access == ListenerAuth::Socket || proof == Some(Proof::Strong) {
             return Ok(());
         }

@@ -159,7 +159,7 @@ fn warn_of_changes(control: &Control, defaults: &Defaults) {
     }
     match snapshot.key_by_id(id) {
         None => log::warn!("the default key {id} was deleted and is not made again: give another id"),
-        Some(key) if key.is_expired(troupe_base::clock::wall_now().0) => {
+        Some(key) if key.is_expired(troupe_base::cluster_time::cluster_now().0) => {
             log::warn!("the default key {id} has expired: `troupe key set {id} --never-expires`");
         }
         Some(_) => {}
@@ -179,7 +179,7 @@ pub(crate) async fn development(
     key: &FreeText,
 ) -> Result<Credentials, ProvisionError> {
     let snapshot = control.snapshot();
-    let usable = |key: &&AccessKey| !key.is_expired(troupe_base::clock::wall_now().0);
+    let usable = |key: &&AccessKey| !key.is_expired(troupe_base::cluster_time::cluster_now().0);
     let known = snapshot.keys().into_iter().filter(usable).find(|known| known.name == *key);
     let known = known.map(|known| Credentials { id: known.id, secret: known.secret.clone() });
     let is_new = known.is_none() || snapshot.resolve_global(bucket.as_str()).is_none();

@@ -8,7 +8,7 @@ use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_control::{CorsRule, KeyId};
 
 /// How the name of the key begins that an import creates for itself. That key is meant to expire.
@@ -116,8 +116,9 @@ impl SettingsImport<'_> {
 /// The id and the secret of a valid owner, by bucket.
 fn owners(state: &GarageState) -> BTreeMap<&str, (&str, &str)> {
     let keys = state.keys.iter().filter_map(|(id, key)| Some((id.as_str(), key.as_ref()?)));
-    let valid = keys
-        .filter(|(id, key)| id.parse::<KeyId>().is_ok() && key.expires_ms.is_none_or(|ms| ms > wall_now().0));
+    let valid = keys.filter(|(id, key)| {
+        id.parse::<KeyId>().is_ok() && key.expires_ms.is_none_or(|ms| ms > cluster_now().0)
+    });
     let owned = valid.flat_map(|(id, key)| {
         key.grants
             .iter()

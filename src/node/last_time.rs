@@ -34,6 +34,7 @@ pub(super) fn resumed_clock(metadata_dir: &Path, store: &NodeStore) -> ClusterCl
     {
         clock.resume(saved);
     }
+    clock.install();
     clock
 }
 

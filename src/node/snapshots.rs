@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 use troupe_admin::limits::SNAPSHOTS_REQUESTED_MAX;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::job::{Progress, Stop};
 use troupe_base::limits::COPY_FREE_BYTES_MIN as FREE_BYTES_MIN;
 use troupe_base::whole_file::sync_dir;
@@ -173,7 +174,7 @@ impl SnapshotsInner {
     /// was wrong.
     fn until_due(&self, interval: Duration) -> Duration {
         let newest = of_kind(&self.dir, AUTOMATIC).pop();
-        let age = newest.and_then(|(taken, _)| SystemTime::now().duration_since(taken).ok());
+        let age = newest.and_then(|(taken, _)| age(taken));
         age.map_or(Duration::ZERO, |age| interval.saturating_sub(age))
     }
 
@@ -274,7 +275,17 @@ impl SnapshotsInner {
     }
 }
 
-/// The snapshots of one kind and when they were taken, the newest last.
+fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(cluster_now().0)
+}
+
+/// `None` for a date in the future. A name may be a little ahead: see [`unused_name`].
+fn age(taken: SystemTime) -> Option<Duration> {
+    let now = now();
+    (taken <= now + CHECK_INTERVAL).then(|| now.duration_since(taken).unwrap_or_default())
+}
+
+/// The snapshots of one kind and when they were taken, the newest last. Those dated in the future count as the oldest.
 fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     let taken = |name: &OsStr| {
         let name = name.to_str()?.strip_suffix(kind)?;
@@ -284,13 +295,13 @@ fn of_kind(dir: &Path, kind: &str) -> Vec<(SystemTime, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<_> =
         entries.filter_map(|entry| Some((taken(&entry.file_name())?, entry.path()))).collect();
-    found.sort();
+    found.sort_by_cached_key(|(taken, _)| (age(*taken).is_some(), *taken));
     found
 }
 
 /// The first unused name, starting from the current second.
 fn unused_name(dir: &Path, kind: &str) -> PathBuf {
-    let now = Timestamp::now();
+    let now = Timestamp::try_from(now()).unwrap_or(Timestamp::MAX);
     let names = (0..).map(|later| now.saturating_add(Duration::from_secs(later)));
     let mut names = names.map(|time| time.unwrap_or(now).strftime(NAME_FORMAT).to_string());
     let is_free =
@@ -357,18 +368,18 @@ mod tests {
     fn automatic_snapshots_are_named_by_time_and_other_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let taken = [
-            "20300131T120000Z",
-            "20300131T120001Z-auto",
-            "20291231T235959Z-auto",
-            "20300131T120002Z-auto.partial",
+            "20200131T120000Z",
+            "20200131T120001Z-auto",
+            "20191231T235959Z-auto",
+            "20200131T120002Z-auto.partial",
         ];
         taken.iter().for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
         let found = of_kind(dir.path(), AUTOMATIC);
         let names: Vec<_> =
             found.iter().map(|(_, path)| path.file_name().unwrap().to_str().unwrap()).collect();
-        assert_eq!(names, ["20291231T235959Z-auto", "20300131T120001Z-auto"]);
+        assert_eq!(names, ["20191231T235959Z-auto", "20200131T120001Z-auto"]);
         let seconds = found[1].0.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
-        assert_eq!(seconds, 1_896_091_201);
+        assert_eq!(seconds, 1_580_472_001);
         remove_partial(dir.path()).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
     }
@@ -376,7 +387,7 @@ mod tests {
     #[test]
     fn an_older_automatic_snapshot_makes_room_only_if_that_is_enough_and_the_newest_never() {
         let dir = tempfile::tempdir().unwrap();
-        let names = ["20300101T000000Z", "20300102T000000Z-auto", "20300103T000000Z-auto"];
+        let names = ["20200101T000000Z", "20200102T000000Z-auto", "20200103T000000Z-auto"];
         for name in names {
             fs::create_dir_all(dir.path().join(name).join("store")).unwrap();
             let mut file = File::create(dir.path().join(name).join("store/data")).unwrap();
@@ -387,6 +398,22 @@ mod tests {
         assert_eq!((make_room(dir.path(), 190_000).unwrap(), left()), (0, [true; 3]));
         assert!(make_room(dir.path(), 90_000).unwrap() >= 90_000);
         assert_eq!((make_room(dir.path(), 1).unwrap(), left()), (0, [true, false, true]));
+    }
+
+    #[test]
+    fn a_snapshot_from_the_future_is_older_than_the_one_that_was_just_taken() {
+        let dir = tempfile::tempdir().unwrap();
+        let future = dir.path().join("90000101T000000Z-auto");
+        fs::create_dir(&future).unwrap();
+        let mut expected = vec![(future, false)];
+        for _ in 0..2 {
+            let path = unused_name(dir.path(), AUTOMATIC);
+            fs::create_dir(&path).unwrap();
+            expected.push((path, true));
+        }
+        let found =
+            of_kind(dir.path(), AUTOMATIC).into_iter().map(|(taken, path)| (path, age(taken).is_some()));
+        assert_eq!(found.collect::<Vec<_>>(), expected);
     }
 
     #[test]

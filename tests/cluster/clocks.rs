@@ -1,36 +1,16 @@
-//! Nodes with wrong clocks: the order of writes does not depend on them, and the operator is warned.
+//! Nodes with wrong clocks: clients do not notice them, and the operator is warned.
 
-use std::time::{Duration, SystemTime};
-use troupe_harness::{
-    BUCKET, Client, Cluster, Item, Request, Response, Signing, faketime, wait_for_status, wait_until,
-};
+use serde_json::json;
+use troupe_harness::{BUCKET, Client, Cluster, Item, Response, faketime, now_s, wait_for_status, wait_until};
 
-const HOUR: Duration = Duration::from_secs(3600);
-
-/// A client whose clock is as wrong as its node's, because signatures include the time.
-struct Local {
-    client: Client,
-    now: fn() -> SystemTime,
+fn get(client: &Client, sk: &str) -> Response {
+    client.get_accepting("pk", sk, "application/json")
 }
 
-impl Local {
-    fn call(&self, request: Request) -> Response {
-        let signing = Signing { time: (self.now)(), ..Signing::default() };
-        self.client.exchange(&self.client.credentials.sign_as(request, &signing))
-    }
-
-    fn put(&self, sk: &str, token: Option<&str>, value: &str) -> Response {
-        self.call(self.client.put_request("pk", sk, token, value))
-    }
-
-    fn get(&self, sk: &str) -> Response {
-        let request = self.client.request("GET", Some("pk"), &[("sort_key", sk)]);
-        self.call(request.with("accept", "application/json"))
-    }
-
-    fn read(&self, sk: &str) -> Item {
-        Item::of_answer(&self.get(sk).expect(200))
-    }
+/// Adds 1 to a counter, with an id of the right time.
+fn count(client: &Client, id: &str) -> Response {
+    let body = json!({ "id": id, "ops": [{ "sk": "n", "add": 1 }] });
+    client.call(client.request("POST", Some("pk"), &[("transact", "")]).with_body(body.to_string()))
 }
 
 #[test]
@@ -44,13 +24,12 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         let clock = [("LD_PRELOAD", library), ("FAKETIME", offset), ("DONT_FAKE_MONOTONIC", "1")];
         cluster.start_node_under(at, &clock);
     }
-    let clocks: [fn() -> SystemTime; 3] =
-        [SystemTime::now, || SystemTime::now() + HOUR, || SystemTime::now() - HOUR];
-    let locals: Vec<Local> = (0..3).map(|at| Local { client: cluster.client(at), now: clocks[at] }).collect();
+    // The clients' clocks are right, and every node judges their signatures by the cluster's time.
+    let locals: Vec<Client> = (0..3).map(|at| cluster.client(at)).collect();
     for (at, local) in locals.iter().enumerate() {
         // A read needs more than a write: a majority of complete replicas.
         wait_until(&format!("node {at} serves"), || {
-            match (local.put("served", None, "x"), local.get("served")) {
+            match (local.put("pk", "served", None, "x"), get(local, "served")) {
                 (put, get) if (put.status, get.status) == (204, 200) => Ok(()),
                 (put, get) => Err(format!("{put}, {get}")),
             }
@@ -63,19 +42,30 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         let reader = &locals[(round + 1) % 3];
         // A node that has just started may report an unknown outcome. Then the item is read again.
         wait_until("the value is replaced", || {
-            let current = writer.get("replaced");
+            let current = get(writer, "replaced");
             let token = match current.status {
                 200 => Some(Item::of_answer(&current).token),
                 404 => None,
                 _ => return Err(current.to_string()),
             };
-            match writer.put("replaced", token.as_deref(), &round.to_string()) {
+            match writer.put("pk", "replaced", token.as_deref(), &round.to_string()) {
                 put if put.status == 204 => Ok(()),
                 put => Err(put.to_string()),
             }
         });
-        let read = reader.read("replaced");
+        let read = Item::of_answer(&get(reader, "replaced").expect(200));
         assert!(read.holds(&[Some(&round.to_string())]), "round {round}: {read:?}");
+    }
+
+    // Each node accepts the same id, and tells clients the time for their next one.
+    let id = format!("{}-{:024}", now_s() * 1000, 1);
+    for local in &locals {
+        wait_for_status("the request is decided", 200, || count(local, &id));
+        let before = now_s();
+        let answer = count(local, &id).expect(200);
+        assert_eq!(answer.json()["results"][0]["sum"], 1);
+        let date = jiff::fmt::rfc2822::parse(answer.header("date").unwrap()).unwrap().timestamp().as_second();
+        assert!((before - 60..now_s() + 60).contains(&date.unsigned_abs()), "{answer}");
     }
 
     // The operator's last change wins too, at any node.
@@ -91,7 +81,7 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
         let expected = if is_allowed { 204 } else { 403 };
         for (reader, local) in locals.iter().enumerate() {
             wait_for_status(&format!("node {reader} follows node {at}"), expected, || {
-                local.put("allowed", None, "x")
+                local.put("pk", "allowed", None, "x")
             });
         }
     }

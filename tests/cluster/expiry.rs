@@ -146,6 +146,24 @@ fn a_lease_that_begins_after_a_jump_ends_in_time_and_older_values_stay() {
 
 #[test]
 #[ignore = "needs libfaketime"]
+fn a_follower_learns_of_the_end_of_a_lease_that_began_after_a_jump() {
+    let clocked = Clocked::start(1);
+    let client = clocked.cluster.client(0);
+    clocked.jump(0, AHEAD);
+    // A busy machine may take longer than the lease lasts, so its life grows until it is seen.
+    let seen_in_time = |ttl: u64| {
+        let prefix = format!("lease {ttl}.");
+        put(&client, &prefix, "ttl", ttl);
+        let first = client.poll_range("pk", &json!({ "prefix": prefix })).expect(200).json();
+        let poll = json!({ "prefix": prefix, "seenMarker": first["seenMarker"], "timeout": ttl + 20 });
+        first["items"][0]["v"][0].is_string().then_some(poll)
+    };
+    let poll = (2..).find_map(seen_in_time).unwrap();
+    assert_eq!(client.poll_range("pk", &poll).expect(200).json()["items"][0]["v"], json!([null]));
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
 fn a_single_node_that_starts_with_a_clock_far_ahead_hides_values_and_deletes_none() {
     let mut clocked = Clocked::start(1);
     let restart = |clocked: &mut Clocked, offset| {

@@ -6,7 +6,7 @@
 use crate::clock::WallMs;
 use crate::ids::NodeId;
 use crate::limits::{
-    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_DELAY_MS_MAX,
+    CLOCK_DISTRUST_MS, CLOCK_JUMP_MS_MIN, CLOCK_OFF_MS, CLOCK_START_GAP_MS_MAX, PEER_CLOCK_DELAY_MS_MAX,
     PEER_CLOCK_SETBACK_MS, WALL_MS_MAX,
 };
 use crate::mutation::{Mutation, is_on};
@@ -59,6 +59,13 @@ pub struct ExpiryTime {
 }
 
 impl ClusterTime {
+    /// The time for clients and credentials: this node's wall clock `own`, unless the others outvote it by more than
+    /// [`CLOCK_OFF_MS`]. A node by itself, or one of two, is never outvoted.
+    pub fn correct(&self, own: WallMs) -> WallMs {
+        let nearest = own.max(self.now).min(self.ttl_start.at);
+        if nearest.0.abs_diff(own.0) > CLOCK_OFF_MS { nearest } else { own }
+    }
+
     /// The times by which a request judges values.
     pub fn for_values(&self) -> ExpiryTime {
         ExpiryTime { agreed: self.agreed, hides_upto: self.now, latest: self.ttl_start.at }
@@ -355,6 +362,33 @@ fn ranked<T: Ord + Copy>(peers: &[T], rank: usize, own: T) -> T {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_clock_is_corrected_only_if_it_is_outvoted_and_far_off() {
+        const RIGHT: u64 = 10 * CLOCK_DISTRUST_MS;
+        let corrected = |started: u64, own: u64, peers: &[u64]| {
+            let at = |wall| ClockReading { wall: WallMs(wall), monotonic_ms: 0 };
+            let mut core = ClockCore::new(at(started));
+            core.set_peers((0..peers.len()).map(|peer| NodeId([peer as u8; 32])));
+            for (peer, wall) in (0..).zip(peers) {
+                core.report(
+                    at(own),
+                    NodeId([peer; 32]),
+                    ClockReport { wall: WallMs(*wall), distrusted_ms: 0 },
+                );
+            }
+            core.estimate().at(at(own)).correct(WallMs(own)).0
+        };
+        for wrong in [RIGHT - CLOCK_DISTRUST_MS, RIGHT + CLOCK_OFF_MS + 1] {
+            for started in [RIGHT, wrong] {
+                assert_eq!(corrected(started, wrong, &[RIGHT, RIGHT]), RIGHT);
+                assert_eq!(corrected(started, RIGHT, &[wrong, RIGHT]), RIGHT);
+                assert_eq!(corrected(started, RIGHT, &[wrong]), RIGHT);
+                assert_eq!(corrected(started, RIGHT, &[]), RIGHT, "a single node's clock was set right");
+            }
+        }
+        assert_eq!(corrected(RIGHT, RIGHT, &[RIGHT - CLOCK_OFF_MS; 2]), RIGHT);
+    }
 
     proptest! {
         #[test]

@@ -11,11 +11,20 @@ pub use self::core::{
     majority_time,
 };
 
-use super::clock::{monotonic_now, wall_now};
+use super::clock::{WallMs, monotonic_now, wall_now};
 use super::ids::NodeId;
 use arc_swap::ArcSwap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
+
+/// The clock of the node that this process runs. Like the wall clock that it corrects, it is one for the process.
+static OF_PROCESS: OnceLock<ClusterClock> = OnceLock::new();
+
+/// The time by which signatures, credentials and request ids are judged, and which clients are told: see
+/// [`ClusterTime::correct`]. In a process that runs no node, it is the wall clock.
+pub fn cluster_now() -> WallMs {
+    OF_PROCESS.get().map_or_else(wall_now, ClusterClock::corrected)
+}
 
 /// Tells the cluster's time without a lock. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -37,6 +46,17 @@ impl ClusterClock {
         let core = ClockCore::new(read(started));
         let estimate = ArcSwap::from_pointee(core.estimate());
         ClusterClock { shared: Arc::new(Shared { started, core: Mutex::new(core), estimate }) }
+    }
+
+    /// Makes this the clock behind [`cluster_now`], unless the process has one.
+    pub fn install(&self) {
+        OF_PROCESS.get_or_init(|| self.clone());
+    }
+
+    /// See [`ClusterTime::correct`].
+    pub fn corrected(&self) -> WallMs {
+        let now = read(self.shared.started);
+        self.shared.estimate.load().at(now).correct(now.wall)
     }
 
     /// The times by which a request judges values.

@@ -14,7 +14,9 @@ use troupe_base::cluster_time::ClusterTime;
 use troupe_base::ids::NodeId;
 use troupe_base::job;
 use troupe_base::job::Progress;
-use troupe_base::limits::{EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS};
+use troupe_base::limits::{
+    CLOCK_JUMP_MS_MIN, EXPIRY_PASS_INTERVAL_MS, EXPIRY_PAUSE_FACTOR, EXPIRY_RECOUNT_MS, EXPIRY_RETRY_MS,
+};
 use troupe_control::layout::CurrentLayout;
 use troupe_shard::Shards;
 use troupe_store::{Store, StoreError, StoreSnapshot};
@@ -54,6 +56,7 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
     let new_counts = || (ExpiryPass::new(WallMs(0)), monotonic_now());
     let (mut counts, mut counted_since) = new_counts();
     let mut is_failing = false;
+    let mut announcer = None;
     job::repeat(async move || {
         let ClusterTime { now, deletes_upto: upto, .. } = shards.time().read();
         // While deletion is held back, expired values pile up. Each pass then continues the count of the one before.
@@ -64,7 +67,8 @@ async fn run(shards: Shards, progress: Progress<ExpiryProgress>) {
             shards.store().digests().buckets().unhide_all();
             (counts, counted_since) = new_counts();
         }
-        let failure = pass(&shards, upto, &mut counts, &progress).await.err();
+        let deleted = pass(&shards, upto, &mut counts, &progress).await;
+        let failure = deleted.and(announce(&shards, &mut announcer).await).err();
         if let Some(error) = failure.as_ref().filter(|_| !is_failing) {
             log::warn!("expired values stay hidden but are not deleted yet: {error}");
         }
@@ -115,6 +119,41 @@ async fn pass(
             }
         }
     }
+}
+
+/// The search for the values that end by a clock which has jumped ahead.
+struct Announcer {
+    jump_ms: u64,
+    /// The time after the jump at which it was noticed. No time to live that began after the jump ends earlier.
+    since: WallMs,
+    pass: ExpiryPass,
+}
+
+/// Wakes the followers of the values whose time to live has begun and ended during a distrusted jump. Such a value is hidden
+/// but not deleted yet, and followers learn only of commits.
+async fn announce(shards: &Shards, announcer: &mut Option<Announcer>) -> Result<(), String> {
+    let ClusterTime { ttl_start, deletes_upto, .. } = shards.time().read();
+    let jump_ms = ttl_start.distrusted_ms;
+    announcer.take_if(|known| known.jump_ms.abs_diff(jump_ms) > CLOCK_JUMP_MS_MIN);
+    if jump_ms == 0 {
+        return Ok(());
+    }
+    // A little later than the value is hidden, because each reading of the jump differs.
+    let ended = WallMs(ttl_start.at.0.saturating_sub(EXPIRY_PASS_INTERVAL_MS));
+    let new = || Announcer { jump_ms, since: ended, pass: ExpiryPass::new(ended) };
+    let Announcer { since, pass, .. } = announcer.get_or_insert_with(new);
+    pass.extend_to(ended);
+    while let Some(page) = read(&**shards.store(), |snapshot| pass.next_page(snapshot))? {
+        let began = monotonic_now();
+        let batches = page.rows.into_iter().filter_map(|(shard, mut rows)| {
+            rows.retain(|row| !row.at.is_due(*since));
+            (!rows.is_empty()).then(|| shards.expire(shard, deletes_upto, rows))
+        });
+        let stored: Result<(), _> = join_all(batches).await.into_iter().collect();
+        stored.map_err(|error| error.with_source())?;
+        job::rest(began, EXPIRY_PAUSE_FACTOR).await;
+    }
+    Ok(())
 }
 
 /// Deletes the values of one step, and pauses after each commit.

@@ -79,7 +79,9 @@ async fn sweep(
     progress: &mut CollectionProgress,
 ) -> Result<(), String> {
     let delay_ms = u64::try_from(parts.delay.as_millis()).unwrap_or(u64::MAX);
-    let upto = Position(wall_now().0.saturating_sub(delay_ms));
+    // Positions follow this node's clock. If that has run ahead of the cluster's, they are younger than they seem.
+    let now = wall_now().min(parts.shards.time().corrected());
+    let upto = Position(now.0.saturating_sub(delay_ms));
     let mut next = Position(0);
     let mut sweep = Sweep::new(&parts.shards, shard, upto).map_err(|error| error.to_string())?;
     loop {

@@ -15,7 +15,7 @@ use troupe_store::totals::Growth;
 /// The times with which a group is evaluated.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderTime {
-    /// The leader's wall clock. Dots follow it, so that they are not used again after all replicas were restored.
+    /// The leader's wall clock, unless that is outvoted. Dots follow it, so that they are not used again after all replicas were restored.
     pub wall: WallMs,
     /// The cluster's time. Values that have expired by it count as deleted.
     pub cluster: ExpiryTime,

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep};
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
 use troupe_base::cluster_time::ExpiryTime;
 use troupe_base::ids::{NodeId, Partition, ShardIndex};
 use troupe_base::limits::{
@@ -499,7 +499,11 @@ impl Leader {
             };
             self.measure(group, &decision, &event, &mut waits_since_ms);
             let cluster = shards.time().now();
-            let now = LeaderTime { wall: wall_now(), cluster, jobs: self.queues.job_time_at(cluster) };
+            let now = LeaderTime {
+                wall: shards.time().corrected(),
+                cluster,
+                jobs: self.queues.job_time_at(cluster),
+            };
             let has_lost = std::mem::replace(&mut losses, shards.peer_losses(shard)) != losses;
             let abandoned =
                 (0..group.len()).filter(|at| group[*at].client.answer.is_closed()).map(Event::Abandoned);

@@ -8,7 +8,7 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_gateway::http::ApiError;
 
 /// The path of the first page, and the prefix of all others.
@@ -64,7 +64,7 @@ impl Fields {
     pub(super) fn expiry(&self) -> Result<Option<Timestamp>, CallFailure> {
         let from_now = |text: &str| {
             let span = text.parse::<Span>().ok().filter(|span| span.is_positive())?;
-            let now = Timestamp::from_millisecond(i64::try_from(wall_now().0).ok()?).ok()?;
+            let now = Timestamp::from_millisecond(i64::try_from(cluster_now().0).ok()?).ok()?;
             Some(now.to_zoned(TimeZone::UTC).checked_add(span).ok()?.timestamp())
         };
         let parse = |text: &str| {

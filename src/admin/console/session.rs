@@ -10,7 +10,8 @@ use actix_web::http::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use actix_web::http::uri::Authority;
 use actix_web::{HttpRequest, web};
 use std::sync::Arc;
-use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::clock::monotonic_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::NodeId;
 
 pub(super) struct Sessions {
@@ -73,7 +74,7 @@ impl Sessions {
             None => {
                 let token = form.text("token").trim();
                 admin.screen(request, Some(token)).await?;
-                let login = admin.tokens.identify(token, &admin.control.snapshot(), wall_now());
+                let login = admin.tokens.identify(token, &admin.control.snapshot(), cluster_now());
                 login.ok_or("the token is unknown or has expired")
             }
         };

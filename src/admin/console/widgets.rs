@@ -7,7 +7,7 @@ use crate::CallFailure;
 use actix_web::http::StatusCode;
 use jiff::Timestamp;
 use maud::{Markup, PreEscaped, html};
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_config::Bytes;
 use troupe_config::duration;
 
@@ -245,7 +245,7 @@ pub(super) fn latency(microseconds: f64) -> String {
 /// A date in RFC 3339, relative to now. The date itself is the tooltip.
 pub(super) fn when(date: &str) -> Markup {
     let Ok(time) = date.parse::<Timestamp>() else { return html! { "unknown" } };
-    let ahead = time.as_second() - i64::try_from(wall_now().0 / 1000).unwrap_or(0);
+    let ahead = time.as_second() - i64::try_from(cluster_now().0 / 1000).unwrap_or(0);
     let span = duration(ahead.unsigned_abs());
     let exact = format!("{time:.0}");
     html! { time datetime=(exact) title=(exact) { @if ahead > 0 { "in " (span) } @else { (span) " ago" } } }

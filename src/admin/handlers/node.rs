@@ -8,7 +8,7 @@ use crate::{Admin, findings};
 use actix_web::HttpResponse;
 use actix_web::http::header::ContentType;
 use serde_json::Value;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_gateway::http::k2v;
 use troupe_gateway::metrics::Exposition;
 
@@ -109,7 +109,7 @@ async fn metrics(admin: &Admin, _: &AdminCall) -> AdminResult {
         skew_ms as f64 / 1000.0,
     );
     admin.node.report().write_metrics(&mut out);
-    findings::write_expiries(admin, wall_now(), &mut out);
+    findings::write_expiries(admin, cluster_now(), &mut out);
     findings::write(&findings, &mut out);
     admin.identity.program.write(&mut out);
     admin.node.write_metrics(&mut out);

@@ -45,7 +45,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::clock::monotonic_now;
+use troupe_base::cluster_time::cluster_now;
 
 /// Serves a connection until the client disconnects, or until the server stops and the last response is sent.
 ///
@@ -251,8 +252,11 @@ fn head_of(answer: &ResponseHead, size: BodySize) -> Result<http::Response<()>, 
     {
         head = head.header("content-length", bytes);
     }
-    let now = UNIX_EPOCH + Duration::from_millis(wall_now().0);
-    head.header("date", HttpDate::from(now).to_string()).body(())
+    if !headers.contains_key("date") {
+        let now = UNIX_EPOCH + Duration::from_millis(cluster_now().0);
+        head = head.header("date", HttpDate::from(now).to_string());
+    }
+    head.body(())
 }
 
 /// How much of a response is sent.

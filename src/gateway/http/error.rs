@@ -16,7 +16,7 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use troupe_base::blocking::BlockingError;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::KeyError;
 use troupe_base::limits::{OUTCOME_PURGE_INTERVAL_S, TAKE_ITEMS_MAX};
 use troupe_base::request_context::current_correlation_id;
@@ -410,7 +410,7 @@ impl ApiError {
         }
         if matches!(self, ApiError::Signature(SigV4Error::TimeTooSkewed { .. } | SigV4Error::Expired)) {
             body.extend_from_slice(br#","serverTime":"#);
-            push_number(&mut body, wall_now().0 / 1000);
+            push_number(&mut body, cluster_now().0 / 1000);
         }
         body.push(b'}');
         let mut response = HttpResponse::build(status);

@@ -40,17 +40,21 @@ use actix_http::{ConnectionType, Request, Response};
 use actix_web::body::BoxBody;
 use actix_web::dev::{Payload, ServiceRequest};
 use actix_web::http::Method;
-use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
+use actix_web::http::header::{
+    DATE, HeaderMap, HeaderName, HeaderValue, HttpDate, ORIGIN, TryIntoHeaderValue,
+};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use bytes::Bytes;
 use memchr::memchr_iter;
 use std::cell::OnceCell;
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 use troupe_base::account::processor::in_turns;
 use troupe_base::clock::{monotonic_now, wall_now};
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::Partition;
 use troupe_base::job::Stop;
-use troupe_base::limits::{CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
+use troupe_base::limits::{CLOCK_OFF_MS, CONDITIONAL_ITEMS_MAX, PARTITION_KEY_BYTES_MAX, SORT_KEY_BYTES_MAX};
 use troupe_base::request_context::set_current_account;
 use troupe_config::Config;
 use troupe_control::{AccessKey, ControlSnapshot, KeyId};
@@ -156,6 +160,7 @@ impl Gateway {
         {
             self.decorate(request.request(), origin, &mut response);
         }
+        correct_date(&mut response);
         if let Some(echo) = echo {
             response.headers_mut().insert(ECHO_HEADER, echo);
         }
@@ -358,7 +363,7 @@ impl Gateway {
         head: &RequestHead<'_, HeaderMap>,
         control: &ControlSnapshot,
     ) -> Result<Authentication<'_, KeyId>, ApiError> {
-        let now = wall_now();
+        let now = cluster_now();
         let now_s = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let find_key = |id: &str| live_key(control, id.parse().ok()?, now);
         match authenticate(head, now_s, &self.verifier, find_key) {
@@ -388,7 +393,7 @@ impl Gateway {
         if error != SigV4Error::AccessDenied {
             return error.into();
         }
-        let find_key = |id: &str| live_key(control, id.parse().ok()?, wall_now());
+        let find_key = |id: &str| live_key(control, id.parse().ok()?, cluster_now());
         diagnose(head, body, &self.verifier, find_key).map_or_else(ApiError::Signature, ApiError::Mismatch)
     }
 
@@ -462,6 +467,16 @@ fn identify(signed: &Authenticated<KeyId>, control: &ControlSnapshot) -> Result<
 fn echo_of(headers: &HeaderMap) -> Option<HeaderValue> {
     let echo = headers.get(ECHO_HEADER).filter(|echo| echo.len() <= ECHO_BYTES_MAX)?;
     HeaderValue::from_bytes(echo.as_bytes()).ok()
+}
+
+/// Clients take the time of their request ids from `Date`, which actix would set by this machine's clock.
+fn correct_date(response: &mut HttpResponse) {
+    let now = cluster_now();
+    if now.0.abs_diff(wall_now().0) > CLOCK_OFF_MS / 2
+        && let Ok(date) = HttpDate::from(UNIX_EPOCH + Duration::from_millis(now.0)).try_into_value()
+    {
+        response.headers_mut().insert(DATE, date);
+    }
 }
 
 fn head_of(request: &Request) -> RequestHead<'_, HeaderMap> {

@@ -26,7 +26,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use troupe_base::account::Account;
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{BucketId, Partition, PartitionKey};
 use troupe_control::{AccessKey, Bucket, Control, ControlSnapshot, KeyId, Limits, Quotas};
 use troupe_replication::quota::{CallerQuotas, QuotaScope};
@@ -90,7 +91,7 @@ impl Requester {
         if key.expires_ms.is_none() && self.url_expires_s.is_none() && self.policy.is_none() {
             return Ok(key);
         }
-        let now = wall_now();
+        let now = cluster_now();
         if key.is_expired(now.0) {
             return Err(SigV4Error::AccessDenied.into());
         }
@@ -326,7 +327,7 @@ impl Grant {
         let Requester { policy, url_expires_s, .. } = &self.terms.requester;
         let ends_s = policy.iter().map(|policy| policy.expires).chain(*url_expires_s);
         let left =
-            |end_s: u64| Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(wall_now().0));
+            |end_s: u64| Duration::from_millis(end_s.saturating_mul(1000).saturating_sub(cluster_now().0));
         ends_s.map(left).fold(wait, Duration::min)
     }
 

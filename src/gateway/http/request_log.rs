@@ -16,6 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{BucketId, Partition};
 use troupe_base::request_context::{REQUEST_LOG_TARGET, RequestContext, current_correlation_id};
 use troupe_control::{AccessKey, Control, ControlSnapshot, KeyId};
@@ -259,7 +260,7 @@ pub(super) fn reason(error: &ApiError, key: Option<&AccessKey>) -> &'static str 
         ApiError::Signature(SigV4Error::Expired) => "expired_url",
         ApiError::Signature(_) | ApiError::Mismatch(Mismatch::Unexplained { .. }) => match key {
             None => "unknown_key",
-            Some(key) if key.is_expired(wall_now().0) => "expired_key",
+            Some(key) if key.is_expired(cluster_now().0) => "expired_key",
             Some(_) => "wrong_signature",
         },
         ApiError::Mismatch(Mismatch::Host { .. }) => "host_rewritten",

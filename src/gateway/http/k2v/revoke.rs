@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use troupe_audit::Initiator;
-use troupe_base::clock::{WallMs, wall_now};
+use troupe_base::clock::WallMs;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::PartitionKey;
 use troupe_base::limits::CONTROL_CONFIRM_S;
 use troupe_control::{Command, Control, KeyId, Revocation};
@@ -51,7 +52,7 @@ pub(super) fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome
     if request.grant.allowance().account.is_user() || request.is_body_open {
         return Err(ApiError::MayNotRevoke);
     }
-    let (prefix, up_to_ms) = parse_revoke(request.body, wall_now())?;
+    let (prefix, up_to_ms) = parse_revoke(request.body, cluster_now())?;
     let bucket = request.control.bucket(request.grant.bucket()).ok_or(ApiError::NoSuchBucket)?;
     let key = request.grant.key();
     let control = service.control.clone();

@@ -13,7 +13,7 @@ use crate::http::limits::{REQUEST_ID_DIGITS, REQUEST_ID_MARGIN_MS, RESULT_BYTES_
 use crate::http::response_budget::ResponseBudget;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
-use troupe_base::clock::wall_now;
+use troupe_base::cluster_time::cluster_now;
 use troupe_base::ids::{Partition, PartitionHash, SortKey};
 use troupe_base::limits::{OUTCOME_KEPT_MS, REQUEST_ID_AHEAD_MS_MAX};
 use troupe_causality::{TokenKey, Value};
@@ -178,7 +178,7 @@ pub(super) fn idempotency(
 ) -> Result<Option<Idempotency>, ApiError> {
     let Some(id) = id else { return Ok(None) };
     let (time_ms, random) = split(id).ok_or(ApiError::RequestId)?;
-    if time_ms > wall_now().0.saturating_add(REQUEST_ID_AHEAD_MS_MAX) {
+    if time_ms > cluster_now().0.saturating_add(REQUEST_ID_AHEAD_MS_MAX) {
         return Err(ApiError::RequestIdTooNew);
     }
     let key = key.to_string();
@@ -188,7 +188,7 @@ pub(super) fn idempotency(
 
 /// How long a request may still wait, so that its last attempt comes before its id expires.
 pub(super) fn wait_ms_max(once: Idempotency) -> u64 {
-    once.id.time_ms.saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS).saturating_sub(wall_now().0)
+    once.id.time_ms.saturating_add(OUTCOME_KEPT_MS - REQUEST_ID_MARGIN_MS).saturating_sub(cluster_now().0)
 }
 
 fn split(id: &str) -> Option<(u64, &str)> {
