@@ -8,15 +8,13 @@
 //! A ◀─ Summary ─▶ B       once the rows are durable, at most one per tick
 //! ```
 
-use super::decree::Decree;
 use super::rows::{Row, is_decreed};
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{
-    CONTROL_EXCHANGE_MS, CONTROL_MESSAGE_BYTES_MAX, CONTROL_MESSAGES_PER_EXCHANGE,
-    CONTROL_PEERS_PER_EXCHANGE, DECREES_KEPT_BYTES_MAX, DECREES_KEPT_MAX,
+    CONTROL_EXCHANGE_MS, CONTROL_MESSAGE_BYTES_MAX, CONTROL_MESSAGES_PER_EXCHANGE, CONTROL_PEERS_PER_EXCHANGE,
 };
 
 /// Decides when to begin an exchange with which peer.
@@ -168,38 +166,6 @@ fn row_hash(key: &[u8], value: &[u8]) -> u64 {
     let mut hash = [0; 8];
     hash.copy_from_slice(&hasher.finalize()[..8]);
     u64::from_be_bytes(hash)
-}
-
-/// The latest decrees, with consecutive numbers.
-#[derive(Debug, Default)]
-pub(super) struct RecentDecrees {
-    decrees: VecDeque<Decree>,
-    bytes: usize,
-}
-
-impl RecentDecrees {
-    /// Appends a decree. After a gap in the numbers the log starts again.
-    pub(super) fn push(&mut self, decree: Decree) {
-        if self.decrees.back().is_some_and(|last| last.number + 1 != decree.number) {
-            *self = RecentDecrees::default();
-        }
-        self.bytes += bytes(&decree);
-        self.decrees.push_back(decree);
-        while self.decrees.len() > DECREES_KEPT_MAX || self.bytes > DECREES_KEPT_BYTES_MAX {
-            let Some(oldest) = self.decrees.pop_front() else { break };
-            self.bytes -= bytes(&oldest);
-        }
-    }
-
-    /// All decrees from `number` on. `None` if the log does not reach back that far.
-    pub(super) fn since(&self, number: u64) -> Option<impl Iterator<Item = &Decree>> {
-        let oldest = self.decrees.front()?.number;
-        (oldest <= number).then(|| self.decrees.iter().filter(move |decree| decree.number >= number))
-    }
-}
-
-fn bytes(decree: &Decree) -> usize {
-    decree.rows.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
 #[cfg(test)]

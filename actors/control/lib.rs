@@ -22,9 +22,11 @@ extern crate self as troupe_control;
 mod actor;
 mod change;
 mod command;
+mod confirmations;
 mod core;
 mod cors;
 pub mod decree;
+mod durable;
 mod entities;
 mod event;
 mod exchange;
@@ -35,6 +37,9 @@ mod message;
 mod names;
 mod new_cluster;
 mod newcomers;
+mod own_rows;
+mod peers;
+mod proposals;
 mod revocation;
 mod rows;
 mod snapshot;
@@ -43,14 +48,17 @@ mod state;
 mod status;
 #[cfg(test)]
 mod tests;
+mod upgrade;
+mod voter;
+mod work;
 
 pub use actor::{Control, ControlOptions, OnCluster, PublishedLayouts, StartError};
 pub use command::{Command, ControlError, ImportChange};
 pub use core::ControlCore;
 pub use cors::{CorsError, CorsRule, check_cors_rules};
 pub use entities::{
-    AdminTokenState, BucketNames, BucketState, Closing, ClusterSecret, Imported, ItemPermission, KeyState,
-    LimitChanges, Limits, PermissionState, Quotas, Secrets,
+    AdminTokenState, BucketNames, BucketState, Closing, ClusterFormat, ClusterSecret, Imported,
+    ItemPermission, KeyState, LimitChanges, Limits, PermissionState, Quotas, Secrets,
 };
 pub use event::{Effect, Event, RequestId};
 pub use merge::{Latest, Lifetime, Merge, Stamp};
@@ -63,4 +71,4 @@ pub use snapshot::{
     AccessKey, AdminToken, Bucket, ControlSnapshot, DeletedBucket, Permissions, Prefixes, Trusted,
 };
 pub use state::{ControlState, LayoutSignature};
-pub use status::{ClusterFormat, ControlStatus, Readiness};
+pub use status::{ControlStatus, Readiness};

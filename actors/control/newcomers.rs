@@ -9,6 +9,10 @@
 //!    therefore stopped serving, and learns of the withdrawal before it serves again.
 
 use super::command::Command;
+use super::durable::DurableState;
+use super::message::ControlMessage;
+use super::peers::KnownPeers;
+use super::work::Action;
 use crate::layout::{Layout, LayoutVersion, ReplicaSet};
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -25,12 +29,38 @@ pub(super) struct Absences {
 }
 
 impl Absences {
-    /// Takes the nodes with a role and without a link, and returns those that are absent.
+    /// Reports absent new nodes to the other voters. Once a majority agrees, a node that has no command under way
+    /// (`is_idle`) proposes to go on without them.
     pub(super) fn tick(
         &mut self,
+        durable: &DurableState,
+        peers: &KnownPeers,
         uptime_ms: u64,
-        unlinked: impl Iterator<Item = NodeId>,
-    ) -> BTreeSet<NodeId> {
+        is_idle: bool,
+    ) -> Vec<Action> {
+        let node = durable.node();
+        let layout = durable.layout();
+        let nodes = self.absent(uptime_ms, layout.nodes().into_iter().filter(|other| !peers.reaches(*other)));
+        let voters = durable.state().voters();
+        let version = layout.version().number;
+        if !voters.contains(&node) || next_step(layout, &voters, &nodes).is_none() {
+            return Vec::new();
+        }
+        // Only a node with a role in the newest version, or in the one that repeats an older one, can sign that.
+        let may_sign = layout.version().roles.contains_key(&node)
+            || layout.withdrawal(version).is_some_and(|(_, next)| next.roles.contains_key(&node));
+        let mut actions = Vec::new();
+        if may_sign && is_idle {
+            let agreed = self.agreed(&nodes, &voters, version);
+            actions.extend(next_step(layout, &voters, &agreed).map(Box::new).map(Action::Submit));
+        }
+        let report = ControlMessage::Absent { version, nodes };
+        actions.extend(voters.intersection(peers.linked()).map(|voter| Action::Send(*voter, report.clone())));
+        actions
+    }
+
+    /// Takes the nodes with a role and without a link, and returns those that are absent.
+    fn absent(&mut self, uptime_ms: u64, unlinked: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let since = |node| (node, self.since_ms.get(&node).copied().unwrap_or(uptime_ms));
         self.since_ms = unlinked.map(since).collect();
         let bound_ms = if is_on(Mutation::NewcomerSkippedWhileItServes) { 0 } else { NEWCOMER_ABSENT_MS };
@@ -50,12 +80,7 @@ impl Absences {
     }
 
     /// Those of `own`, this voter's absent nodes, that a majority of the voters report at this layout version.
-    pub(super) fn agreed(
-        &self,
-        own: &BTreeSet<NodeId>,
-        voters: &BTreeSet<NodeId>,
-        version: u64,
-    ) -> BTreeSet<NodeId> {
+    fn agreed(&self, own: &BTreeSet<NodeId>, voters: &BTreeSet<NodeId>, version: u64) -> BTreeSet<NodeId> {
         let reports = voters.iter().filter_map(|voter| self.reports.get(voter));
         let reports = reports.filter(|(reported_at, _)| *reported_at == version);
         let others_needed = if is_on(Mutation::NewcomersJudgedByOneVoter) { 0 } else { voters.len() / 2 };
@@ -67,11 +92,7 @@ impl Absences {
 }
 
 /// The next step that lets writes go on without the `absent` nodes, if there is one.
-pub(super) fn next_step(
-    layout: &Layout,
-    voters: &BTreeSet<NodeId>,
-    absent: &BTreeSet<NodeId>,
-) -> Option<Command> {
+fn next_step(layout: &Layout, voters: &BTreeSet<NodeId>, absent: &BTreeSet<NodeId>) -> Option<Command> {
     if absent.is_empty() {
         return None;
     }

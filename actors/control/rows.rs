@@ -33,11 +33,10 @@
 //! `key_id.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
 use super::decree::Acceptor;
-use super::entities::{ClusterSecret, Secrets};
+use super::entities::{ClusterFormat, ClusterSecret, Secrets};
 use super::merge::Merge;
 use super::names::{AdminTokenId, Alias, KeyId};
 use super::state::ControlState;
-use super::status::ClusterFormat;
 use crate::layout::{Incarnation, LayoutVersion, Tracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

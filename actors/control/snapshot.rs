@@ -3,12 +3,11 @@
 //! A request makes about ten lookups. The maps use a fast hash instead of SipHash, because only operators choose their keys.
 
 use super::cors::CorsRule;
-use super::entities::{BucketNames, Imported, Limits, Quotas};
+use super::entities::{BucketNames, ClusterFormat, Imported, Limits, Quotas};
 use super::merge::{Lifetime, Stamp};
 use super::names::{AdminTokenId, Alias, FreeText, KeyId, SecretKey};
 use super::revocation::{Revocation, Revocations};
 use super::state::ControlState;
-use super::status::ClusterFormat;
 use crate::layout::{Layout, LayoutVersion, ParameterChanges, StagedRole};
 use foldhash::{HashMap, HashMapExt};
 use serde::{Deserialize, Serialize};

@@ -23,6 +23,8 @@ use troupe_base::mutation::{Mutation, is_on};
 #[derive(Debug)]
 pub(super) struct HybridClock {
     node: NodeId,
+    /// The node's wall clock at the current step.
+    wall: WallMs,
     /// The time of the newest stamp that was made or seen.
     clock_ms: u64,
     /// The time in the last proposal's ballot. Unlike `clock_ms`, it never steps back while the node runs.
@@ -34,7 +36,21 @@ pub(super) struct HybridClock {
 impl HybridClock {
     /// A clock that continues after the newest persisted stamp.
     pub(super) fn new(node: NodeId, newest_ms: u64) -> HybridClock {
-        HybridClock { node, clock_ms: newest_ms, attempt_ms: newest_ms, peer_clocks_ms: BTreeMap::new() }
+        HybridClock {
+            node,
+            wall: WallMs(0),
+            clock_ms: newest_ms,
+            attempt_ms: newest_ms,
+            peer_clocks_ms: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn set_wall(&mut self, now: WallMs) {
+        self.wall = now;
+    }
+
+    pub(super) fn wall(&self) -> WallMs {
+        self.wall
     }
 
     /// Advances the clock to the time of a stamp that became durable.
@@ -52,52 +68,46 @@ impl HybridClock {
 
     /// A stamp above those seen so far, as long as that is near the cluster time. A register that is further ahead is
     /// still overwritten: see [`Latest::after`](super::Latest::after).
-    pub(super) fn next_stamp(&mut self, now: WallMs, state: &ControlState) -> Stamp {
-        let time_ms = self.time_ms(now, state);
+    pub(super) fn next_stamp(&mut self, state: &ControlState) -> Stamp {
+        let time_ms = self.time_ms(state);
         self.clock_ms = self.clock_ms.saturating_add(1).clamp(time_ms, time_ms + CLOCK_PULL_MAX_MS);
         Stamp { time_ms: self.clock_ms, node: self.node }
     }
 
     /// The attempt number for a new proposer: the low 32 bits of an ascending time, which repeat after seven weeks.
-    pub(super) fn next_attempt(&mut self, now: WallMs, state: &ControlState) -> u32 {
-        self.attempt_ms = self.attempt_ms.wrapping_add(1).max(self.next_stamp(now, state).time_ms);
+    pub(super) fn next_attempt(&mut self, state: &ControlState) -> u32 {
+        self.attempt_ms = self.attempt_ms.wrapping_add(1).max(self.next_stamp(state).time_ms);
         (self.attempt_ms & u64::from(u32::MAX)) as u32
     }
 
     /// Whether `proposer` stamped a decree too far ahead. A decree that another node stamped may have been chosen
     /// already, so it must not be refused.
-    pub(super) fn is_stamped_ahead(
-        &self,
-        now: WallMs,
-        state: &ControlState,
-        proposer: NodeId,
-        decree: &Decree,
-    ) -> bool {
+    pub(super) fn is_stamped_ahead(&self, state: &ControlState, proposer: NodeId, decree: &Decree) -> bool {
         let proposed = ControlState::from_peer(&decree.rows);
         let own = proposed.stamps().filter(|stamp| stamp.node == proposer);
         let earliest_ms =
             own.map(|stamp| stamp.time_ms.saturating_sub(STAMP_AHEAD_MS_MAX)).max().unwrap_or(0);
-        earliest_ms > now.0.max(self.time_ms(now, state)) && earliest_ms > state.newest_ms()
+        earliest_ms > self.wall.0.max(self.time_ms(state)) && earliest_ms > state.newest_ms()
     }
 
     /// Whether later changes can be stamped above everything in `offered`.
-    pub(super) fn can_overwrite(&self, now: WallMs, state: &ControlState, offered: &ControlState) -> bool {
+    pub(super) fn can_overwrite(&self, state: &ControlState, offered: &ControlState) -> bool {
         let newest_ms = offered.newest_ms();
         newest_ms <= STAMP_CEILING_MS
-            || newest_ms <= STAMP_CEILING_MS + self.time_ms(now, state)
+            || newest_ms <= STAMP_CEILING_MS + self.time_ms(state)
             || is_on(Mutation::EveryStampTaken)
     }
 
     /// This node's clock, or the cluster time if that is known and far from it. At most [`WALL_MS_MAX`].
-    fn time_ms(&self, now: WallMs, state: &ControlState) -> u64 {
+    fn time_ms(&self, state: &ControlState) -> u64 {
         let voters = state.voters();
         let peers = voters.iter().filter(|voter| **voter != self.node);
         let mut peers_ms: Vec<u64> =
             peers.filter_map(|peer| self.peer_clocks_ms.get(peer)).copied().collect();
         peers_ms.sort_unstable();
-        majority_time(voters.len(), &peers_ms, voters.contains(&self.node).then_some(now.0))
-            .filter(|cluster_ms| cluster_ms.abs_diff(now.0) > CLOCK_OFF_MS)
-            .unwrap_or(now.0)
+        majority_time(voters.len(), &peers_ms, voters.contains(&self.node).then_some(self.wall.0))
+            .filter(|cluster_ms| cluster_ms.abs_diff(self.wall.0) > CLOCK_OFF_MS)
+            .unwrap_or(self.wall.0)
             .min(WALL_MS_MAX)
     }
 }

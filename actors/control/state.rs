@@ -1,11 +1,11 @@
 use super::entities::{
-    AdminTokenState, BucketState, Closing, Imported, KeyState, Limits, PermissionState, Quotas, Secrets,
+    AdminTokenState, BucketState, Closing, ClusterFormat, Imported, KeyState, Limits, PermissionState,
+    Quotas, Secrets,
 };
 use super::layout::LayoutVersion;
 use super::merge::{Latest, Lifetime, Merge, Stamp};
 use super::names::{AdminTokenId, Alias, KeyId};
 use super::revocation::Revocation;
-use super::status::ClusterFormat;
 use crate::layout::{Incarnation, Layout, NodeProgress, ParameterChanges, Skipped, StagedRole, Tracker};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};

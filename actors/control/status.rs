@@ -1,13 +1,11 @@
 //! Whether a node may serve requests, and the problems that it sees with its peers.
 
-use super::merge::Merge;
-use serde::{Deserialize, Serialize};
+use super::durable::DurableState;
+use super::peers::KnownPeers;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
-use troupe_base::format::{FormatRange, FormatVersion};
 use troupe_base::ids::NodeId;
 use troupe_base::limits::{CLOCK_OFF_MS, CUT_OFF_AFTER_MS};
-use troupe_base::mutation::{Mutation, is_on};
 
 /// Whether a node serves requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +46,10 @@ pub struct ControlStatus {
 /// Collects the observations that a [`ControlStatus`] is computed from, and tracks when it must be computed again.
 #[derive(Debug, Default)]
 pub(super) struct StatusTracker {
+    /// Whether the local state does not count as the cluster's yet. The node must first agree with a peer.
+    is_joining: bool,
+    /// Whether this node may lack rows that it has confirmed. Agreeing with such a node proves nothing.
+    may_have_lost_data: bool,
     /// The uptime at which each peer was last known to hold the same rows.
     agreed_ms: BTreeMap<NodeId, u64>,
     clocks_off: BTreeMap<NodeId, i64>,
@@ -58,6 +60,24 @@ pub(super) struct StatusTracker {
 }
 
 impl StatusTracker {
+    pub(super) fn has_joined(&self) -> bool {
+        !self.is_joining
+    }
+
+    pub(super) fn set_joined(&mut self, has_joined: bool) {
+        self.is_joining = !has_joined;
+        self.is_stale = true;
+    }
+
+    pub(super) fn is_intact(&self) -> bool {
+        !self.may_have_lost_data
+    }
+
+    pub(super) fn set_intact(&mut self, is_intact: bool) {
+        self.may_have_lost_data = !is_intact;
+        self.is_stale = true;
+    }
+
     /// Records that `peer` held the same rows at `uptime_ms`. A node that already serves reports the later time at
     /// its next tick.
     pub(super) fn record_agreement(&mut self, peer: NodeId, uptime_ms: u64) {
@@ -74,16 +94,6 @@ impl StatusTracker {
 
     pub(super) fn has_agreed(&self, peer: NodeId) -> bool {
         self.agreed_ms.contains_key(&peer)
-    }
-
-    /// The latest uptime since which `needed` (at least one) of the peers that count have agreed.
-    pub(super) fn agreed_with(&self, needed: usize, counts: impl Fn(NodeId) -> bool) -> Option<u64> {
-        if self.agreed_ms.len() < needed {
-            return None;
-        }
-        let counted = self.agreed_ms.iter().filter(|(peer, _)| counts(**peer));
-        let mut agreed_ms: Vec<u64> = counted.map(|(_, at)| *at).collect();
-        (needed <= agreed_ms.len()).then(|| *agreed_ms.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a)).1)
     }
 
     /// Records that `peer` belongs to another cluster.
@@ -111,22 +121,18 @@ impl StatusTracker {
         self.is_stale = true;
     }
 
-    pub(super) fn mark_stale_if(&mut self, has_changed: bool) {
-        self.is_stale |= has_changed;
-    }
-
-    /// Whether [`StatusTracker::update`] is due.
-    pub(super) fn is_stale(&self) -> bool {
-        self.is_stale || self.reported.is_none()
-    }
-
-    /// Computes the status, and returns it if it differs from the last one.
-    pub(super) fn update(
+    /// The status, if it differs from the last one that was returned.
+    pub(super) fn report(
         &mut self,
-        readiness: Readiness,
+        durable: &DurableState,
+        peers: &KnownPeers,
         is_recovering_promises: bool,
     ) -> Option<ControlStatus> {
+        if !self.is_stale && self.reported.is_some() {
+            return None;
+        }
         self.is_stale = false;
+        let readiness = self.readiness(durable, peers);
         let clocks_off = self.clocks_off.clone();
         let foreign = self.foreign.clone();
         let status = ControlStatus { readiness, clocks_off, foreign, is_recovering_promises };
@@ -134,53 +140,89 @@ impl StatusTracker {
         self.reported = Some(status.clone());
         has_changed.then_some(status)
     }
-}
 
-/// A cluster's format version. Both fields only rise.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ClusterFormat {
-    /// The version of everything that another node may read: messages, control rows, tokens and backups.
-    pub active: FormatVersion,
-    /// The version that was finalised. It is above `active` until every node with a role has raised its store.
-    pub target: FormatVersion,
-}
-
-impl Default for ClusterFormat {
-    fn default() -> ClusterFormat {
-        ClusterFormat { active: FormatVersion::FIRST, target: FormatVersion::FIRST }
-    }
-}
-
-impl Merge for ClusterFormat {
-    fn merge_with(&mut self, other: &ClusterFormat) {
-        self.active = self.active.max(other.active);
-        self.target = self.target.max(other.target);
-    }
-}
-
-impl ClusterFormat {
-    /// The format of a new cluster. It reaches the newest version like any other, because its founders' programs may differ.
-    pub(super) fn founded_by(program: FormatRange) -> ClusterFormat {
-        ClusterFormat { active: program.oldest, target: program.newest }
-    }
-
-    /// The format that `program` works with. A node that lacks the cluster's row writes the oldest version that it can.
-    pub(super) fn seen_by(mut self, program: FormatRange) -> ClusterFormat {
-        self.merge_with(&ClusterFormat { active: program.oldest, target: program.oldest });
-        self
-    }
-
-    /// The version to which `program` raises its store.
-    pub(super) fn of_store(self, program: FormatRange) -> FormatVersion {
-        if is_on(Mutation::StoreRaisedByTheProgram) {
-            return program.newest;
+    /// Whether the acceptor may answer for a decree number. The node must first agree with a majority, which reveals
+    /// lost promises. The first decree has no voters to ask.
+    pub(super) fn may_promise(&self, durable: &DurableState, peers: &KnownPeers, number: u64) -> bool {
+        match number {
+            1 => self.has_joined() && durable.cluster().is_none(),
+            _ => self.readiness_with(durable, peers, |voters| voters / 2) != Readiness::Joining,
         }
-        self.target.clamp(program.oldest, program.newest)
     }
 
-    /// The merged value if `other` changes this one, and otherwise the default, which has no row.
-    pub(super) fn gain(self, mut other: ClusterFormat) -> ClusterFormat {
-        other.merge_with(&self);
-        if other == self { ClusterFormat::default() } else { other }
+    /// Whether this node may serve. Every acknowledged change is on a majority, so this node and the peers that it
+    /// agreed with must intersect every majority. One of two voters therefore needs no peer.
+    fn readiness(&self, durable: &DurableState, peers: &KnownPeers) -> Readiness {
+        self.readiness_with(durable, peers, |voters| voters.div_ceil(2) - 1)
+    }
+
+    /// `others` maps the number of voters to the number of other voters that a voter must agree with.
+    fn readiness_with(
+        &self,
+        durable: &DurableState,
+        peers: &KnownPeers,
+        others: fn(usize) -> usize,
+    ) -> Readiness {
+        if self.is_joining || peers.lacks_role(durable) {
+            return Readiness::Joining;
+        }
+        let voters = durable.state().voters();
+        let needed = match voters.contains(&durable.node()) {
+            false => voters.len() / 2 + 1,
+            true if self.is_intact() => others(voters.len()),
+            // Enough other voters to intersect every majority without this node.
+            true => voters.len().div_ceil(2).min(voters.len() - 1),
+        };
+        match needed {
+            // The node belongs to a cluster and does not hold its state yet.
+            _ if voters.is_empty() && durable.cluster().is_some() => Readiness::Joining,
+            _ if voters.is_empty() => Readiness::Alone,
+            0 => Readiness::Alone,
+            needed => {
+                let is_other_voter = |peer| peer != durable.node() && voters.contains(&peer);
+                self.agreed_with(needed, is_other_voter).map_or(Readiness::Joining, Readiness::AgreedAt)
+            }
+        }
+    }
+
+    /// The latest uptime since which `needed` (at least one) of the peers that count have agreed.
+    fn agreed_with(&self, needed: usize, counts: impl Fn(NodeId) -> bool) -> Option<u64> {
+        if self.agreed_ms.len() < needed {
+            return None;
+        }
+        let counted = self.agreed_ms.iter().filter(|(peer, _)| counts(**peer));
+        let mut agreed_ms: Vec<u64> = counted.map(|(_, at)| *at).collect();
+        (needed <= agreed_ms.len()).then(|| *agreed_ms.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a)).1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ControlState;
+    use crate::layout::{LayoutParameters, LayoutVersion, NodeRole, StagedRole};
+    use std::sync::Arc;
+
+    /// The readiness of one of `voters` voters that agrees with `agreeing` others.
+    fn readiness(voters: u8, agreeing: u8) -> Readiness {
+        let role = NodeRole { zone: "here".to_owned(), capacity_bytes: Some(1_000_000), tags: Vec::new() };
+        let role = StagedRole::Assign(role);
+        let nodes: Vec<NodeId> = (1..=voters).map(|number| NodeId([number; 32])).collect();
+        let parameters = LayoutParameters::replicated(1);
+        let version =
+            LayoutVersion::empty().next(nodes.iter().map(|node| (node, &role)), parameters).unwrap();
+        let layouts = [(1, Arc::new(version))].into();
+        let state = ControlState { electorate: 1, layouts, ..ControlState::default() };
+        let durable = DurableState::load(nodes[0], &state.to_rows()).unwrap();
+        let mut status = StatusTracker::default();
+        nodes.iter().skip(1).take(usize::from(agreeing)).for_each(|node| status.record_agreement(*node, 1));
+        status.readiness(&durable, &KnownPeers::new(&durable))
+    }
+
+    /// Every decision needs both of two voters, so the remaining one knows every acknowledged change and keeps serving.
+    #[test]
+    fn a_voter_serves_while_no_change_can_be_acknowledged_without_its_knowledge() {
+        let needed = |voters| (0..voters).find(|agreeing| readiness(voters, *agreeing) != Readiness::Joining);
+        assert_eq!([1, 2, 3, 4, 5].map(needed), [0, 0, 1, 1, 2].map(Some));
     }
 }

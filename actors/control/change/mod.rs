@@ -7,15 +7,10 @@ pub(super) mod import;
 pub(super) mod layout;
 
 use super::command::{Command, ControlError};
-use super::layout::Layout;
 use super::merge::Stamp;
 use super::state::ControlState;
-use super::status::ClusterFormat;
+use super::upgrade;
 use crate::layout::LayoutParameters;
-use std::collections::BTreeSet;
-use troupe_base::format::FormatVersion;
-use troupe_base::ids::NodeId;
-use troupe_base::mutation::{Mutation, is_on};
 
 /// The delta that applies `command` to `state`, empty if nothing changes. `first` are the parameters of a first layout
 /// version.
@@ -85,43 +80,9 @@ pub(super) fn delta_of(
         Command::WithdrawStalledLayout { version, back_to } => {
             layout::withdraw_stalled(state, stamp, version, back_to)
         }
-        Command::FinalizeUpgrade { version } => finalize(state, version),
-        Command::ActivateFormat { version, raised } => Ok(activate(state, version, &raised)),
+        Command::FinalizeUpgrade { version } => upgrade::finalize(state, version),
+        Command::ActivateFormat { version, raised } => Ok(upgrade::activate(state, version, &raised)),
         Command::RevertLayout => Ok(layout::revert(state, stamp)),
         Command::MoveElectorate { version } => Ok(layout::move_electorate(state, version)),
     }
-}
-
-// Raises the cluster's format version, in two decrees.
-//
-// ```text
-// operator ─▶ decree: target ─▶ each node raises its store ── StoreRaised ──▶ first voter ─▶ decree: active
-// ```
-//
-// One decree would not do: a node may go back to the older program after any check. That program refuses a raised
-// store, so a node that has reported cannot go back. A node that went back earlier keeps serving, and the second decree
-// waits for it.
-
-/// The delta of the first decree.
-pub(super) fn finalize(state: &ControlState, target: FormatVersion) -> Result<ControlState, ControlError> {
-    let active = state.format.active;
-    if !matches!(target.0.checked_sub(active.0), Some(0 | 1)) {
-        return Err(ControlError::WrongFormatVersion { given: target, active });
-    }
-    Ok(ControlState { format: ClusterFormat { active, target }, ..ControlState::default() })
-}
-
-/// The delta of the second decree. It is empty if a node has got a role since the reports were counted.
-fn activate(state: &ControlState, version: FormatVersion, raised: &BTreeSet<NodeId>) -> ControlState {
-    let mut delta = ControlState::default();
-    if are_all(state, &state.layout(), raised) {
-        delta.format = ClusterFormat { active: version, target: version };
-    }
-    delta
-}
-
-/// Whether the stores of all nodes with a role are raised, and those of voters that have just lost theirs.
-pub(crate) fn are_all(state: &ControlState, layout: &Layout, raised: &BTreeSet<NodeId>) -> bool {
-    layout.nodes().union(&state.voters()).all(|node| raised.contains(node))
-        || is_on(Mutation::FormatActivatedWithoutAllNodes)
 }

@@ -144,6 +144,19 @@ pub enum DecreeMessage {
     },
 }
 
+impl DecreeMessage {
+    /// The number of the decree that a proposer asks about. `None` for an acceptor's reply.
+    pub(super) fn requested_number(&self) -> Option<u64> {
+        match self {
+            DecreeMessage::Prepare { number, .. } => Some(*number),
+            DecreeMessage::Accept { decree, .. } => Some(decree.number),
+            DecreeMessage::Promise { .. }
+            | DecreeMessage::Accepted { .. }
+            | DecreeMessage::Refused { .. } => None,
+        }
+    }
+}
+
 /// A decree that was accepted under a ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Accepted {

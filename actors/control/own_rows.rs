@@ -1,0 +1,104 @@
+//! The rows that a node writes without a decree: the cluster's first secret, its incarnation, and its progress through
+//! layout changes.
+
+use super::durable::DurableState;
+use super::entities::{ClusterSecret, Secrets};
+use super::merge::Latest;
+use super::stamps::HybridClock;
+use super::state::ControlState;
+use crate::layout::{Incarnation, Layout, LayoutsInUse, ShardSet, Tracker};
+use std::collections::BTreeMap;
+
+/// An update of these rows. Its content is computed when the disk is free for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnUpdate {
+    Secret,
+    Incarnation,
+    Progress,
+    Synced { version: u64, shards: ShardSet },
+}
+
+/// What the shell has told the core about this run of the node.
+#[derive(Debug)]
+pub(super) struct OwnRows {
+    token_key: [u8; 32],
+    incarnation: Incarnation,
+    in_use: LayoutsInUse,
+}
+
+impl OwnRows {
+    pub(super) const BEFORE_START: OwnRows =
+        OwnRows { token_key: [0; 32], incarnation: Incarnation(0), in_use: LayoutsInUse::NONE };
+
+    pub(super) fn start(&mut self, token_key: [u8; 32], incarnation: Incarnation) {
+        self.token_key = token_key;
+        self.incarnation = incarnation;
+    }
+
+    /// The token key to use while the cluster has no secret.
+    pub(super) fn token_key(&self) -> &[u8; 32] {
+        &self.token_key
+    }
+
+    pub(super) fn set_in_use(&mut self, in_use: LayoutsInUse) {
+        self.in_use = in_use;
+    }
+
+    /// Records that requests may still use a layout that was replaced. The shell reports later when they have ended.
+    pub(super) fn keep_in_use(&mut self, replaced: &Layout) {
+        let replaced = replaced.watch();
+        self.in_use = self.in_use.with(replaced.newest, replaced.reads_by);
+    }
+
+    /// The delta of an update. A node that has joined adds its incarnation, if that is new and peers need it.
+    pub(super) fn delta(
+        &self,
+        durable: &DurableState,
+        clock: &mut HybridClock,
+        update: OwnUpdate,
+        has_joined: bool,
+    ) -> ControlState {
+        let node = durable.node();
+        let state = durable.state();
+        let mut delta = ControlState::default();
+        match update {
+            OwnUpdate::Secret => {
+                let secret = ClusterSecret { drawn: clock.next_stamp(state), token_key: self.token_key };
+                if state.secrets.oldest().is_none() {
+                    delta.secrets = Secrets::from_iter([secret]);
+                }
+            }
+            OwnUpdate::Incarnation => {}
+            OwnUpdate::Progress => {
+                let tracker = durable.layout().own_tracker(node, self.in_use);
+                if tracker != Tracker::default() {
+                    delta.trackers.insert((node, self.incarnation), tracker);
+                }
+            }
+            OwnUpdate::Synced { version, shards } if durable.layout().sync_version() == Some(version) => {
+                let synced = BTreeMap::from([(version, shards)]);
+                delta.trackers.insert((node, self.incarnation), Tracker { synced, ..Tracker::default() });
+            }
+            // The layout has moved on. The shards are compared again for the current version.
+            OwnUpdate::Synced { .. } => {}
+        }
+        let is_new = state.incarnations.get(&node).is_none_or(|current| *current.get() != self.incarnation);
+        let is_needed = !delta.trackers.is_empty() || durable.layout().has_role(node);
+        if is_new && has_joined && is_needed {
+            self.stamp_incarnation(durable, clock, &mut delta);
+        }
+        delta
+    }
+
+    /// Adds this node's incarnation row to `delta`, with a new stamp.
+    pub(super) fn stamp_incarnation(
+        &self,
+        durable: &DurableState,
+        clock: &mut HybridClock,
+        delta: &mut ControlState,
+    ) {
+        let current = durable.state().incarnations.get(&durable.node());
+        let stamp = clock.next_stamp(durable.state());
+        delta.incarnations.insert(durable.node(), Latest::after(current, stamp, self.incarnation));
+    }
+}
