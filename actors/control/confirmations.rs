@@ -40,6 +40,7 @@ impl Confirmations {
         pending: Option<PendingCommand>,
         uptime_ms: u64,
     ) -> Vec<Action> {
+        debug_assert!(decree.number <= durable.decided(), "a decree is durable before it is announced");
         let number = self.next_change;
         let mut actions = send_decree(&decree, pending.as_ref().map(|_| number), peers.linked().iter());
         if let Some(pending) = pending {

@@ -185,6 +185,11 @@ impl DurableState {
     /// was computed again.
     pub(super) fn commit(&mut self, change: &Change) -> (Vec<Row>, Option<Layout>) {
         let Change { delta, dropped, acceptor, position } = change;
+        debug_assert!(
+            position
+                .is_none_or(|next| next.decided > self.position.decided || self.position.cluster.is_none()),
+            "the decrees that a member of a cluster holds only grow"
+        );
         let rows = delta.to_rows();
         self.store_format = self.due_raise(change).unwrap_or(self.store_format);
         self.row_bytes.extend(rows.iter().map(|(key, value)| (key.clone(), value.len())));

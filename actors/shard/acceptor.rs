@@ -270,12 +270,22 @@ impl ShardAcceptor {
 
     /// Records that `batch` stores `register`, which includes the current one.
     pub(super) fn begin(&mut self, batch: BatchId, register: Register) {
+        debug_assert!(self.pending_batch() < Some(batch), "registers are stored in order");
+        debug_assert!(register.promised >= self.kept.promised, "a promise is never taken back");
+        debug_assert!(
+            register.accepted >= self.kept.accepted,
+            "an accepted proposal yields only to a later one"
+        );
         self.pending.push((batch, register));
         self.is_dirty = false;
     }
 
     /// Returns whether the batch has stored the register.
     pub(super) fn committed(&mut self, batch: BatchId) -> bool {
+        debug_assert!(
+            self.pending.iter().skip(1).all(|(later, _)| *later != batch),
+            "batches commit in order"
+        );
         if self.pending.first().is_none_or(|(first, _)| *first != batch) {
             return false;
         }

@@ -187,6 +187,7 @@ impl ShardClock {
 
     /// Retires the current writer id. `writer` mints from now on.
     pub fn writer_begins(&mut self, writer: WriterId) {
+        debug_assert_ne!(writer, self.writer, "a retired writer id mints no more");
         self.is_dirty |= self.taken_in.raise(self.writer, self.committed);
         self.has_ended(self.writer);
         self.writer = writer;
@@ -320,6 +321,7 @@ impl ShardClock {
     }
 
     fn close(&mut self, writer: WriterId) {
+        debug_assert_ne!(writer, self.writer, "the writer id that mints is never closed");
         self.open.remove(&writer);
         self.is_dirty |= self.taken_in.raise(writer, CLOSED);
     }

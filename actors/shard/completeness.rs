@@ -122,6 +122,7 @@ impl Completeness {
     }
 
     fn lose(&mut self, state: ShardState) {
+        debug_assert!(!self.is_dropping(), "a loss does not end a removal");
         self.status.losses.0 += 1;
         self.set(state);
     }

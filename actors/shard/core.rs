@@ -260,7 +260,20 @@ impl ShardCore {
             Event::Subscribe { poll, watched } => self.pollers.add(poll, watched),
             Event::Unsubscribe { poll } => self.pollers.remove(poll),
         }
+        self.assert_invariants();
         effects
+    }
+
+    fn assert_invariants(&self) {
+        let is_writing = || self.in_flight.newest_unstored().is_some();
+        debug_assert_eq!(self.clock.writer(), self.dots.writer(), "the clock follows the writer id");
+        debug_assert!(self.clock.committed() <= self.dots.newest_time(), "only minted dots are committed");
+        debug_assert!(
+            self.overlay.items.is_empty() || is_writing(),
+            "the overlay holds only uncommitted states"
+        );
+        debug_assert!(self.unchosen.is_none() || is_writing(), "an unchosen proposal awaits its commit");
+        debug_assert!(self.tick_is_scheduled || !self.in_flight.await_peers(), "a wait for peers times out");
     }
 
     /// Checks that one more poller may subscribe.

@@ -174,6 +174,7 @@ impl Dots {
     }
 
     fn begin_writer(&mut self, writer: WriterId) {
+        debug_assert!(!self.writers.contains(&writer), "a writer id begins once");
         self.writers.push(writer);
         let surplus = self.writers.len().saturating_sub(self.writers_max);
         coverage::reach_if(Situation::OldestWriterDropped, || surplus > 0);

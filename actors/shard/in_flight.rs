@@ -130,6 +130,7 @@ impl InFlightBatches {
     pub(super) fn stored(&mut self, id: BatchId) -> Option<&mut InFlightBatch> {
         let index = self.index_of(id)?;
         let batch = &mut self.batches[index].1;
+        debug_assert!(!batch.quorum.is_own_durable(), "a batch commits once");
         batch.quorum.set_own_durable();
         self.stored += 1;
         self.bytes -= std::mem::take(&mut batch.bytes);
@@ -140,6 +141,7 @@ impl InFlightBatches {
     /// Removes a batch that the local lane refused. Peers may still store it, or a later batch that builds on it.
     pub(super) fn refused(&mut self, id: BatchId) -> Option<InFlightBatch> {
         let batch = self.end(id)?;
+        debug_assert!(!batch.quorum.is_own_durable(), "a committed batch is never refused");
         let builds_on_it =
             |later: &&mut InFlightBatch| later.fence == batch.fence && later.quorum.has_peers();
         let first = self.batches.partition_point(|(other, _)| *other < id);
@@ -195,6 +197,7 @@ impl InFlightBatches {
         self.stored -= usize::from(batch.quorum.is_own_durable());
         self.bytes -= batch.bytes;
         self.under_way.remove(&batch.writers);
+        debug_assert!(self.len() > 0 || (self.bytes == 0 && self.stored == 0), "the sums cover the batches");
         Some(batch)
     }
 
@@ -214,6 +217,7 @@ impl WriterCounts {
 
     fn remove(&mut self, writers: &BTreeSet<WriterId>) {
         for writer in writers {
+            debug_assert!(self.0.contains_key(writer), "each writer id under way is counted");
             if let Some(batches) = self.0.get_mut(writer) {
                 *batches -= 1;
                 if *batches == 0 {

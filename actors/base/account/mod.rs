@@ -130,6 +130,7 @@ impl Ledger {
 
     /// Takes back an amount that was charged.
     pub fn release(&mut self, account: Account, amount: u64) {
+        debug_assert!(amount <= self.held(account), "only what was charged is released");
         self.change(account, |held| held - amount);
     }
 

@@ -206,6 +206,8 @@ impl<T> Branch<T> {
             self.idle.pop_first();
             self.branches.remove(&oldest);
         }
+        debug_assert_eq!(self.ready.len() + self.idle.len(), self.branches.len(), "each branch has one turn");
+        debug_assert_eq!(self.ready.is_empty(), self.len == 0, "each waiting item gets a turn");
         result
     }
 }

@@ -302,6 +302,8 @@ impl ClockEstimate {
         let agreed = majority_time(self.nodes, &self.peers_trusted, Some(resumed.unwrap_or(early)));
         let of_known = majority_time(known, &self.peers, Some(early)).unwrap_or(early);
         let start = ranked(&self.peers, known / 2, late);
+        debug_assert!(agreed <= Some(of_known), "a value is hidden before it is deleted");
+        debug_assert!(of_known <= start, "no time to live begins in the past");
         let trusted_start = ranked(&self.peers_trusted, known / 2, resumed.unwrap_or(other));
         let unless = |mutation, right: WallMs| if is_on(mutation) { time(early) } else { right };
         let deletes_upto = agreed.map_or(WallMs(0), |agreed| time(agreed.min(early)));
@@ -344,6 +346,7 @@ fn is_ahead(offset: i64, other: i64) -> bool {
 /// `peers` are the known clocks of other nodes, ascending. `own` is this node's clock, if the node is one of `nodes`.
 /// A minority of wrong clocks cannot move the result beyond the right ones, if all right ones are known.
 pub fn majority_time<T: Ord + Copy>(nodes: usize, peers: &[T], own: Option<T>) -> Option<T> {
+    debug_assert!(peers.is_sorted(), "the clocks ascend");
     let rank = (peers.len() + usize::from(own.is_some())).checked_sub(majority_of(nodes))?;
     Some(own.map_or_else(|| peers[rank], |own| ranked(peers, rank, own)))
 }

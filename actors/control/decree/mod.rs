@@ -189,7 +189,8 @@ impl Acceptor {
     /// The reply to a proposer's request, to be sent once this state is durable. `None` if the message is not a
     /// request, or if promises for its number may have been lost.
     pub fn answer(&mut self, message: DecreeMessage) -> Option<DecreeMessage> {
-        match message {
+        let before = (self.number, self.promised);
+        let answer = match message {
             DecreeMessage::Prepare { number, ballot } => {
                 self.knows_promises(number).then(|| self.prepare(number, ballot))
             }
@@ -199,7 +200,9 @@ impl Acceptor {
             DecreeMessage::Promise { .. }
             | DecreeMessage::Accepted { .. }
             | DecreeMessage::Refused { .. } => None,
-        }
+        };
+        debug_assert!((self.number, self.promised) >= before, "a promise is never taken back");
+        answer
     }
 
     /// The decree that was accepted for a number and may have been chosen.

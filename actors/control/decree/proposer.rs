@@ -167,6 +167,7 @@ impl Proposer {
     fn try_above(&mut self, round: u64) -> bool {
         // No proposer reaches the highest turn by incrementing, so such a round is ignored.
         let Some(turn) = Ballot::turn(round.max(self.ballot.round)).checked_add(1) else { return false };
+        debug_assert!(self.chosen.is_none(), "no ballot follows a choice");
         self.ballot = Ballot::of_attempt(turn, self.attempt, self.node);
         self.promises.clear();
         self.accepted_by.clear();
@@ -186,6 +187,7 @@ impl Proposer {
         }
         coverage::reach_if(Situation::ProposerAdoptsEarlierDecree, || self.mine.as_deref() != Some(&decree));
         self.pause_ticks = decree.resend_pause_ticks();
+        debug_assert!(self.voters(&decree).is_subset(&self.asked), "those who vote were asked for promises");
         self.proposed = Some(Box::new(decree));
         self.has_proposed = true;
         true

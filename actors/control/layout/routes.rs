@@ -333,6 +333,10 @@ impl Layout {
         let acked =
             if is_on(Mutation::LayoutAckBeforeOlderWritesEnded) { newest } else { newest.min(in_use.newest) };
         let released = self.shared.live.reads_by().min(in_use.reads_by);
+        debug_assert!(
+            released <= newest && self.oldest_live() <= self.reads_by(),
+            "reads use a live version"
+        );
         Tracker { acked, released, retired: self.oldest_live(), synced: BTreeMap::new() }
     }
 
@@ -427,6 +431,7 @@ impl LiveVersions {
             if retired == 0 {
                 return live;
             }
+            debug_assert!(retired <= live.read_by, "the version that is read does not retire");
             coverage::reach_if(Situation::TwoVersionsRetireAtOnce, || retired > 1);
             live = LiveVersions::measure(live.versions[retired..].to_vec(), progress);
         }

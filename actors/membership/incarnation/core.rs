@@ -201,6 +201,12 @@ impl IncarnationCore {
             }
             Event::LossAccepted => self.accept_loss(&mut effects),
         }
+        let is_lost = matches!(self.state.saved, SavedState::Lost(_));
+        debug_assert!(is_lost || !self.is_recovery_pending, "only a loss is recovered from");
+        debug_assert!(
+            self.is_saving || (self.is_state_durable && !self.has_more_to_save),
+            "each finding is saved"
+        );
         effects
     }
 

@@ -129,6 +129,7 @@ impl<F: JournalFile> Journal<F> {
 
     /// Records that everything up to `sequence` is synced.
     pub(crate) fn synced(&mut self, sequence: u64) {
+        debug_assert!(sequence <= self.last.sequence, "only appended records are synced");
         self.durable = self.durable.max(sequence);
     }
 
@@ -149,6 +150,7 @@ impl<F: JournalFile> Journal<F> {
 
     /// Frees the records before an earlier [`Journal::head`]. The tree must hold them durably.
     pub(crate) fn release(&mut self, head: u64) {
+        debug_assert!(head <= self.ring.head(), "only appended records are released");
         self.ring.release(head);
     }
 
@@ -216,6 +218,10 @@ impl Ring {
 
     /// Commits to the space that [`Ring::place`] found.
     fn advance(&mut self, head: u64) {
+        debug_assert!(
+            (self.head..=self.tail + self.capacity).contains(&head),
+            "no unreleased record is overwritten"
+        );
         self.head = head;
     }
 

@@ -95,11 +95,16 @@ impl<B> LaneCore<B> {
                 self.flush(now_ms, &mut effects);
             }
             Event::Committed { group, outcome } => {
+                debug_assert!(self.is_committing, "only a commit that began can end");
                 self.is_committing = false;
                 self.committed(now_ms, group, outcome, &mut effects);
                 self.after_commit(now_ms, &mut effects);
             }
         }
+        debug_assert!(
+            self.is_committing || self.flush_is_scheduled || self.is_idle(),
+            "no batch is left waiting"
+        );
         effects
     }
 
@@ -155,6 +160,7 @@ impl<B> LaneCore<B> {
     }
 
     fn try_to_store(&mut self, now_ms: u64, candidates: Vec<Batch<B>>, effects: &mut Vec<Effect<B>>) {
+        debug_assert!(!self.is_committing, "one group commits at a time");
         let group = self.admit(now_ms, candidates);
         if !group.is_empty() {
             self.is_committing = true;
@@ -163,6 +169,7 @@ impl<B> LaneCore<B> {
     }
 
     fn answer_refusals(&mut self, effects: &mut Vec<Effect<B>>) {
+        debug_assert!(self.retries.is_empty(), "a refusal waits for the earlier batches");
         self.refusals.sort_by_key(|(batch, _)| batch.order);
         let minted = self.refusals.iter().any(|(batch, _)| matches!(batch.owner, Owner::Shard(_)));
         if minted && !is_on(Mutation::EndEpochSkipped) {

@@ -263,6 +263,7 @@ impl BudgetState {
             self.ledger.charge(share.payer.account, amount as u64);
             self.entries.insert(share.key(), share.payer.request.clone());
         }
+        debug_assert_eq!(self.entries.is_empty(), self.ledger.total() == 0, "the ledger counts the shares");
     }
 
     /// A share that was displaced has no entry any more.
@@ -440,6 +441,10 @@ impl Drop for EstimateTurn {
     fn drop(&mut self) {
         let mut state = self.0.lock();
         let next = std::iter::from_fn(|| state.for_turn.pop()).find(|(_, waiter)| !waiter.is_closed());
+        debug_assert!(
+            next.is_none() || state.open_estimates == ESTIMATES_MAX,
+            "none waits beside a free turn"
+        );
         state.open_estimates -= usize::from(next.is_none());
         // If the waiter has just gone, its turn is dropped here, which takes the lock again.
         drop(state);

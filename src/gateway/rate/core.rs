@@ -265,6 +265,11 @@ impl LeakyBucket {
         let own = self.own_debt.min(paid / 2);
         let unused = self.pay_users(paid - own);
         self.own_debt = self.own_debt.saturating_sub(own + unused);
+        debug_assert_eq!(self.ends.len(), self.by_end.len(), "each debtor is in both orders");
+        debug_assert!(
+            self.by_end.first().is_none_or(|(end, _)| *end > self.virtual_time),
+            "paid debts are dropped"
+        );
     }
 
     /// How long `account` has to wait until its debt is `headroom` below the allowed one, or paid.

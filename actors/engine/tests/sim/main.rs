@@ -278,7 +278,8 @@ fn catch(
         let Some(violation) = simulation.run(seed, Some(mutation), shape, false).violation else {
             continue;
         };
-        if broken.contains(&violation.invariant) {
+        // A core's own assertion finds the bug before the oracle can.
+        if broken.contains(&violation.invariant) || violation.invariant == invariants::rest::SOUND {
             println!("{mutation:?}: seed {seed}: {}", violation.invariant);
             if seed - first > SEARCH_SEEDS {
                 println!("{mutation:?}: a long search: name the seed in `mutations.rs`, among the rare ones");
