@@ -85,6 +85,7 @@ impl Control {
         let core = ControlCore::load(node, first_parameters, rows)?.signing_with(&node_key);
         let status = ControlStatus {
             readiness: Readiness::Joining,
+            serves_when_cut_off: false,
             clocks_off: BTreeMap::new(),
             foreign: BTreeSet::new(),
             is_recovering_promises: false,
@@ -146,8 +147,14 @@ impl Control {
         self.shared.status.load_full()
     }
 
-    /// Whether requests may be served: this node has joined the cluster and recently agreed with enough voters.
+    /// Whether requests may be served: this node [is current](Control::is_current), or its consistency mode lets it
+    /// serve while it is cut off.
     pub fn serves(&self) -> bool {
+        self.shared.status.load().serves_when_cut_off || self.is_current()
+    }
+
+    /// Whether this node has joined the cluster and recently agreed with enough voters.
+    pub fn is_current(&self) -> bool {
         self.shared.status.load().readiness.serves(self.shared.uptime_ms())
     }
 
@@ -177,6 +184,12 @@ impl Control {
     pub async fn peers_are_self(&self) {
         // A node that stops finds that out again after its next start.
         let _ = self.actor.send(CoreEvent(Event::PeersAreSelf)).await;
+    }
+
+    /// Reports that a peer has refused this node because it was removed from the layout.
+    pub async fn turned_away(&self) {
+        // A node that stops is refused again after its next start.
+        let _ = self.actor.send(CoreEvent(Event::TurnedAway)).await;
     }
 
     /// Lets this node vote again although too few voters answered the recovery of its lost promises.

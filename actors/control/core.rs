@@ -100,7 +100,8 @@ impl ControlCore {
         self.clock.set_wall(now);
         self.handle(event);
         self.advance();
-        let status = self.status.report(&self.durable, &self.peers, self.voter.is_recovering());
+        let status =
+            self.status.report(&self.durable, &self.peers, self.voter.is_recovering(), self.uptime_ms);
         self.effects.extend(status.map(Effect::Report));
         let restrict = |effect| match effect {
             Effect::Send { to, envelope } => {
@@ -136,6 +137,7 @@ impl ControlCore {
                 self.status.set_intact(is_intact);
                 self.summarise(self.peers.linked().clone());
             }
+            Event::TurnedAway => self.status.record_turned_away(),
             Event::PromisesLost => {
                 let action = self.voter.accept_losses();
                 self.carry_out(action);

@@ -50,6 +50,8 @@ pub enum Event {
     LayoutsInUse(LayoutsInUse),
     /// Whether this node still has everything that it ever stored. The default is `true`.
     DataIntact(bool),
+    /// A peer has refused this node because it was removed from the layout.
+    TurnedAway,
     /// An operator ends the recovery of promises that this node lost with its disk.
     PromisesLost,
     /// This node holds all data of these shards that the replicas of older layout versions hold.

@@ -1,4 +1,4 @@
-//! Bounds on access keys and admin tokens, and the pauses of a proposer.
+//! Bounds of the control plane.
 
 /// A proposer that was outbid pauses this many times as long as it has run. That was about one flush, and its rival needs up
 /// to four until the decree is stored here, which ends the pause.
@@ -42,3 +42,8 @@ pub(crate) const PACED_REVOCATIONS_MAX: usize = 60;
 
 /// See [`PACED_REVOCATIONS_MAX`].
 pub(crate) const REVOCATION_PACE_MS: u64 = 60_000;
+
+/// How long a node that has started waits for its peers before it serves by its own rows, in the modes that allow that.
+/// Meanwhile: 503. It is no timeout: a node whose peers answer later accepts revoked keys until they do. It ends before the
+/// K2V port opens.
+pub(crate) const START_WITHOUT_PEERS_MS: u64 = 4000;

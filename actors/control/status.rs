@@ -1,7 +1,9 @@
 //! Whether a node may serve requests, and the problems that it sees with its peers.
 
 use super::durable::DurableState;
+use super::limits::START_WITHOUT_PEERS_MS;
 use super::peers::KnownPeers;
+use crate::layout::Consistency;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::clock::WallMs;
 use troupe_base::ids::NodeId;
@@ -33,8 +35,9 @@ impl Readiness {
 /// A node's readiness, and the problems that it sees with its peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlStatus {
-    /// Whether it serves.
     pub readiness: Readiness,
+    /// Whether it serves whatever its readiness, with the keys that it knows, because its consistency mode asks for that.
+    pub serves_when_cut_off: bool,
     /// Peers whose wall clock is more than [`CLOCK_OFF_MS`] off, and by how many milliseconds it is ahead.
     pub clocks_off: BTreeMap<NodeId, i64>,
     /// Peers of another cluster, whose messages are ignored.
@@ -50,6 +53,8 @@ pub(super) struct StatusTracker {
     is_joining: bool,
     /// Whether this node may lack rows that it has confirmed. Agreeing with such a node proves nothing.
     may_have_lost_data: bool,
+    /// Whether a peer has refused this node as removed since it last agreed with one.
+    is_turned_away: bool,
     /// The uptime at which each peer was last known to hold the same rows.
     agreed_ms: BTreeMap<NodeId, u64>,
     clocks_off: BTreeMap<NodeId, i64>,
@@ -83,7 +88,13 @@ impl StatusTracker {
     pub(super) fn record_agreement(&mut self, peer: NodeId, uptime_ms: u64) {
         let latest = self.agreed_ms.entry(peer).or_default();
         *latest = uptime_ms.max(*latest);
+        self.is_turned_away = false;
         self.is_stale |= !self.reported.as_ref().is_some_and(|status| status.readiness.serves(uptime_ms));
+    }
+
+    pub(super) fn record_turned_away(&mut self) {
+        self.is_turned_away = true;
+        self.is_stale = true;
     }
 
     /// Drops all agreements. A node without a role misses changes, so it must agree again before it serves.
@@ -127,15 +138,18 @@ impl StatusTracker {
         durable: &DurableState,
         peers: &KnownPeers,
         is_recovering_promises: bool,
+        uptime_ms: u64,
     ) -> Option<ControlStatus> {
         if !self.is_stale && self.reported.is_some() {
             return None;
         }
         self.is_stale = false;
         let readiness = self.readiness(durable, peers);
+        let serves_when_cut_off = uptime_ms >= START_WITHOUT_PEERS_MS && self.may_serve_cut_off(durable);
         let clocks_off = self.clocks_off.clone();
         let foreign = self.foreign.clone();
-        let status = ControlStatus { readiness, clocks_off, foreign, is_recovering_promises };
+        let status =
+            ControlStatus { readiness, serves_when_cut_off, clocks_off, foreign, is_recovering_promises };
         let has_changed = self.reported.as_ref() != Some(&status);
         self.reported = Some(status.clone());
         has_changed.then_some(status)
@@ -154,6 +168,20 @@ impl StatusTracker {
     /// agreed with must intersect every majority. One of two voters therefore needs no peer.
     fn readiness(&self, durable: &DurableState, peers: &KnownPeers) -> Readiness {
         self.readiness_with(durable, peers, |voters| voters.div_ceil(2) - 1)
+    }
+
+    /// Whether every live version has a mode that prefers availability, and this node is an established member. A new
+    /// node is none until its version votes, because the voters rely on it to stop when it is cut off (`newcomers.rs`).
+    fn may_serve_cut_off(&self, durable: &DurableState) -> bool {
+        let state = durable.state();
+        let is_member = state.layouts.contains_key(&state.electorate)
+            && state
+                .layouts
+                .range(state.electorate..)
+                .all(|(_, version)| version.roles.contains_key(&durable.node()));
+        let has_state = self.has_joined() && durable.decided() > 0;
+        let mut modes = durable.layout().live_versions().map(|version| version.parameters.consistency);
+        is_member && has_state && !self.is_turned_away && modes.all(|mode| mode != Consistency::Consistent)
     }
 
     /// `others` maps the number of voters to the number of other voters that a voter must agree with.

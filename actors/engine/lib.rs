@@ -135,6 +135,7 @@ impl Engine {
             lane,
             threads: settings.shard_threads.clone(),
             may_vote: data_loss::may_vote(node, control.clone(), incarnation.handle()),
+            may_read: data_loss::may_read(node, control.clone(), incarnation.handle()),
             has_peers: row_check::has_peers(node, control.clone()),
             quotas: quotas.lookup(),
         };

@@ -42,6 +42,17 @@ pub fn may_vote(node: NodeId, control: Control, incarnation: IncarnationHandle) 
     Arc::new(move |shard| incarnation.may_vote() || control.snapshot().layout.is_sole_holder(node, shard))
 }
 
+/// A shard also answers reads if no peer has verified the node, but the node serves when it is cut off. Transactions and
+/// anti-entropy still wait, because they rely on complete replicas in every consistency mode.
+pub fn may_read(node: NodeId, control: Control, incarnation: IncarnationHandle) -> Votes {
+    let may_vote = may_vote(node, control.clone(), incarnation.clone());
+    Arc::new(move |shard| may_vote(shard) || reads_unverified(&control, &incarnation))
+}
+
+fn reads_unverified(control: &Control, incarnation: &IncarnationHandle) -> bool {
+    control.status().serves_when_cut_off && incarnation.status().data == DataState::Verifying
+}
+
 impl DataLossStatus {
     /// The status of `node`. Nothing is verified before [`DataLossStatus::start`].
     pub fn new(
@@ -62,7 +73,11 @@ impl DataLossStatus {
         let data = self.incarnation.status().data;
         if data != DataState::Intact {
             let shares_shards = self.other_replicas().iter().any(|others| !others.is_empty());
-            return shares_shards.then(|| format!("this node {data}; until then it votes in no read"));
+            let meanwhile = match reads_unverified(&self.control, &self.incarnation) {
+                true => "it answers reads from what its disk has",
+                false => "it votes in no read",
+            };
+            return shares_shards.then(|| format!("this node {data}; until then {meanwhile}"));
         }
         let recovering = self.recovering_shards();
         (recovering > 0).then(|| {

@@ -34,7 +34,7 @@ pub(super) struct Vote<T> {
 impl<T> Vote<T> {
     fn of(shards: &Shards, shard: ShardIndex, reply: T) -> Vote<T> {
         shards.count_client_request();
-        Vote { counts: shards.may_vote(shard), reply }
+        Vote { counts: shards.may_read(shard), reply }
     }
 
     /// The reply, if it counts towards a quorum.
@@ -255,7 +255,7 @@ pub(super) async fn partitions(
     range: &KeyRange,
     rows_max: usize,
 ) -> Result<PartitionsPage, StoreError> {
-    let voteless = ShardIndex::all().filter(|shard| !shards.may_vote(*shard)).collect();
+    let voteless = ShardIndex::all().filter(|shard| !shards.may_read(*shard)).collect();
     let mut page = PartitionsPage { voteless, upto: None, rows: Vec::new() };
     let mut reader = LocalIndexReader::new(range, Some(rows_max as u64));
     loop {

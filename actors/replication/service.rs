@@ -258,7 +258,7 @@ impl Inner {
     ) -> Result<Vec<u8>, Refusal> {
         let shards = self.router.shards();
         let changes = shards.changes(partition, range, marker).await;
-        let may_vote = shards.may_vote(partition.shard());
+        let may_vote = shards.may_read(partition.shard());
         let Changes { marker, since, .. } = match changes {
             Ok(changes) => changes,
             Err(PollError::MarkerExpired) => {
@@ -320,7 +320,7 @@ impl Inner {
                         signal(&router, from, poll).await;
                     }
                 });
-                SubscribeAnswer::Subscribed { may_vote: shards.may_vote(shard) }
+                SubscribeAnswer::Subscribed { may_vote: shards.may_read(shard) }
             }
             Err(PollError::TooMany) => SubscribeAnswer::TooMany,
             Err(PollError::Stopping | PollError::MarkerExpired) => SubscribeAnswer::Stopping,

@@ -177,7 +177,7 @@ fn complete_shards(router: &Router, asked: &ShardSet) -> ShardSet {
     let is_complete = |shard| {
         !layout.is_assigned()
             || router.is_sole(&layout, shard)
-            || (layout.is_holder(router.node(), shard) && router.shards().may_vote(shard))
+            || (layout.is_holder(router.node(), shard) && router.shards().may_read(shard))
     };
     ShardIndex::all().filter(|shard| asked.contains(*shard) && is_complete(*shard)).collect()
 }

@@ -71,6 +71,7 @@ struct ShardsInner {
     next_poll: AtomicU64,
     change_logs: Arc<ChangeLogs>,
     may_vote: Votes,
+    may_read: Votes,
     quotas: QuotaLookup,
     row_checker: Arc<RowChecker>,
     readers: Readers,
@@ -99,6 +100,8 @@ pub struct ShardParts {
     pub threads: Vec<ArbiterHandle>,
     /// Consulted by [`Shards::may_vote`], because the node knows of data losses that its shards do not.
     pub may_vote: Votes,
+    /// The same for [`Shards::may_read`].
+    pub may_read: Votes,
     /// A shard that has other replicas gets a row check before its first use.
     pub has_peers: HasPeers,
     /// The quotas of the writes that this node coordinates. Merges are exempt.
@@ -119,8 +122,19 @@ impl Shards {
     /// # Errors
     /// [`StoreError`] if a shard's row cannot be read.
     pub fn start(parts: ShardParts, rng: &mut dyn Rng) -> Result<Shards, StoreError> {
-        let ShardParts { node, peers, clock, limits, store, lane, threads, may_vote, has_peers, quotas } =
-            parts;
+        let ShardParts {
+            node,
+            peers,
+            clock,
+            limits,
+            store,
+            lane,
+            threads,
+            may_vote,
+            may_read,
+            has_peers,
+            quotas,
+        } = parts;
         let readers = Readers::default();
         let mut inner = ShardsInner {
             queues: Vec::new(),
@@ -135,6 +149,7 @@ impl Shards {
             next_poll: AtomicU64::new(0),
             change_logs: Arc::default(),
             may_vote,
+            may_read,
             quotas,
             row_checker: Arc::new(RowChecker::new(has_peers, readers.clone())),
             readers: readers.clone(),
@@ -618,7 +633,13 @@ impl Shards {
         self.published(shard).under_way()
     }
 
-    /// Whether this node's replica counts towards a read quorum: it still has everything that it ever acknowledged.
+    /// Whether this node's replica counts towards the quorum of a client's read. In the modes whose reads may miss writes,
+    /// it can do so without [`Shards::may_vote`].
+    pub fn may_read(&self, shard: ShardIndex) -> bool {
+        (self.inner.may_read)(shard) && self.status(shard).may_vote()
+    }
+
+    /// Whether this node's replica is known to have everything that it ever acknowledged.
     pub fn may_vote(&self, shard: ShardIndex) -> bool {
         !self.is_held_back(shard) && self.status(shard).may_vote()
     }
@@ -627,7 +648,7 @@ impl Shards {
         !(self.inner.may_vote)(shard)
     }
 
-    /// The status that the shard has published. Reads must use [`Shards::may_vote`], which also asks the node.
+    /// The status that the shard has published. Reads must use [`Shards::may_read`], which also asks the node.
     pub fn status(&self, shard: ShardIndex) -> ReplicaStatus {
         self.published(shard).status()
     }

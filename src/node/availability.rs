@@ -39,7 +39,7 @@ impl Prober {
     /// Whether this node can serve reads and writes as a replica.
     pub(super) fn own(&self) -> LocalServing {
         LocalServing {
-            votes: ShardIndex::all().filter(|shard| self.shards.may_vote(*shard)).collect(),
+            votes: ShardIndex::all().filter(|shard| self.shards.may_read(*shard)).collect(),
             takes_writes: self.disk.state() == DiskState::Writable,
         }
     }

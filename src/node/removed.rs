@@ -11,17 +11,18 @@ use troupe_base::job;
 use troupe_base::whole_file::sync_dir;
 use troupe_control::layout::{LayoutVersion, StagedRole};
 use troupe_control::{Control, ControlSnapshot};
+use troupe_transport::Goodbye;
 use troupe_transport::tcp::Tcp;
 
 /// How often the layout is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Disconnects nodes that have lost their role, and readmits those that are to get one. Returns a task that repeats this
-/// forever.
+/// Disconnects nodes that have lost their role, readmits those that are to get one, and tells the control plane if this
+/// node is the one that is refused. Returns a task that repeats this forever.
 pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> impl Future<Output = ()> {
     // The file of known peers may still exclude a node that was given a role again just before this process ended.
     let mut excluded = tcp.known().removed;
-    let mut update = move || {
+    let mut update = move |control: &Control, tcp: &Tcp| {
         let mut removed = removed_by(&control.snapshot());
         removed.remove(&own);
         // A node that an operator has reconnected since then stays connected.
@@ -29,8 +30,13 @@ pub(super) fn exclude_removed(own: NodeId, control: Control, tcp: Arc<Tcp>) -> i
         excluded.difference(&removed).for_each(|node| tcp.readmit(*node));
         excluded = removed;
     };
-    update();
-    job::every(CHECK_INTERVAL, async move || update())
+    update(&control, &tcp);
+    job::every(CHECK_INTERVAL, async move || {
+        update(&control, &tcp);
+        if !control.is_current() && tcp.rejections().iter().any(|(_, why)| *why == Goodbye::Removed) {
+            control.turned_away().await;
+        }
+    })
 }
 
 /// Nodes that an operator removed from the layout and that have handed over their shards.

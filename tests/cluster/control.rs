@@ -1,7 +1,8 @@
 //! Buckets, keys and permissions, made at one node and used at another.
 
+use serde_json::json;
 use std::time::{Duration, Instant};
-use troupe_harness::{BUCKET, Client, Cluster, promised, wait_until, wait_within};
+use troupe_harness::{BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_until, wait_within};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
@@ -55,13 +56,54 @@ fn a_bucket_is_not_deleted_because_the_node_that_is_asked_holds_nothing_of_it() 
     assert!(item.holds(&[Some("kept")]), "{item:?}");
 }
 
-/// The node serves reads without a quorum, so only its copy of the key decides whether the key is accepted.
+/// A restart ends the minute for which a node relies on its last contact, so this takes no minute.
+fn restart_alone_after_a_revocation(mode: &str) -> Cluster {
+    let mut cluster = Cluster::start_with(3, &format!("consistency_mode = \"{mode}\""));
+    cluster.client(2).put("pk", "sk", None, "before").expect(204);
+    cluster.kill(2);
+    let key = cluster.credentials.key_id.clone();
+    cluster.admin(0).post("/v2/DeleteKey", &[("id", &key)], &serde_json::Value::Null).expect(200);
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.start_node(2);
+    cluster
+}
+
+#[test]
+fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_until_the_cut_heals() {
+    for (mode, written) in [("degraded", 503), ("dangerous", 204)] {
+        let mut cluster = restart_alone_after_a_revocation(mode);
+        let client = cluster.client(2);
+        wait_for_status("the node serves", 200, || client.get("pk", "sk"));
+        assert!(client.read("pk", "sk").holds(&[Some("before")]));
+        assert_eq!(client.list(&json!({ "partitionKey": "pk" })).len(), 1);
+        assert_eq!(client.index(&[]).expect(200).json()["partitionKeys"][0]["pk"], "pk");
+        client.poll_range("pk", &json!({})).expect(200);
+        let lasting = [("sort_key", "lasting"), ("ttl", "3600")];
+        client.call(client.request("PUT", Some("pk"), &lasting).with_body("x")).expect(written);
+        client.call(client.put_request("pk", "new", None, "x").with("if-none-match", "*")).expect(503);
+
+        cluster.start_node(0);
+        wait_for_status("the revocation arrives", 403, || client.get("pk", "sk"));
+    }
+}
+
+#[test]
+fn in_the_consistent_mode_a_node_that_restarts_alone_refuses_every_key() {
+    let cluster = restart_alone_after_a_revocation("consistent");
+    // The port has opened, so the node has waited for longer than the weak modes do.
+    assert!(is_cut_off(&cluster.client(2).get("pk", "sk")));
+}
+
+/// Whether the node refuses for want of a current control plane, and not of replicas.
+fn is_cut_off(answer: &Response) -> bool {
+    answer.status == 503 && answer.text().contains("has not heard from a majority")
+}
+
 #[test]
 #[ignore = "needs a minute"]
 fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
-    let mut cluster = Cluster::start_with(3, "consistency_mode = \"degraded\"");
-    cluster.client(0).put("pk", "sk", None, "x").expect(204);
-    cluster.wait_until_compared(2);
+    let mut cluster = Cluster::start(3);
     cluster.signal(2, "STOP");
     let cut_off = Instant::now();
     // Messages sent while the links are up would be queued for the node.
@@ -80,16 +122,17 @@ fn a_node_that_is_cut_off_refuses_a_deleted_key_within_a_minute() {
     cluster.signal(2, "CONT");
     cluster.release_permit();
     let client = cluster.client(2).once();
-    assert_eq!(client.get("pk", "sk").settled().status, 200, "the node has not received the deletion");
+    // A search without queries needs no replica, so only the node's copy of the key decides.
+    assert_eq!(client.search(&json!([])).status, 200, "the node has not received the deletion");
     let refusal = loop {
         let asked_after = cut_off.elapsed();
-        let answer = client.get("pk", "sk");
+        let answer = client.search(&json!([]));
         if answer.status != 200 {
             break answer;
         }
         assert!(asked_after < Duration::from_secs(61), "it still serves the key");
         std::thread::sleep(Duration::from_millis(100));
     };
-    assert_eq!(refusal.status, 503, "the node cannot know that the key is deleted: {refusal}");
+    assert!(is_cut_off(&refusal), "the node cannot know that the key is deleted: {refusal}");
     println!("refused after {:?}", cut_off.elapsed());
 }

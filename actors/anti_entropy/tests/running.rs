@@ -81,6 +81,7 @@ fn start_with_shards_on(
         lane,
         threads: vec![arbiter.clone()],
         may_vote: Arc::new(|_| true),
+        may_read: Arc::new(|_| true),
         has_peers: Arc::new(|_| true),
         quotas: Arc::new(|_| None),
     };

@@ -119,6 +119,7 @@ fn run_until_killed(dir: &Path) {
             lane: LaneHandle::new(lane.recipient()),
             threads: vec![shard_arbiter.handle()],
             may_vote: Arc::new(|_| true),
+            may_read: Arc::new(|_| true),
             has_peers: Arc::new(|_| false),
             quotas: Arc::new(|_| None),
         };

@@ -120,7 +120,7 @@ impl QuorumSubscription {
     async fn join(&mut self, router: &Router, watched: &Watched, node: NodeId) -> Result<bool, ReadError> {
         if node != router.node() {
             self.remote.push(router.subscriptions().join(node, WireWatched::of(watched), &self.notify));
-        } else if router.shards().may_vote(watched.shard()) {
+        } else if router.shards().may_read(watched.shard()) {
             self.local = Some(router.shards().subscribe(watched.clone()).await?);
         } else {
             return Ok(false);

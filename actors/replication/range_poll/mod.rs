@@ -221,7 +221,7 @@ async fn start(
     let mut pending: FuturesUnordered<_> =
         remote.map(|node| remote_changes(router, *node, partition, &range, &seen)).collect();
     let mut replicas = Vec::new();
-    if nodes.contains(&own) && router.shards().may_vote(shard) {
+    if nodes.contains(&own) && router.shards().may_read(shard) {
         let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
         replicas.push(ReplicaChanges::of(own, changes));
     }

@@ -68,6 +68,7 @@ fn start_with(
         lane: LaneHandle::new(TestLane(sender).start().recipient()),
         threads: vec![Arbiter::current()],
         may_vote: Arc::new(|_| true),
+        may_read: Arc::new(|_| true),
         has_peers: Arc::new(|_| false),
         quotas: Arc::new(|_| None),
     };

@@ -46,7 +46,7 @@ impl BackupService {
     pub(crate) fn membership(&self) -> Result<(ClusterId, Vec<NodeId>), BackupError> {
         let control = self.control.snapshot();
         match (control.cluster, &control.trusted) {
-            (Some(cluster), Trusted::Nodes(nodes)) if nodes.contains(&self.node) => match self.control.serves() {
+            (Some(cluster), Trusted::Nodes(nodes)) if nodes.contains(&self.node) => match self.control.is_current() {
                 true => Ok((cluster, nodes.iter().copied().collect())),
                 false => Err(BackupError::Unavailable("the node has not reached the other nodes".to_owned())),
             },

@@ -9,7 +9,7 @@ use troupe_causality::{Expiry, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_shard::WriteError;
 
-/// A node that is cut off from the control plane serves no request: a key may have been deleted.
+/// In the mode `consistent`, a node that is cut off from the control plane serves no request: a key may have been deleted.
 pub fn check_serving(control: &Control) -> Result<(), ApiError> {
     if control.serves() { Ok(()) } else { Err(ApiError::CutOff) }
 }

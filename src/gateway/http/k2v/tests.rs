@@ -78,6 +78,7 @@ impl Scene {
             lane,
             threads: vec![arbiter],
             may_vote: Arc::new(|_| true),
+            may_read: Arc::new(|_| true),
             has_peers: Arc::new(|_| false),
             quotas: Arc::new(|_| None),
         };
