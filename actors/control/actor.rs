@@ -48,7 +48,6 @@ struct ControlActor {
     next_request: u64,
     peers: Peers,
     on_cluster: OnCluster,
-    linked: BTreeSet<NodeId>,
     layouts: PublishedLayouts,
 }
 
@@ -58,6 +57,7 @@ struct PublishedState {
     layout_changed: watch::Sender<()>,
     published: watch::Sender<()>,
     status: ArcSwap<ControlStatus>,
+    linked: ArcSwap<BTreeSet<NodeId>>,
     started: Instant,
 }
 
@@ -95,6 +95,7 @@ impl Control {
             layout_changed: watch::Sender::default(),
             published: watch::Sender::default(),
             status: ArcSwap::from_pointee(status),
+            linked: ArcSwap::default(),
             started: monotonic_now(),
         });
         let (sender, receiver) = oneshot::channel();
@@ -108,7 +109,6 @@ impl Control {
             next_request: 0,
             peers,
             on_cluster,
-            linked: BTreeSet::new(),
             layouts: PublishedLayouts::default(),
         };
         let actor = actor.start();
@@ -130,6 +130,11 @@ impl Control {
     /// Whether `node` may read and write items and make operators' calls: see [`Trusted`](super::Trusted).
     pub fn trusts(&self, node: NodeId) -> bool {
         self.shared.snapshot.load().trusted.contains(node)
+    }
+
+    /// Whether this node has a link with `peer`.
+    pub fn is_linked(&self, peer: NodeId) -> bool {
+        self.shared.linked.load().contains(&peer)
     }
 
     /// Subscribes to new snapshots.
@@ -360,7 +365,7 @@ impl ControlActor {
         let links = self.peers.links();
         let up: BTreeSet<NodeId> =
             links.iter().filter(|(_, link)| link.is_up).map(|(peer, _)| *peer).collect();
-        let before = std::mem::replace(&mut self.linked, up.clone());
+        let before = self.shared.linked.swap(Arc::new(up.clone()));
         for peer in before.difference(&up) {
             self.run(Event::Link { peer: *peer, is_up: false }, context);
         }

@@ -49,6 +49,12 @@ pub(crate) enum ProvisionError {
          it. It is part of the image's default command"
     )]
     HasPeers,
+    /// The ids of nodes that have offered a role through others.
+    #[error(
+        "this node has no link with {0}. Of every two nodes, one must reach the other's `rpc_public_addr`: behind NAT, forward \
+         its port or use a VPN. The first layout needs one node that is linked with all others"
+    )]
+    Unlinked(String),
     /// The control plane refused.
     #[error(transparent)]
     Control(#[from] ControlError),

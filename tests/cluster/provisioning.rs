@@ -2,7 +2,10 @@
 
 use crate::faults::lose_disk;
 use std::collections::BTreeMap;
-use troupe_harness::{BUCKET, Client, Cluster, Credentials, wait_for_status, wait_for_text};
+use troupe_harness::{
+    BUCKET, Client, Cluster, Config, Credentials, Home, Node, RPC_SECRET, free_address, wait_for_status,
+    wait_for_text,
+};
 
 const KEY: &str = "GK0123456789abcdef01234567";
 const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
@@ -131,4 +134,46 @@ fn storage_nodes_go_on_without_their_gateways() {
     cluster.start_node(0);
     cluster.wait_until_served(0);
     cluster.client(0).put("pk", "sk", None, "x").expect(204);
+}
+
+/// The two nodes with the smaller ids advertise addresses at which nothing listens, so only the third can be reached.
+#[test]
+fn two_nodes_behind_nat_name_their_missing_link_and_found_a_cluster_through_the_third() {
+    let mut homes = [(); 3].map(|()| {
+        let home = Home::new();
+        (home.configure(&Config::new(3)).node_id(), home)
+    });
+    homes.sort_by(|(one, _), (other, _)| one.cmp(other));
+    let [(first_id, first), (second_id, second), (hub_id, hub)] = homes;
+    let hub_addr = free_address();
+    let environment =
+        [("TROUPE_DEFAULT_BUCKET", DEFAULT.to_owned()), ("TROUPE_DEFAULT_KEY", format!("{KEY}:{SECRET}"))];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value));
+    let start = |home, rpc, peers: &[String], public_addr, expect: usize| {
+        let config = Config::at(free_address(), rpc, 3)
+            .with(&format!("rpc_public_addr = \"{public_addr}\""))
+            .with_peers(RPC_SECRET, peers)
+            .ending_with(&format!("[troupe]\nbootstrap_expect = {expect}"));
+        let mut node = Node::server_unawaited(home, &config, &[], &environment);
+        node.wait_until_it_responds();
+        node
+    };
+    // The third node founds nothing yet, so that the others have time to complain.
+    let hub = start(hub, hub_addr, &[], hub_addr, 4);
+    let peers = [format!("{hub_id}@{hub_addr}")];
+    let hidden = [first, second].map(|home| start(home, free_address(), &peers, free_address(), 3));
+    wait_for_text(&format!("no link with node {}", &second_id[..16]), || hidden[0].log());
+    wait_for_text(&format!("no link with node {}", &first_id[..16]), || hidden[1].log());
+
+    let _hub = start(hub.stop(), hub_addr, &[], hub_addr, 3);
+    let [writer, reader] = hidden.each_ref().map(|node| {
+        let region = "garage".to_owned();
+        Client::new(
+            node.addr,
+            Credentials { key_id: KEY.to_owned(), secret: SECRET.to_owned(), region },
+            DEFAULT,
+        )
+    });
+    wait_for_status("one hidden node takes writes", 204, || writer.put("pk", "sk", None, "x"));
+    wait_for_status("the other returns them", 200, || reader.get("pk", "sk"));
 }
