@@ -68,6 +68,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     }
     let snapshot = admin.control.snapshot();
     findings.extend(of_service(admin, &snapshot, served.by_quorum));
+    findings.extend(of_service_while_cut_off(admin));
     findings.extend(status.turned_away.iter().filter_map(|(addr, why)| of_refusal(addr, why)));
     findings.extend(of_disk(status.disk, "this node").or_else(|| of_free_space(space?)));
     findings.extend(of_expiry(&status, &snapshot, cluster_now()));
@@ -100,6 +101,15 @@ fn of_removal(admin: &Admin, status: &NodeStatus) -> Option<Finding> {
              connect {}@{}` on a node of the cluster and give it a role again",
             admin.identity.node, admin.identity.rpc_addr
         ))
+    })
+}
+
+fn of_service_while_cut_off(admin: &Admin) -> Option<Finding> {
+    (admin.control.serves() && !admin.control.is_current()).then(|| {
+        FindingKind::CutOff.found(
+            "this node has no contact with a majority of the nodes with a role. Its consistency mode lets it serve with the \
+             keys that it knows, and no revocation reaches it: repair its network, or start the others",
+        )
     })
 }
 

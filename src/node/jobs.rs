@@ -460,11 +460,11 @@ fn read_bytes(io: &str) -> Option<u64> {
 
 fn control(control: &Control) -> JobReport {
     let status = control.status();
-    let serves = control.serves();
-    let mut worker = worker(WorkerId::Control, "Control exchange", !serves);
+    let is_current = control.is_current();
+    let mut worker = worker(WorkerId::Control, "Control exchange", !is_current);
     worker.freeform = vec![match status.readiness {
         Readiness::Joining => "waiting for contact with a cluster".to_owned(),
-        Readiness::AgreedAt(_) if serves => "agreed with a majority of the nodes with a role".to_owned(),
+        Readiness::AgreedAt(_) if is_current => "agreed with a majority of the nodes with a role".to_owned(),
         Readiness::AgreedAt(_) => {
             "no contact with a majority of the nodes with a role for too long".to_owned()
         }

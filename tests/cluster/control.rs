@@ -2,7 +2,9 @@
 
 use serde_json::json;
 use std::time::{Duration, Instant};
-use troupe_harness::{BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_until, wait_within};
+use troupe_harness::{
+    BUCKET, Client, Cluster, Response, promised, wait_for_status, wait_for_text, wait_until, wait_within,
+};
 
 /// How long a change of the control plane may take to reach every connected node.
 const SPREAD: Duration = Duration::from_secs(2);
@@ -71,6 +73,7 @@ fn restart_alone_after_a_revocation(mode: &str) -> Cluster {
 
 #[test]
 fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_until_the_cut_heals() {
+    const ALARM: &str = "no revocation reaches it";
     for (mode, written) in [("degraded", 503), ("dangerous", 204)] {
         let mut cluster = restart_alone_after_a_revocation(mode);
         let client = cluster.client(2);
@@ -82,9 +85,15 @@ fn in_the_weak_modes_a_node_that_restarts_alone_serves_the_keys_that_it_knows_un
         let lasting = [("sort_key", "lasting"), ("ttl", "3600")];
         client.call(client.request("PUT", Some("pk"), &lasting).with_body("x")).expect(written);
         client.call(client.put_request("pk", "new", None, "x").with("if-none-match", "*")).expect(503);
+        let status = |cluster: &Cluster| cluster.try_command(2, &["status"]).text();
+        wait_for_text(ALARM, || status(&cluster));
 
         cluster.start_node(0);
         wait_for_status("the revocation arrives", 403, || client.get("pk", "sk"));
+        wait_until("the alarm ends", || match status(&cluster) {
+            text if text.contains(ALARM) => Err(text),
+            _ => Ok(()),
+        });
     }
 }
 
