@@ -3,11 +3,15 @@
 //! A batch counts at the node that received it, from before its first write until its answer. So while every node keeps a
 //! hold, each batch that is ever acknowledged has either ended or not begun. Writes of single items pass.
 //!
+//! A transaction whose client has hung up, or whose outcome is unknown, may be committed after it has ceased to count. So
+//! a hold also reads through the leader of its shard, which answers only when all earlier proposals are decided.
+//!
 //! A hold is relayed, so it reaches every node that has a path to the backup's node. A node without one has no write quorum.
 //! If it returns in the middle of a batch, it does not acknowledge that batch.
 
 use super::message::{Message, decode};
-use super::router::Router;
+use super::transact::route::TransactionRouter;
+use super::transact::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,11 +19,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::{BucketId, NodeId};
+use troupe_base::ids::{BucketId, NodeId, Partition, ShardIndex, SortKey};
+use troupe_base::limits::{COORDINATE_TIMEOUT_S, PAGE_BYTES_MAX};
+use troupe_shard::WriteError;
 
 /// How long a hold lasts unless it is released. It is below the deadline of a request between nodes. A backup whose hold
 /// has expired tries again later.
 pub const BATCH_HOLD: Duration = Duration::from_secs(3);
+
+/// How long holds wait for a transaction of unknown outcome. A shard that cannot decide must not stop backups for ever.
+const UNDECIDED_WAIT: Duration = Duration::from_secs(2 * COORDINATE_TIMEOUT_S);
 
 /// The batches and the holds at one node.
 #[derive(Default)]
@@ -38,6 +47,8 @@ struct State {
     links: BTreeMap<NodeId, u64>,
     /// When each hold expires.
     holds: BTreeMap<(BucketId, u64), Instant>,
+    /// The last transaction of each shard that ended without a known outcome: its number, its end and its partition.
+    undecided: BTreeMap<ShardIndex, (u64, Instant, Partition)>,
 }
 
 /// Counts a batch as running until it is dropped.
@@ -47,6 +58,7 @@ pub struct RunningBatch {
     bucket: BucketId,
     number: u64,
     had_links: bool,
+    undecided: Option<Arc<Transaction>>,
 }
 
 impl BatchGate {
@@ -65,7 +77,8 @@ impl BatchGate {
                         let number = state.next_number();
                         let had_links = !state.links.is_empty();
                         state.running.insert((bucket, number), now());
-                        return RunningBatch { gate: Arc::clone(self), bucket, number, had_links };
+                        let gate = Arc::clone(self);
+                        return RunningBatch { gate, bucket, number, had_links, undecided: None };
                     }
                 }
             };
@@ -97,19 +110,38 @@ impl BatchGate {
         }
     }
 
+    /// Returns whether all transactions of unknown outcome are decided now.
+    async fn await_undecided(&self, transactions: TransactionRouter<'_>) -> bool {
+        let deadline = now() + BATCH_HOLD;
+        let mut undecided = self.state().undecided.clone();
+        undecided.retain(|_, (_, ended, _)| now() < *ended + UNDECIDED_WAIT);
+        let reads = undecided.into_iter().map(|(shard, (number, _, partition))| async move {
+            let read = Arc::new(any_read(partition));
+            let is_decided = matches!(timeout_at(deadline, transactions.run(&read)).await, Ok(Ok(_)));
+            let mut state = self.state();
+            if is_decided && state.undecided.get(&shard).is_some_and(|(last, ..)| *last == number) {
+                state.undecided.remove(&shard);
+            }
+            is_decided
+        });
+        !join_all(reads).await.contains(&false)
+    }
+
     /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns whether it succeeded at all of them.
     pub(crate) async fn set_at(
         &self,
-        router: &Router,
+        transactions: TransactionRouter<'_>,
         nodes: &[NodeId],
         bucket: BucketId,
         hold: u64,
         is_held: bool,
     ) -> bool {
+        let router = transactions.router;
         let reached = router.nearest(nodes);
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
-                return self.set(bucket, hold, is_held).await;
+                return self.set(bucket, hold, is_held).await
+                    && (!is_held || self.await_undecided(transactions).await);
             }
             let nodes =
                 nodes.iter().copied().filter(|other| *other == node || !reached.contains(other)).collect();
@@ -149,6 +181,23 @@ impl State {
 }
 
 impl RunningBatch {
+    /// Awaits the `outcome` of a transaction. If that is unknown, or if this future is dropped, holds wait for the decision.
+    ///
+    /// # Errors
+    /// Those of `outcome`.
+    pub async fn decide(
+        &mut self,
+        transaction: &Arc<Transaction>,
+        outcome: impl Future<Output = RequestOutcome>,
+    ) -> RequestOutcome {
+        self.undecided = Some(Arc::clone(transaction));
+        let outcome = outcome.await;
+        if outcome.as_ref().err().is_none_or(WriteError::is_certainly_not_stored) {
+            self.undecided = None;
+        }
+        outcome
+    }
+
     /// Whether the node has lost all its links since the batch began, and has new ones. A backup may then have read a part of
     /// the batch, so it must not be acknowledged.
     pub fn was_cut_off(&self) -> bool {
@@ -158,9 +207,20 @@ impl RunningBatch {
 
 impl Drop for RunningBatch {
     fn drop(&mut self) {
-        self.gate.state().running.remove(&(self.bucket, self.number));
+        let mut state = self.gate.state();
+        state.running.remove(&(self.bucket, self.number));
+        if let Some(Transaction { partition, .. }) = self.undecided.as_deref() {
+            state.undecided.insert(partition.shard(), (self.number, now(), partition.clone()));
+        }
+        drop(state);
         self.gate.changed.notify_waiters();
     }
+}
+
+fn any_read(partition: Partition) -> Transaction {
+    let read = |sort_key| ItemOperation { sort_key, condition: None, wants_values: false, action: None };
+    let body = TransactionBody::Operations(SortKey::new("0").map(read).into_iter().collect());
+    Transaction { partition, once: None, body, answer_bytes_max: PAGE_BYTES_MAX, quota: None }
 }
 
 fn now() -> Instant {

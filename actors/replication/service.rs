@@ -200,7 +200,11 @@ impl Inner {
                 page.map(|page| encode(&page)).ok_or(Refusal::Failed)
             }
             Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
-                &self.operations.batch_gate.set_at(&self.router, &nodes, bucket, hold, is_held).await,
+                &self
+                    .operations
+                    .batch_gate
+                    .set_at(self.operations.transactions(), &nodes, bucket, hold, is_held)
+                    .await,
             )),
             Message::Transact { version, call, waits_for_disk, relay_to, transaction } => {
                 let transaction = Arc::new(transaction.open().map_err(malformed)?);

@@ -5,6 +5,8 @@ use crate::caller::{Caller, bucket, entry};
 use crate::driver::{self, Options, Pace};
 use crate::faults::ALL;
 use crate::history::Outcome;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -18,6 +20,10 @@ const RESTORES: usize = 10;
 
 /// A batch has one item in each.
 const PARTITIONS: [&str; 3] = ["a", "b", "c"];
+
+/// Transactions move money between these accounts of one partition, so its total is zero.
+const BANK: &str = "bank";
+const ACCOUNTS: u32 = 20;
 
 /// A backup is dated by its node's clock, which the history could then not be compared with.
 const LEFT_OUT: &str = "clock";
@@ -110,9 +116,20 @@ fn write(mut caller: Caller, writer: u64, end: Instant) -> Vec<(String, Batch)> 
                 PARTITIONS.map(|pk| json!({ "partitionKey": pk, "start": key, "singleItem": true }));
             batch.deleted = Some(call(&mut caller, bucket("POST", &[("delete", "")]), queries));
         }
+        transfer(&mut caller);
         std::thread::sleep(Duration::from_millis(20));
     }
     batches
+}
+
+/// The client often hangs up before the answer.
+fn transfer(caller: &mut Caller) {
+    let to = caller.rng.random_range(1..ACCOUNTS).to_string();
+    let body = json!({ "ops": [{ "sk": "0", "add": -1 }, { "sk": to, "add": 1 }] });
+    let request = Request::new("POST", &format!("/{BUCKET}/{BANK}"), "transact=");
+    let patience = Duration::from_micros(caller.rng.random_range(100..5000));
+    let node = caller.pick();
+    caller.call_within(node, request.with_body(body.to_string()), patience);
 }
 
 /// Returns the time of the backup that it has compared.
@@ -132,6 +149,14 @@ fn check(
     arena.command(node, &["bucket", "allow", &name, "--read", "--key", &arena.credentials.key_id])?;
     let client =
         Client::new(arena.network.address(node, crate::arena::K2V_PORT), arena.credentials.clone(), &name);
+    let accounts = client.search(&json!([{ "partitionKey": BANK }])).expect(200).json();
+    let balances = accounts[0]["items"].as_array().expect("a list").iter().map(|account| {
+        let digits = STANDARD.decode(account["v"][0].as_str().expect("a value")).expect("base64");
+        String::from_utf8_lossy(&digits).parse::<i64>().expect("a counter")
+    });
+    if balances.sum::<i64>() != 0 {
+        return Err(format!("the backup of {time} has a part of a transaction: {accounts}"));
+    }
     let mut parts: BTreeMap<String, usize> = BTreeMap::new();
     for (key, item) in PARTITIONS.iter().flat_map(|pk| client.list(&json!({ "partitionKey": pk }))) {
         if !history.contains_key(&key) || !item.holds(&[Some(&key)]) {

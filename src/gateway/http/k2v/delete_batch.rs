@@ -3,7 +3,7 @@
 
 use super::listing::{Listing, push_bounds, single_item};
 use super::request::{null_is_false, parse_list, range_query};
-use super::service::{Admitted, JSON, Outcome, Service};
+use super::service::{Admitted, JSON, Outcome, Service, despite_hang_up};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_number, push_string};
@@ -116,7 +116,7 @@ async fn delete_range(
     memory: &ResponseBudget,
     query: &DeleteQuery,
     is_begun: bool,
-    running: &mut Option<RunningBatch>,
+    running: &mut Option<Arc<RunningBatch>>,
 ) -> Result<u64, ApiError> {
     let shard = query.partition.shard();
     let mut reader = deletion(query.range.clone());
@@ -128,14 +128,19 @@ async fn delete_range(
             next_page(&service.replicas, memory, &query.partition, &mut reader).await.map_err(partly)?;
         let count = tombstones.len() as u64;
         let parts = vec![BatchPart { shard, writes: Arc::new(tombstones) }];
-        let _turn = service.replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
+        let turn = service.replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
         if running.is_none() && count > 0 {
-            *running = Some(service.replicas.begin_batch(query.partition.bucket).await);
+            *running = Some(Arc::new(service.replicas.begin_batch(query.partition.bucket).await));
         }
         grant.check(&service.control).map_err(partly)?;
         if count > 0 {
-            let layout = service.replicas.layout();
-            match service.replicas.write_all(&layout, parts, false).await.pop() {
+            let replicas = service.replicas.clone();
+            let guards = (turn, running.clone());
+            let write = async move {
+                let _guards = guards;
+                replicas.write_all(&replicas.layout(), parts, false).await.pop()
+            };
+            match despite_hang_up(write).await.flatten() {
                 Some(Ok(_)) => {}
                 Some(Err(error)) if error.is_certainly_not_stored() => return Err(partly(error.into())),
                 Some(Err(_)) | None => return Err(ApiError::PartlyDeleted),

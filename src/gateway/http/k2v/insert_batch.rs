@@ -7,7 +7,7 @@ use super::item_version::ItemVersion;
 use super::quotas::{self, LimitedCaller};
 use super::request::{Nullable, Text, parse_list};
 use super::rules::decoded_value;
-use super::service::{Admitted, JSON, Outcome, Service};
+use super::service::{Admitted, JSON, Outcome, Service, despite_hang_up};
 use super::transactor::{idempotency, set_if, transaction_of, with_failed_items};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
@@ -54,7 +54,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let layout = request.control.layout.clone();
     let wants_tokens = request.query.has_tokens;
     Outcome::later(async move {
-        let _turn = replicas.admit(&parts).await?;
+        let turn = replicas.admit(&parts).await?;
         let demand = || WriteDemand::of_writes(parts.iter().flat_map(|part| part.writes.iter()));
         let room = quotas::reserve(LimitedCaller::of(&grant, &control), &replicas, demand).await?;
         let replicas = replicas.within(room.as_ref());
@@ -71,11 +71,16 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
                 Some(_) | None => None,
             };
             grant.check(&control)?;
-            let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
-            if running.is_some_and(|batch| batch.was_cut_off()) {
-                return Err(ApiError::BatchCutOff);
-            }
-            Ok(receipts)
+            let is_batch = running.is_some();
+            let write = async move {
+                let _turn = turn;
+                let receipts = outcome_of_parts(replicas.write_all(&layout, parts, wants_tokens).await)?;
+                if running.is_some_and(|batch| batch.was_cut_off()) {
+                    return Err(ApiError::BatchCutOff);
+                }
+                Ok(receipts)
+            };
+            if is_batch { despite_hang_up(write).await.ok_or(ApiError::PartlyWritten)? } else { write.await }
         };
         let receipts = quotas::settle(room, written.await)?;
         if !wants_tokens {

@@ -23,6 +23,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use troupe_base::ids::{Partition, SortKey};
 use troupe_base::job::Stop;
+use troupe_base::request_context::RequestContext;
 use troupe_causality::{Context, Value};
 use troupe_control::{Control, ControlSnapshot};
 use troupe_replication::Replicas;
@@ -88,6 +89,12 @@ impl Outcome {
     ) -> Result<Outcome, ApiError> {
         Ok(Outcome::Later(Box::pin(answer)))
     }
+}
+
+/// Runs the write of a batch to its end, so that a hang-up neither tears it nor hides it from a backup's hold. `None` if
+/// the worker stops first.
+pub(super) async fn despite_hang_up<T: 'static>(write: impl Future<Output = T> + 'static) -> Option<T> {
+    actix_rt::spawn(RequestContext::current().unwrap_or_default().scope(write)).await.ok()
 }
 
 impl Admitted<'_> {

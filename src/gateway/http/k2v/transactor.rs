@@ -71,13 +71,18 @@ impl Transactor {
     }
 
     async fn attempt(&self, transaction: &Arc<Transaction>) -> Result<Vec<OperationResult>, ApiError> {
-        let batch = match is_batch(transaction) {
+        let mut batch = match is_batch(transaction) {
             true => Some(self.replicas.begin_batch(transaction.partition.bucket).await),
             false => None,
         };
         check_serving(&self.control)?;
         self.grant.check(&self.control)?;
-        match self.replicas.transact(Arc::clone(transaction)).await {
+        let outcome = self.replicas.transact(Arc::clone(transaction));
+        let outcome = match &mut batch {
+            Some(batch) => batch.decide(transaction, outcome).await,
+            None => outcome.await,
+        };
+        match outcome {
             Ok(_) if batch.is_some_and(|batch| batch.was_cut_off()) => Err(ApiError::BatchCutOff),
             // Only a faulty peer sends too few.
             Ok(results) if results.len() < transaction.operations().len() => {
