@@ -198,6 +198,8 @@ pub struct ControlSnapshot {
     pub trusted: Trusted,
     /// See [`DeletedBucket::can_return`].
     pub deleted_buckets: Vec<DeletedBucket>,
+    /// The permissions that existing keys had on each deleted bucket. They allow nothing.
+    pub former_grants: BTreeMap<BucketId, BTreeMap<KeyId, (Permissions, Prefixes)>>,
     /// The ids of all buckets, including deleted ones. None is used again.
     pub bucket_ids: BTreeSet<BucketId>,
     /// The ids of deleted keys. None is used again.
@@ -298,6 +300,7 @@ impl ControlSnapshot {
             format: state.format,
             trusted,
             deleted_buckets: state.deleted_buckets().collect(),
+            former_grants: BTreeMap::new(),
             bucket_ids: state.buckets.keys().copied().collect(),
             deleted_keys: state
                 .keys
@@ -334,13 +337,14 @@ impl ControlSnapshot {
     }
 
     fn link_permissions(&mut self, state: &ControlState) {
-        for ((key, bucket), permission) in &state.permissions {
-            let permissions = permission.get();
-            let bucket = self.buckets.get_mut(bucket);
-            let key = self.keys.get_mut(key);
-            if let (Some(bucket), Some(key), true) = (bucket, key, permissions.any()) {
-                key.permissions.insert(bucket.id, (permissions, permission.prefixes()));
+        for ((key, id), permission) in &state.permissions {
+            let Some(key) = self.keys.get_mut(key).filter(|_| permission.get().any()) else { continue };
+            let grant = (permission.get(), permission.prefixes());
+            if let Some(bucket) = self.buckets.get_mut(id) {
+                key.permissions.insert(*id, grant);
                 bucket.keys.push(key.id);
+            } else {
+                self.former_grants.entry(*id).or_default().insert(key.id, grant);
             }
         }
     }

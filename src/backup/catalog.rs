@@ -1,9 +1,13 @@
 //! Buckets and access keys as a backup holds them. They are encoded with postcard, fields in this order.
 
+use crate::limits::BUCKET_IDS_MAX;
+use crate::record::encode;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use troupe_base::ids::{BucketId, PartitionKey};
 use troupe_control::{
-    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Quotas, Revocation,
+    AccessKey, Bucket, ControlSnapshot, CorsRule, Imported, Limits, Permissions, Prefixes, Quotas, Revocation,
 };
 
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -74,6 +78,21 @@ impl Catalog {
         self.buckets.iter().find(|bucket| bucket.id == id)
     }
 
+    /// Takes from the keys what they have lost by the time of a `later` catalog. If that `is_whole`, it lacks only
+    /// deleted keys.
+    pub(crate) fn restrict_keys(&mut self, later: &Catalog, is_whole: bool) {
+        let later: BTreeMap<&str, &KeyEntry> = later.keys.iter().map(|key| (key.id.as_str(), key)).collect();
+        self.keys.retain_mut(|key| {
+            let Some(later) = later.get(key.id.as_str()) else { return !is_whole };
+            key.expires_ms = later.expiry_before(key.expires_ms).or(key.expires_ms);
+            key.may_create_buckets &= later.may_create_buckets;
+            key.is_imported |= later.is_imported;
+            // A key's revocations only ever refuse more.
+            key.revocations.clone_from(&later.revocations);
+            true
+        });
+    }
+
     /// Keeps these buckets, and the keys that have a permission on them or a name for them.
     pub(crate) fn narrow_to(&mut self, ids: &[BucketId]) {
         self.buckets.retain(|bucket| ids.contains(&bucket.id));
@@ -84,6 +103,37 @@ impl Catalog {
             })
         });
     }
+}
+
+impl GrantEntry {
+    pub(crate) fn new(key: String, (permissions, prefixes): (Permissions, Prefixes)) -> GrantEntry {
+        GrantEntry { key, permissions, read_prefix: prefixes.read, write_prefix: prefixes.write }
+    }
+
+    /// Such as `read within "ann/", write`.
+    pub(crate) fn describe(&self) -> String {
+        let Permissions { read, write, owner } = self.permissions;
+        let parts = [
+            (read, "read", &self.read_prefix),
+            (write, "write", &self.write_prefix),
+            (owner, "owner", &None),
+        ];
+        let parts =
+            parts.into_iter().filter(|(is_given, ..)| *is_given).map(|(_, word, prefix)| match prefix {
+                Some(prefix) => format!("{word} within {:?}", prefix.as_str()),
+                None => word.to_owned(),
+            });
+        parts.collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Narrows `prefix` to what `other` also covers. Returns whether anything is left.
+fn narrow(prefix: &mut Option<PartitionKey>, other: Option<&PartitionKey>) -> bool {
+    let Some(other) = other else { return true };
+    if prefix.as_ref().is_none_or(|own| other.as_str().starts_with(own.as_str())) {
+        *prefix = Some(other.clone());
+    }
+    prefix.as_ref().is_some_and(|own| own.as_str().starts_with(other.as_str()))
 }
 
 impl KeyEntry {
@@ -121,15 +171,30 @@ impl BucketEntry {
         self.aliases.first().cloned().unwrap_or_else(|| self.id.to_string())
     }
 
+    /// The ids under which restores make it anew, in turn: a cluster never uses an id twice.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = BucketId> + use<> {
+        let original = self.id;
+        let name = self.name();
+        (0..BUCKET_IDS_MAX)
+            .map(move |attempt| BucketId(Sha256::digest(encode(&(original, &name, attempt))).into()))
+    }
+
+    /// Keeps only the permissions that are also among `later` ones.
+    pub(crate) fn restrict_grants(&mut self, later: &[GrantEntry]) {
+        self.grants.retain_mut(|grant| {
+            let Some(later) = later.iter().find(|later| later.key == grant.key) else { return false };
+            let held = &mut grant.permissions;
+            held.read &= later.permissions.read && narrow(&mut grant.read_prefix, later.read_prefix.as_ref());
+            held.write &=
+                later.permissions.write && narrow(&mut grant.write_prefix, later.write_prefix.as_ref());
+            held.owner &= later.permissions.owner;
+            held.any()
+        });
+    }
+
     fn of(control: &ControlSnapshot, bucket: &Bucket) -> BucketEntry {
         let grants = bucket.keys.iter().filter_map(|key| {
-            let (permissions, prefixes) = control.key_by_id(*key)?.grant(bucket.id)?.clone();
-            Some(GrantEntry {
-                key: key.to_string(),
-                permissions,
-                read_prefix: prefixes.read,
-                write_prefix: prefixes.write,
-            })
+            Some(GrantEntry::new(key.to_string(), control.key_by_id(*key)?.grant(bucket.id)?.clone()))
         });
         BucketEntry {
             id: bucket.id,

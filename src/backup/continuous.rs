@@ -2,23 +2,30 @@
 //!
 //! A node ships unless another one that it can reach holds a lease for that. Two that ship at once only waste work, because
 //! their runs are independent. When they see each other, the one with the higher id stops.
+//!
+//! A copy of a node has the same id. But it does not know the backups that the original has written since, and so stops.
 
-use crate::capture::{BackupOptions, CreatedBackup, Run};
+use crate::capture::{BackupOptions, CreatedBackup, Run, Shipper};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
 use crate::limits::{CLOCK_SKEW_MAX, HEARTBEAT, LATE_AGE, LATE_LAG, LEASE_RENEWAL, STANDBY_PAUSE};
 use crate::meter::Meter;
-use crate::record::BackupTime;
+use crate::record::{BackupTime, decode, encode};
 use crate::repository::Repository;
+use crate::repository::encryption::Recipient;
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::location::RepositoryLocation;
-use crate::repository::names::Name;
+use crate::repository::names::{Name, RunId};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::panic::AssertUnwindSafe;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use troupe_base::ids::NodeId;
@@ -31,17 +38,17 @@ pub struct ContinuousBackup {
     pub service: BackupService,
     /// Where the backups go.
     pub location: RepositoryLocation,
-    /// How they are encrypted.
+    pub recipient: Option<Recipient>,
     pub options: BackupOptions,
     /// The time from one backup to the next.
     pub interval: Duration,
-    /// A file of the node, which names the repository once that exists. It tells a lost repository from a new one.
+    /// A file of the node, which tells a lost repository from a new one, and this node from a copy of it.
     pub witness: PathBuf,
     /// Where it reports.
     pub status: Progress<BackupStatus>,
 }
 
-/// What a node knows about the continuous backup.
+/// What a node knows about the continuous backup. Times are by its own clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BackupStatus {
     /// When this node started.
@@ -55,6 +62,17 @@ pub struct BackupStatus {
     pub complete_until: Option<BackupTime>,
     /// Why this node's last attempt failed, until it completes a backup or sees a new one.
     pub failure: Option<String>,
+}
+
+/// What a node remembers of its own backups. It is saved before the repository learns of it.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Witness {
+    /// The cluster and its repository, once that exists.
+    place: String,
+    /// The node's last run.
+    pub(crate) run: Option<RunId>,
+    /// The time of its latest manifest, in Unix milliseconds.
+    pub(crate) time: u64,
 }
 
 impl BackupStatus {
@@ -88,56 +106,64 @@ impl BackupStatus {
 impl ContinuousBackup {
     /// Ships or stands by, until the future is dropped. It compresses and encrypts, so it needs a thread of its own.
     pub fn run(self) -> LocalBoxFuture<'static, ()> {
+        let saved = std::fs::read(&self.witness).ok().and_then(|bytes| decode(&bytes));
+        let witness = RefCell::new(saved.unwrap_or_default());
         Box::pin(job::repeat(async move || {
             // A node that has no role or no peers reports that elsewhere.
             if self.service.membership().is_ok() {
-                let failure = match AssertUnwindSafe(self.take_turn()).catch_unwind().await {
-                    Ok(ended) => ended.err().map(|error| error.to_string()),
+                let ended = AssertUnwindSafe(self.take_turn(&witness)).catch_unwind().await;
+                let failure = match &ended {
+                    Ok(ended) => ended.as_ref().err().map(ToString::to_string),
                     Err(_) => Some("it panicked: please report what the log shows".to_owned()),
                 };
                 let mut status = self.status.lock();
                 *status = BackupStatus { shipper: None, complete_until: None, failure, ..*status };
+                if let Ok(Err(BackupError::Diverged(_))) = ended {
+                    return Some(HEARTBEAT / 2);
+                }
             }
             Some(STANDBY_PAUSE.mul_f64(rand::random_range(0.5..1.0)))
         }))
     }
 
-    async fn take_turn(&self) -> Result<(), BackupError> {
+    async fn take_turn(&self, witness: &RefCell<Witness>) -> Result<(), BackupError> {
         let ContinuousBackup { service, options, interval, status, .. } = self;
-        let repository = Repository::open_or_create(&self.location)?;
+        let repository = Repository::open_or_create(&self.location, self.recipient.clone())?;
         let (id, _) = service.membership()?;
-        let name = format!("{id} {}\n", self.location);
-        let has_existed = std::fs::read_to_string(&self.witness).is_ok_and(|known| known == name);
+        let place = format!("{id} {}", self.location);
+        let has_existed = witness.borrow().place == place;
         if has_existed && !repository.has(Name::Repository).await? {
             return Err(BackupError::Vanished(self.location.to_string()));
         }
-        repository.claim(id, options.recipient.is_some()).await?;
-        if !has_existed && let Err(error) = std::fs::write(&self.witness, name) {
-            log::warn!("cannot write {}: {error}", self.witness.display());
+        repository.claim(id).await?;
+        if !has_existed {
+            self.remember(witness, |witness| witness.place = place);
         }
-        self.stand_by(&repository).await?;
+        self.stand_by(&repository, witness).await?;
         let leases = &Leases::new(&repository);
+        self.remember(witness, |witness| witness.run = Some(leases.run));
         let meter = &Meter::default();
         let is_outranked =
             |others: &[Lease]| self.other_shipper(others).is_some_and(|node| node < service.node);
         let ship = async {
-            if is_outranked(&leases.take(Purpose::Ship(service.node)).await?.1) {
+            let (_, others) = leases.take(Purpose::Ship(service.node)).await?;
+            if is_outranked(&others)
+                || others.iter().any(|lease| lease.purpose == Purpose::Ship(service.node))
+            {
                 return Ok(());
             }
             log::info!("this node ships the continuous backup to {}", self.location);
             status.lock().shipper = Some(service.node);
-            let run = Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval };
+            let announce =
+                &|time: BackupTime| self.remember(witness, |witness| witness.time = witness.time.max(time.0));
+            let shipper = Some(Shipper { node: service.node, announce });
+            let run =
+                Run { cluster: Cluster(service), id, leases, options, meter, interval: *interval, shipper };
             let report = &mut |backup: CreatedBackup| {
-                let newest = Some(backup.time);
-                let complete_until = Some(backup.complete_until);
+                let newest = Some(self.by_own_clock(backup.time));
+                let complete_until = Some(self.by_own_clock(backup.complete_until));
                 let mut status = status.lock();
-                *status = BackupStatus {
-                    shipper: Some(service.node),
-                    newest,
-                    complete_until,
-                    failure: None,
-                    ..*status
-                };
+                *status = BackupStatus { newest, complete_until, failure: None, ..*status };
                 ControlFlow::Continue(())
             };
             let outranked = async {
@@ -163,42 +189,97 @@ impl ContinuousBackup {
     }
 
     /// Waits until no other node ships.
-    async fn stand_by(&self, repository: &Repository) -> Result<(), BackupError> {
+    async fn stand_by(&self, repository: &Repository, witness: &RefCell<Witness>) -> Result<(), BackupError> {
+        let ContinuousBackup { service, status, .. } = self;
         let leases = Leases::new(repository);
         let mut next_look = Instant::now();
+        let mut seen = None;
         loop {
             if Instant::now() >= next_look {
                 next_look = Instant::now() + HEARTBEAT / 2;
                 let newest =
-                    repository.manifests(Some(BackupTime::now().plus(CLOCK_SKEW_MAX))).try_next().await?;
-                let newest = newest.map(|manifest| manifest.time);
-                let mut status = self.status.lock();
-                if newest.is_some() && std::mem::replace(&mut status.newest, newest) < newest {
-                    status.failure = None;
+                    repository.manifests(Some(service.now().plus(CLOCK_SKEW_MAX))).try_next().await?;
+                if let Some(newest) = newest {
+                    let mut status = status.lock();
+                    status.newest = Some(self.by_own_clock(newest.time));
+                    status.failure.take_if(|_| seen.replace(newest).is_some_and(|seen| seen < newest));
                 }
             }
             let listed = leases.list().await?;
-            // The leases of this node's earlier runs would keep the other nodes and a prune waiting.
-            for own in listed.iter().filter(|lease| lease.purpose == Purpose::Ship(self.service.node)) {
-                leases.remove(own.run, Purpose::Scan).await;
-                leases.remove(own.run, own.purpose).await;
+            let own: Vec<_> =
+                listed.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)).copied().collect();
+            let shipper = self.other_shipper(&listed);
+            if shipper.is_none() {
+                let is_alone = service.membership()?.1.len() == 1;
+                check_history(repository, witness, service.node, is_alone, &own, service.now()).await?;
             }
-            let Some(shipper) = self.other_shipper(&listed) else { return Ok(()) };
-            self.status.lock().shipper = Some(shipper);
+            // The leases of this node's earlier runs would keep the other nodes and a prune waiting.
+            for own in own {
+                leases.remove(own.run, Purpose::Scan).await?;
+                leases.remove(own.run, own.purpose).await?;
+            }
+            let Some(shipper) = shipper else { return Ok(()) };
+            status.lock().shipper = Some(shipper);
             sleep(STANDBY_PAUSE).await;
         }
     }
 
     fn other_shipper(&self, leases: &[Lease]) -> Option<NodeId> {
+        let now = self.service.now();
         let nodes =
-            leases.iter().filter(|lease| lease.is_in_force(BackupTime::now())).filter_map(
-                |lease| match lease.purpose {
-                    Purpose::Ship(node) => Some(node),
-                    Purpose::Scan | Purpose::Prune => None,
-                },
-            );
+            leases.iter().filter(|lease| lease.is_in_force(now)).filter_map(|lease| match lease.purpose {
+                Purpose::Ship(node) => Some(node),
+                Purpose::Scan | Purpose::Prune => None,
+            });
         nodes.filter(|node| *node != self.service.node && self.service.replicas.reaches(*node)).min()
     }
+
+    fn by_own_clock(&self, time: BackupTime) -> BackupTime {
+        BackupTime::now().minus(self.service.now().since(time))
+    }
+
+    /// A node whose disk fails needs its backups most, so it goes on.
+    fn remember(&self, witness: &RefCell<Witness>, change: impl FnOnce(&mut Witness)) {
+        change(&mut witness.borrow_mut());
+        if let Err(error) = overwrite(&self.witness, &encode(&*witness.borrow())) {
+            log::warn!("cannot write {}: {error}", self.witness.display());
+        }
+    }
+}
+
+/// Fails if the repository shows work of this `node` that its `witness` does not know. `own` are the leases in its name.
+///
+/// A node that `is_alone` then has another history than the repository, and marks that for restores. One of several may
+/// only have had its disk set back, which its peers repair. So it waits only while the other work may still go on.
+pub(crate) async fn check_history(
+    repository: &Repository,
+    witness: &RefCell<Witness>,
+    node: NodeId,
+    is_alone: bool,
+    own: &[Lease],
+    now: BackupTime,
+) -> Result<(), BackupError> {
+    let Witness { run, time, .. } = *witness.borrow();
+    let newest = repository.newest_shipped(now).await?;
+    let is_behind = newest.is_some_and(|(shipper, shipped)| shipper == node && shipped.0 > time);
+    let leased: Vec<RunId> =
+        own.iter().filter(|lease| lease.is_in_force(now)).map(|lease| lease.run).collect();
+    if is_alone && is_behind && !repository.has(Name::Fork).await? {
+        repository.put(Name::Fork, &()).await?;
+    }
+    let has_diverged = match is_alone {
+        true => is_behind || leased.iter().any(|other| Some(*other) != run),
+        false => is_behind && !leased.is_empty(),
+    };
+    if has_diverged { Err(BackupError::Diverged(repository.location.to_string())) } else { Ok(()) }
+}
+
+/// In place, which needs no free space.
+fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::options().write(true).create(true).truncate(false).open(path)?;
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()
 }
 
 #[cfg(test)]

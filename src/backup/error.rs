@@ -24,8 +24,16 @@ pub enum BackupError {
 
     #[error("a repository is a folder or s3://BUCKET/PREFIX")]
     Location,
-    #[error("AWS_ENDPOINT_URL is the address of the S3 store with http or https, such as http://garage:3900")]
+    #[error(
+        "AWS_ENDPOINT_URL is the address of the S3 store with http or https, such as http://garage:3900, and without a \
+         user or a password"
+    )]
     Endpoint,
+    #[error(
+        "an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, and usually \
+         AWS_ENDPOINT_URL and AWS_REGION. For the role of an EC2 instance, set AWS_METADATA_ENDPOINT=http://169.254.169.254"
+    )]
+    NoCredentials,
     #[error("the folder {} cannot be used: {source}. Check the path, and that its disk is mounted", .path.display())]
     Folder { path: PathBuf, source: io::Error },
     #[error(
@@ -47,6 +55,11 @@ pub enum BackupError {
          folder or prefix"
     )]
     OtherCluster(String),
+    #[error(
+        "a copy of this node writes to {0}, or this node was set back to an earlier state: give the one that is not the \
+         original another `backup.repository`"
+    )]
+    Diverged(String),
     #[error("the object {0} has another format: use the version of `troupe` that wrote it")]
     OtherFormat(String),
     #[error("the object {0} is missing: `troupe backup verify` shows which backups are affected")]
@@ -54,18 +67,26 @@ pub enum BackupError {
     #[error("the object {0} is damaged: `troupe backup verify` shows which backups are affected")]
     Damaged(String),
     #[error(
+        "the object {0} is not authentic: it was written for another key than those of --identity, without encryption, \
+         or by somebody else than this repository's cluster"
+    )]
+    NotAuthentic(String),
+    #[error(
         "the lease on the repository has lapsed, because this process or the repository stood still for a minute: try again"
     )]
     LeaseLapsed,
 
     #[error("a recipient is a public key of age, which begins with `age1`: `age-keygen -o FILE` makes one")]
     Recipient,
+    #[error(
+        "a recipient needs its authentication key, which `troupe backup auth-key --identity FILE` derives from its \
+         private key"
+    )]
+    AuthKey,
     #[error("{} holds no private key of age: {reason}", .path.display())]
     IdentityFile { path: PathBuf, reason: String },
     #[error("the backup is encrypted: name the file of its private key with --identity")]
     NoIdentity,
-    #[error("the backup is encrypted to another key than those in the file of --identity")]
-    WrongIdentity,
     #[error(
         "the repository's newest backup is encrypted, and this one would not be: give the public key, with --recipient or \
          as `recipient` in [backup]"

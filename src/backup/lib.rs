@@ -9,7 +9,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `cluster` | the requests by which a backup reads and writes a cluster, and the node's side of them |
-//! | `repository` | objects, their names and formats, encryption, and the leases that keep a prune from a running backup |
+//! | `repository` | objects, their names and formats, encryption and authentication, and the leases that keep a prune from a running backup |
 //! | `capture` | scans buckets, follows their changes, and writes manifests |
 //! | `continuous` | lets one node at a time capture without an end |
 //! | `restore` | merges a backup's objects into one sorted stream, and writes it to a cluster |
@@ -45,5 +45,5 @@ pub use record::BackupTime;
 pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;
 pub use repository::{BackupSpan, Repository};
-pub use restore::{PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoredBucket};
+pub use restore::{PartitionFilter, Restore, RestoreOptions, RestoreReport, RestoreTime, RestoredBucket};
 pub use verify::{ObjectFault, Verification, verify};

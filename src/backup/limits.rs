@@ -21,6 +21,9 @@ pub(crate) const HELD_OBJECT_BYTES: usize = 4 * OBJECT_BYTES;
 /// The largest object, before and after decompression. Its items fit into a request. A backup of a larger item fails.
 pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 
+/// An object expands at most so many times, which bounds what a forged one costs. A smaller one is padded.
+pub(crate) const EXPANSION_MAX: usize = 64;
+
 /// A request or an answer ends with the item that exceeds this size.
 pub(crate) const MESSAGE_BYTES: usize = 2 << 20;
 
@@ -72,6 +75,9 @@ pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 <<
 /// A bucket is scanned again at this age of its base, so that older changes can be pruned.
 pub(crate) const RESCAN_AGE: Duration = Duration::from_secs(24 * 3600);
 
+/// Backups among which a node looks for the newest continuous one.
+pub(crate) const PREDECESSORS_MAX: usize = 100;
+
 /// How often a continuous backup writes a manifest although nothing has changed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(60);
 
@@ -92,6 +98,9 @@ pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(55);
 
 /// Others ignore a lease of this age. It exceeds [`LEASE_VALIDITY`] by the longest request.
 pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(120);
+
+/// How far a node's clock may move a backup's two times apart from the cluster's time, which lags by a message's delay.
+pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
 
 /// How far the clock that dated a backup may be ahead. A later backup is not taken for the newest one.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);

@@ -197,7 +197,7 @@ impl Needed {
                 self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.1)
             }
             Name::Receipt(manifest) => manifest.time > cutoff || self.old_manifests.contains(&manifest),
-            Name::Repository | Name::Manifest(_) => true,
+            Name::Repository | Name::Fork | Name::Manifest(_) => true,
         }
     }
 }

@@ -20,13 +20,13 @@ pub struct Verification {
     pub backups: u64,
     /// The time of the newest backup that no fault affects.
     pub newest_intact: Option<BackupTime>,
+    /// Whether a node has found that a copy of itself wrote backups here.
+    pub forked: bool,
     /// Objects that were read.
     pub objects: u64,
     pub bytes: u64,
     /// Encrypted objects that were checked but not decrypted, for lack of a private key.
     pub not_decrypted: u64,
-    /// Objects that are intact, but that the private keys do not decrypt.
-    pub for_another_key: u64,
     /// What is wrong.
     pub faults: Vec<ObjectFault>,
 }
@@ -36,7 +36,7 @@ pub struct Verification {
 pub struct ObjectFault {
     /// Its path in the repository.
     pub object: String,
-    /// `damaged` or `missing`.
+    /// `damaged`, `missing` or `not authentic`.
     pub fault: &'static str,
     /// How many backups are affected.
     pub backups: u64,
@@ -69,7 +69,7 @@ struct VisitedBackup {
     changes: Range<u64>,
 }
 
-/// Checks a repository. If it was opened with private keys, it also decrypts every object.
+/// Checks a repository. If it was opened with private keys, it also authenticates and decrypts every object.
 ///
 /// # Errors
 /// [`BackupError::Store`]. Faults are no errors.
@@ -83,6 +83,7 @@ pub fn verify<'a>(
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
+        verifier.result.forked = repository.has(Name::Fork).await?;
         let mut manifests = repository.manifests(None);
         while let Some(manifest) = manifests.try_next().await? {
             verifier.visit(manifest).await?;
@@ -112,7 +113,6 @@ impl Verifier<'_> {
             self.result.objects += 1;
             self.result.bytes += bytes;
             self.result.not_decrypted += u64::from(matches!(outcome, Err(BackupError::NoIdentity)));
-            self.result.for_another_key += u64::from(matches!(outcome, Err(BackupError::WrongIdentity)));
             self.note(name, outcome)?;
         }
         Ok(())
@@ -156,9 +156,10 @@ impl Verifier<'_> {
             _ => {}
         }
         let fault = match outcome {
-            Err(BackupError::NoIdentity | BackupError::WrongIdentity) => return Ok(None),
+            Err(BackupError::NoIdentity) => return Ok(None),
             Err(BackupError::Missing(_)) => MISSING,
-            Err(BackupError::Damaged(_)) => "damaged",
+            Err(BackupError::Damaged(_) | BackupError::OtherFormat(_)) => "damaged",
+            Err(BackupError::NotAuthentic(_)) => "not authentic",
             outcome => return outcome.map(Some),
         };
         self.faults.entry(name).or_insert(ObjectFault {

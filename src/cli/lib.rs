@@ -158,6 +158,11 @@ impl Cli {
 
 /// Runs the command that the arguments of this process name.
 pub fn main(program: Program) -> ExitCode {
+    // Any error about such an argument would repeat it.
+    if std::env::args_os().any(|argument| backup::holds_private_key(&argument.to_string_lossy())) {
+        eprintln!("error: an argument holds a private key of age: name its file with --identity instead");
+        return ExitCode::from(2);
+    }
     let command = definitions().version(&*program.version().leak());
     let cli = Cli::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let is_node = matches!(

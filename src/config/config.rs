@@ -155,6 +155,8 @@ pub struct BackupConfig {
     pub repository: String,
     /// The public key that backups are encrypted to.
     pub recipient: Option<String>,
+    /// The key that authenticates the backups for that recipient.
+    pub auth_key: Option<Secret>,
     /// Whether backups hold the secrets of access keys even without encryption.
     pub has_plain_secrets: bool,
     /// The time from one backup to the next.
@@ -164,7 +166,13 @@ pub struct BackupConfig {
 impl Default for BackupConfig {
     fn default() -> BackupConfig {
         let interval = BACKUP_INTERVAL_DEFAULT;
-        BackupConfig { repository: String::new(), recipient: None, has_plain_secrets: false, interval }
+        BackupConfig {
+            repository: String::new(),
+            recipient: None,
+            auth_key: None,
+            has_plain_secrets: false,
+            interval,
+        }
     }
 }
 

@@ -63,6 +63,9 @@ pub(super) const KEYS: &[ConfigKey] = &[
     key!("admin.tls_key_file", path => admin.tls.get_or_insert_default().key).needs("admin.tls_cert_file"),
     key!("backup.repository", text => backup.get_or_insert_default().repository),
     key!("backup.recipient", text => backup.get_or_insert_default().recipient),
+    key!("backup.auth_key", secret => backup.get_or_insert_default().auth_key).needs("backup.recipient"),
+    key!("backup.auth_key_file", secret_file => backup.get_or_insert_default().auth_key)
+        .needs("backup.recipient"),
     key!("backup.plain_secrets", flag => backup.get_or_insert_default().has_plain_secrets),
     key!("backup.interval", backup_interval => backup.get_or_insert_default().interval),
     key!("garage.follow", text => garage.get_or_insert_default().url).needs("garage.admin_token"),

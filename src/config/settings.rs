@@ -144,8 +144,9 @@ impl Settings {
         for key in KEYS {
             // The variable with the highest precedence is applied last.
             for variable in key.variables().collect::<Vec<_>>().into_iter().rev() {
-                // Compose files set unused variables to the empty string.
-                let Some(text) = environment.get(&variable).filter(|text| !cleaned(text).is_empty()) else {
+                // Compose files set unused variables to the empty string. But no slip may turn encryption off.
+                let is_set = |text: &&String| !cleaned(text).is_empty() || key.path == "backup.recipient";
+                let Some(text) = environment.get(&variable).filter(is_set) else {
                     continue;
                 };
                 if key.store.is_some() {

@@ -7,11 +7,11 @@ use actix::Arbiter;
 use std::path::{Path, PathBuf};
 use tokio::runtime::Handle;
 use troupe_backup::{
-    BackupError, BackupOptions, BackupService, BackupStatus, ContinuousBackup, RepositoryLocation,
+    BackupError, BackupOptions, BackupService, BackupStatus, ContinuousBackup, Recipient, RepositoryLocation,
 };
 use troupe_base::ids::NodeId;
 use troupe_base::job::{Progress, Stop};
-use troupe_config::{BackupConfig, Config};
+use troupe_config::{BackupConfig, Config, Secret};
 use troupe_engine::Engine;
 use troupe_garage::{GarageAdmin, GarageFollower, GarageService};
 use troupe_integrity::repair::{RepairParts, Repairs};
@@ -74,7 +74,7 @@ pub(super) const BACKUP_WORKERS_OF_DESCRIPTORS: usize = 20;
 /// The section `[backup]`, checked.
 pub(super) struct BackupSettings {
     location: RepositoryLocation,
-    options: BackupOptions,
+    recipient: Option<Recipient>,
     config: BackupConfig,
     witness: PathBuf,
 }
@@ -84,13 +84,15 @@ impl BackupSettings {
         let Some(backup) = config.backup.clone() else { return Ok(None) };
         let location = location(&backup.repository, &config.metadata_dir)
             .map_err(|error| NodeError::BackupSetting("repository", error))?;
-        let recipient = backup.recipient.as_deref().map(str::parse).transpose();
-        let recipient = recipient.map_err(|error| NodeError::BackupSetting("recipient", error))?;
-        let options =
-            BackupOptions { buckets: Vec::new(), recipient, has_plain_secrets: backup.has_plain_secrets };
+        let auth_key = backup.auth_key.as_ref().map_or("", Secret::reveal);
+        let recipient = backup.recipient.as_deref().map(|text| Recipient::new(text, auth_key)).transpose();
+        let recipient = recipient.map_err(|error| match error {
+            BackupError::AuthKey => NodeError::BackupSetting("auth_key", error),
+            _ => NodeError::BackupSetting("recipient", error),
+        })?;
         Ok(Some(BackupSettings {
             location,
-            options,
+            recipient,
             config: backup,
             witness: config.metadata_dir.join("has-backups"),
         }))
@@ -102,12 +104,13 @@ impl BackupSettings {
         service: BackupService,
         stop: Stop,
     ) -> Result<Progress<BackupStatus>, NodeError> {
-        let BackupSettings { location, options, config, witness } = self;
+        let BackupSettings { location, recipient, config, witness } = self;
         let status = Progress::new(BackupStatus::starting());
         let backup = ContinuousBackup {
             service,
             location,
-            options,
+            recipient,
+            options: BackupOptions { buckets: Vec::new(), has_plain_secrets: config.has_plain_secrets },
             interval: config.interval,
             witness,
             status: status.clone(),
@@ -194,5 +197,16 @@ mod tests {
         assert!(
             !read("repository = 's3://b'\nrecipient = 'AGE-SECRET-KEY-1'").unwrap_err().contains("SECRET")
         );
+        let recipient = "recipient = 'age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf'";
+        for lines in [recipient, "auth_key = '00'", &format!("{recipient}\nauth_key = '{}'", "0".repeat(72))]
+        {
+            assert!(
+                read(&format!("repository = 's3://b'\n{lines}")).unwrap_err().contains("backup.auth_key")
+            );
+        }
+        let empty = [("TROUPE_BACKUP__RECIPIENT".to_owned(), String::new())].into();
+        let text = "metadata_dir = '/meta'\nreplication_factor = 1\nbackup.repository = 's3://b'";
+        let config = Config::parse(Path::new("f.toml"), text, &empty);
+        assert!(!config.is_ok_and(|config| BackupSettings::read(&config).is_ok()));
     }
 }

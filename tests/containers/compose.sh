@@ -106,7 +106,7 @@ three_nodes() {
 
 # The commands of the guides behind `<!-- tried in containers: NAME -->`, with this test's secrets.
 documented() { # NAME
-    "$root/tests/containers/documented.sh" "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s|backup.key|$scratch/&|;s|--wait 1h|--wait 5m|"
+    "$root/tests/containers/documented.sh" "$1" | sed "s|deploy/secrets|$scratch|g;s|/srv/backups|$scratch/backups|;s#backup\.\(key\|pub\|auth\)#$scratch/&#;s|--wait 1h|--wait 5m|"
 }
 
 # `docker`, where `docker compose` may only be there as the older docker-compose, which cannot wait until services are healthy.
@@ -159,6 +159,8 @@ growth() {
 backups() {
     file=deploy/docker-compose.yml
     age-keygen -o "$scratch/backup.key"
+    age-keygen -y "$scratch/backup.key" >"$scratch/backup.pub"
+    docker run --rm --interactive troupe backup auth-key --identity /dev/stdin <"$scratch/backup.key" >"$scratch/backup.auth"
     eval "$(documented back-up)"
     wait_for k2v node1 insert ann first --text hello
     wait_for is_shipped 1

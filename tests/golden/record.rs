@@ -18,6 +18,7 @@ use troupe_store::tree::Tree;
 
 const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf";
 const IDENTITY: &str = "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
+const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
 
 const YEAR_2001_S: u64 = 978_307_200;
 const YEAR_3000_S: u64 = 32_503_680_000;
@@ -27,8 +28,9 @@ pub(crate) fn files_and_answers() -> (Vec<u8>, Value) {
     let home = Home::new();
     home.write("identity", IDENTITY);
     let repository = home.path().join("continuous");
-    let backup =
-        format!("[backup]\nrepository = {repository:?}\nrecipient = {RECIPIENT:?}\ninterval = \"1s\"");
+    let backup = format!(
+        "[backup]\nrepository = {repository:?}\nrecipient = {RECIPIENT:?}\nauth_key = {AUTH_KEY:?}\ninterval = \"1s\""
+    );
     let node = Node::server(home, &Config::new(1).ending_with(&backup), PROVISIONED);
     configure(&node, "tree");
     // What follows the first backup is shipped as changes.

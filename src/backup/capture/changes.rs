@@ -6,7 +6,6 @@ use crate::error::BackupError;
 use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, OBJECT_BYTES};
 use crate::record::Record;
 use crate::repository::Repository;
-use crate::repository::encryption::Recipient;
 use crate::repository::names::{Name, RunId};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,7 +21,6 @@ const REST_FACTOR: u32 = 3;
 /// The changes of all buckets of a run.
 pub(super) struct ChangeWriter<'a> {
     repository: &'a Repository,
-    recipient: Option<&'a Recipient>,
     run: RunId,
     pending: RefCell<Vec<(BucketId, Record)>>,
     pending_bytes: Cell<usize>,
@@ -48,13 +46,9 @@ pub(super) struct Follower {
 }
 
 impl<'a> ChangeWriter<'a> {
-    pub(super) fn new(
-        repository: &'a Repository,
-        recipient: Option<&'a Recipient>,
-        run: RunId,
-    ) -> ChangeWriter<'a> {
+    pub(super) fn new(repository: &'a Repository, run: RunId) -> ChangeWriter<'a> {
         let (pending, pending_bytes, next_number) = Default::default();
-        ChangeWriter { repository, recipient, run, pending, pending_bytes, next_number }
+        ChangeWriter { repository, run, pending, pending_bytes, next_number }
     }
 
     /// The number of the object that takes the next change.
@@ -69,7 +63,7 @@ impl<'a> ChangeWriter<'a> {
         }
         self.pending_bytes.set(0);
         let name = Name::Changes(self.run, self.next_number.replace(self.next_number() + 1));
-        self.repository.put(name, &self.pending.take(), self.recipient).await
+        self.repository.put_private(name, &self.pending.take()).await
     }
 
     fn push(&self, bucket: BucketId, record: Record) {

@@ -19,7 +19,6 @@ use super::limits::{
 use super::meter::Meter;
 use super::record::BackupTime;
 use super::repository::Repository;
-use super::repository::encryption::Recipient;
 use super::repository::lease::{Leases, Purpose};
 use super::repository::names::{Contents, Manifest, Name, Scan};
 use changes::{ChangeWriter, Follower};
@@ -34,15 +33,13 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
-use troupe_base::ids::{BucketId, ClusterId};
+use troupe_base::ids::{BucketId, ClusterId, NodeId};
 
 /// What a backup holds.
 #[derive(Clone, Default)]
 pub struct BackupOptions {
     /// Names or ids of buckets; none for all.
     pub buckets: Vec<String>,
-    /// The key that it is encrypted to.
-    pub recipient: Option<Recipient>,
     /// Whether it holds the secrets of access keys even without encryption.
     pub has_plain_secrets: bool,
 }
@@ -50,7 +47,7 @@ pub struct BackupOptions {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreatedBackup {
-    /// It holds every write that was acknowledged before this time, by the node's clock.
+    /// It holds every write that was acknowledged before this time, by the cluster's clocks.
     pub complete_until: BackupTime,
     /// It holds no write that began after this time.
     pub time: BackupTime,
@@ -78,9 +75,10 @@ pub fn create<'a>(
     Box::pin(async move {
         let Description { cluster: id, catalog, .. } = cluster.describe(false).await?;
         selected(&catalog, options)?;
-        repository.claim(id, options.recipient.is_some()).await?;
+        repository.claim(id).await?;
         let leases = Leases::new(repository);
-        let run = Run { cluster, id, leases: &leases, options, meter, interval: Duration::ZERO };
+        let run =
+            Run { cluster, id, leases: &leases, options, meter, interval: Duration::ZERO, shipper: None };
         leases.keep_during(run.capture(&mut ControlFlow::Break)).await
     })
 }
@@ -95,6 +93,16 @@ pub(crate) struct Run<'a> {
     pub(crate) meter: &'a Meter,
     /// The time from one backup to the next; zero for a single backup.
     pub(crate) interval: Duration,
+    /// `None` for a single backup.
+    pub(crate) shipper: Option<Shipper<'a>>,
+}
+
+/// The node of a continuous run.
+#[derive(Clone, Copy)]
+pub(crate) struct Shipper<'a> {
+    pub(crate) node: NodeId,
+    /// Is called with the time of each manifest before that is written.
+    pub(crate) announce: &'a dyn Fn(BackupTime),
 }
 
 struct RunState<'a> {
@@ -133,8 +141,7 @@ impl<'a> Run<'a> {
         self,
         on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
     ) -> Result<CreatedBackup, BackupError> {
-        let writer =
-            ChangeWriter::new(self.leases.repository, self.options.recipient.as_ref(), self.leases.run);
+        let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
         let mut state = RunState {
             run: self,
             writer,
@@ -180,8 +187,12 @@ impl<'a> Run<'a> {
         }
     }
 
+    fn has_secrets(self) -> bool {
+        self.leases.repository.recipient.is_some() || self.options.has_plain_secrets
+    }
+
     async fn scan_all(self, orders: Vec<ScanOrder>, turns: &[Semaphore; 2]) -> Result<(), BackupError> {
-        let Run { cluster, leases, options, meter, .. } = self;
+        let Run { cluster, leases, meter, .. } = self;
         while leases.take(Purpose::Scan).await?.1.iter().any(|lease| lease.purpose == Purpose::Prune) {
             meter.begin("Waiting for a prune to end", 0);
             sleep(RETRY_PAUSE).await;
@@ -190,13 +201,7 @@ impl<'a> Run<'a> {
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
         for ScanOrder { bucket, first_changes, is_urgent, mut done } in orders {
             let _turn = turns[usize::from(is_urgent)].acquire().await;
-            let scanner = Scanner {
-                cluster,
-                repository: leases.repository,
-                recipient: options.recipient.as_ref(),
-                meter,
-                bucket,
-            };
+            let scanner = Scanner { cluster, repository: leases.repository, meter, bucket };
             tokio::select! {
                 biased;
                 () = done.closed() => {}
@@ -214,7 +219,7 @@ impl RunState<'_> {
         let Run { cluster, options, interval, .. } = self.run;
         let began = Instant::now();
         let Description { cluster: id, now_ms, mut catalog } =
-            cluster.describe(options.has_secrets()).await?;
+            cluster.describe(self.run.has_secrets()).await?;
         if id != self.run.id {
             return Err(BackupError::Refused("the node has joined another cluster meanwhile".to_owned()));
         }
@@ -278,25 +283,26 @@ impl RunState<'_> {
         Ok(())
     }
 
-    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the node's clock showed `complete_until`.
+    /// Writes a manifest of the buckets of `catalog`, for a round that `began` before the cluster's time was `complete_until`.
     async fn complete(
         &mut self,
         catalog: Catalog,
         complete_until: BackupTime,
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
-        let Run { cluster, leases, options, interval, .. } = self.run;
+        let Run { cluster, leases, options, interval, shipper, .. } = self.run;
         // The clock was rounded down.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
         let last = self.written.as_ref().map(|(last, ..)| *last);
         // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
         if time <= complete_until || last.is_some_and(|last| time <= last.time) {
-            return Err(BackupError::Refused("the node's clock has gone back: try again".to_owned()));
+            return Err(BackupError::Refused("the cluster's time has gone back: try again".to_owned()));
         }
         let contents = Contents {
             is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
-            is_encrypted: options.recipient.is_some(),
-            has_secrets: options.has_secrets(),
+            is_encrypted: leases.repository.recipient.is_some(),
+            has_secrets: self.run.has_secrets(),
+            shipper: shipper.map(|shipper| shipper.node),
             buckets: catalog
                 .buckets
                 .iter()
@@ -320,25 +326,24 @@ impl RunState<'_> {
         let buckets = contents.buckets.len();
         let items = contents.buckets.values().map(|scan| scan.items).sum();
         if !is_known {
-            repository
-                .put(Name::Catalog(leases.run, manifest.contents), &catalog, options.recipient.as_ref())
-                .await?;
-            repository.put(Name::Contents(leases.run, manifest.contents), &contents, None).await?;
+            repository.put_private(Name::Catalog(leases.run, manifest.contents), &catalog).await?;
+            repository.put(Name::Contents(leases.run, manifest.contents), &contents).await?;
         }
         let is_idle = |last: Manifest| last.changes == manifest.changes && time.since(last.time) < HEARTBEAT;
         if !is_known || manifest.position == 0 || !last.is_some_and(is_idle) {
+            shipper.inspect(|shipper| (shipper.announce)(time));
             leases.check()?;
-            repository.put(Name::Manifest(manifest), &complete_until.0, None).await?;
+            repository.put(Name::Manifest(manifest), &complete_until.0).await?;
             if let Err(lapsed) = leases.check() {
                 // A prune may have overlooked both the lease and the manifest.
                 return repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
             }
-            repository.put(Name::Receipt(manifest), &(), None).await?;
+            repository.put(Name::Receipt(manifest), &()).await?;
             self.written = Some((manifest, contents, catalog));
         }
         let uploaded_bytes = repository.uploaded_bytes();
-        let encrypted = options.recipient.is_some();
-        let secrets = options.has_secrets();
+        let encrypted = leases.repository.recipient.is_some();
+        let secrets = self.run.has_secrets();
         Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
     }
 
@@ -399,12 +404,6 @@ impl BucketState {
             self.scanning = None;
         }
         Ok((is_settled && is_due, follower.bytes - bytes))
-    }
-}
-
-impl BackupOptions {
-    fn has_secrets(&self) -> bool {
-        self.recipient.is_some() || self.has_plain_secrets
     }
 }
 

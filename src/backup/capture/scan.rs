@@ -13,9 +13,9 @@ use crate::limits::{
 };
 use crate::meter::Meter;
 use crate::record::Record;
-use crate::repository::Repository;
 use crate::repository::encryption::Recipient;
 use crate::repository::names::{Base, Name, ObjectId, Scan};
+use crate::repository::{Repository, intact};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use siphasher::sip::SipHasher13;
@@ -27,7 +27,6 @@ use troupe_base::ids::{BucketId, PartitionKey};
 pub(super) struct Scanner<'a> {
     pub(super) cluster: Cluster<'a>,
     pub(super) repository: &'a Repository,
-    pub(super) recipient: Option<&'a Recipient>,
     pub(super) meter: &'a Meter,
     pub(super) bucket: BucketId,
 }
@@ -58,7 +57,8 @@ impl Scanner<'_> {
             base.chunks.extend(part.chunks);
             base.lists.extend(part.lists);
         }
-        Ok(Scan { base: self.put(self.id("base", &base), &base, None).await?, first_changes, items, bytes })
+        let base = self.put_ids(self.id("base", &base), &base).await?;
+        Ok(Scan { base, first_changes, items, bytes })
     }
 
     fn groups(&self) -> impl Stream<Item = Result<Vec<ListedPartition>, BackupError>> {
@@ -138,7 +138,7 @@ impl Scanner<'_> {
             digests.push((digest, record.values.len()));
             records.push(record);
             if is_last {
-                chunks.push(self.put(self.id("part", &digests), &records, self.recipient).await?);
+                chunks.push(self.put_chunk(self.id("part", &digests), &records).await?);
                 (records, digests, bytes) = Default::default();
             }
             Ok(())
@@ -147,24 +147,26 @@ impl Scanner<'_> {
         let is_split = !chunks.is_empty();
         if !records.is_empty() {
             let id = if is_split { self.id("part", &digests) } else { self.id("group", &versions) };
-            chunks.push(self.put(id, &records, self.recipient).await?);
+            chunks.push(self.put_chunk(id, &records).await?);
         }
         let lists = if is_split {
-            vec![self.put(self.id("list", &versions), &chunks, None).await?]
+            vec![self.put_ids(self.id("list", &versions), &chunks).await?]
         } else {
             Vec::new()
         };
         Ok(Base { chunks, lists })
     }
 
-    async fn put(
-        &self,
-        id: ObjectId,
-        content: &impl Serialize,
-        recipient: Option<&Recipient>,
-    ) -> Result<ObjectId, BackupError> {
+    async fn put_chunk(&self, id: ObjectId, records: &[Record]) -> Result<ObjectId, BackupError> {
         if !self.repository.has(Name::Items(id)).await? {
-            self.repository.put(Name::Items(id), content, recipient).await?;
+            self.repository.put_private(Name::Items(id), &records).await?;
+        }
+        Ok(id)
+    }
+
+    async fn put_ids(&self, id: ObjectId, ids: &impl Serialize) -> Result<ObjectId, BackupError> {
+        if intact(self.repository.content(Name::Items(id)).await)?.is_none() {
+            self.repository.put(Name::Items(id), ids).await?;
         }
         Ok(id)
     }
@@ -172,7 +174,12 @@ impl Scanner<'_> {
     /// The recipient is part of an id, so that a backup never needs an earlier key. Digests are hashes of dots and not of
     /// values, so an id confirms no guess of a value.
     fn id(&self, kind: &str, versions: &impl Serialize) -> ObjectId {
-        ObjectId::of(&(kind, self.recipient.map(Recipient::as_str), self.bucket, versions))
+        ObjectId::of(&(
+            kind,
+            self.repository.recipient.as_ref().map(Recipient::as_str),
+            self.bucket,
+            versions,
+        ))
     }
 }
 

@@ -3,10 +3,12 @@
 use super::ClusterAccess;
 use super::request::{BackupRequest, Description, ItemsPage, Keys, ListedPartition, Request};
 use super::write::{self, reader_of, values_of};
-use crate::catalog::{BucketEntry, Catalog, KeyEntry};
+use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::error::BackupError;
-use crate::limits::{DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, PARTITION_READS_MAX};
-use crate::record::{Record, encode};
+use crate::limits::{
+    DECREE_REVOCATIONS_MAX, ITEM_BYTES_FIXED, MESSAGE_BYTES, OWN_CLOCK_MS_MAX, PARTITION_READS_MAX,
+};
+use crate::record::{BackupTime, Record, encode};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use std::num::NonZeroU64;
@@ -56,16 +58,25 @@ impl BackupService {
         }
     }
 
+    /// The latest time that a majority of the cluster's clocks have reached.
+    pub(crate) fn now(&self) -> BackupTime {
+        BackupTime(self.replicas.time().now().hides_upto.0)
+    }
+
     async fn answer(&self, request: &Request) -> Result<Vec<u8>, BackupError> {
         let BackupService { replicas, control, .. } = self;
         let (cluster, nodes) = self.membership()?;
         Ok(match request {
             Request::Describe { with_secrets } => {
-                let now_ms = wall_now().0;
+                let earliest = self.now().0;
+                let now_ms = wall_now().0.clamp(earliest.saturating_sub(OWN_CLOCK_MS_MAX), earliest);
                 let catalog = Catalog::of(&control.snapshot(), *with_secrets);
                 encode(&Description { cluster, now_ms, catalog })
             }
-            Request::Now => encode(&wall_now().0),
+            Request::Now => {
+                let latest = replicas.time().now().latest.0;
+                encode(&wall_now().0.clamp(latest, latest.saturating_add(OWN_CLOCK_MS_MAX)))
+            }
             Request::Count(buckets) => {
                 let totals = replicas.bucket_totals(buckets).await.held;
                 encode(&totals.values().map(|total| total.counters.entries).sum::<u64>())
@@ -96,6 +107,7 @@ impl BackupService {
             Request::CreateKey(key) => encode(&create_key(control, key).await?),
             Request::RestrictKey(key) => encode(&restrict_key(control, key).await?),
             Request::Configure(bucket) => encode(&configure(control, bucket).await?),
+            Request::FormerGrants(bucket) => encode(&former_grants(control, bucket)),
         })
     }
 
@@ -181,6 +193,15 @@ impl BackupService {
         }
         Ok(page)
     }
+}
+
+fn former_grants(control: &Control, bucket: &BucketEntry) -> Option<Vec<GrantEntry>> {
+    let control = control.snapshot();
+    let used =
+        [bucket.id].into_iter().chain(bucket.successors()).take_while(|id| control.bucket_ids.contains(id));
+    let deleted = used.filter(|id| control.bucket(*id).is_none()).last()?;
+    let grants = control.former_grants.get(&deleted).into_iter().flatten();
+    Some(grants.map(|(key, grant)| GrantEntry::new(key.to_string(), grant.clone())).collect())
 }
 
 /// Returns whether the bucket exists now.

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use troupe_base::ids::{BucketId, ClusterId, NodeId, PartitionKey, SortKey};
 use troupe_shard::LogPosition;
 
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// A request of a backup or a restore. It is safe to repeat.
 pub struct BackupRequest(pub(crate) Request);
@@ -22,7 +22,7 @@ pub struct BackupRequest(pub(crate) Request);
 pub(crate) enum Request {
     /// Answered by a [`Description`].
     Describe { with_secrets: bool },
-    /// The node's clock, in milliseconds since 1970.
+    /// The cluster's time or a little later, in milliseconds since 1970.
     Now,
     /// About how many items these buckets hold: a `u64`.
     Count(Vec<BucketId>),
@@ -46,12 +46,14 @@ pub(crate) enum Request {
     Configure(BucketEntry),
     /// Gives a key the restrictions that it lacks. The answer is whether the key exists.
     RestrictKey(KeyEntry),
+    /// The grants that a bucket, or its last successor, had when it was deleted: `Option<Vec<GrantEntry>>`.
+    FormerGrants(BucketEntry),
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Description {
     pub(crate) cluster: ClusterId,
-    /// By the node's clock.
+    /// The cluster's time or a little earlier.
     pub(crate) now_ms: u64,
     pub(crate) catalog: Catalog,
 }
@@ -141,6 +143,7 @@ impl BackupRequest {
             | Request::Items { .. }
             | Request::Changes { .. }
             | Request::Hold { .. }
+            | Request::FormerGrants(_)
             | Request::Release { .. } => false,
             Request::Write { is_dry_run, .. } => !is_dry_run,
             Request::CreateBucket(_)
@@ -176,6 +179,7 @@ impl BackupRequest {
             Request::Write { bucket, records, .. } => {
                 format!("restore {} items of bucket {bucket}", records.len())
             }
+            Request::FormerGrants(bucket) => format!("read the grants of bucket {}", bucket.id),
             Request::CreateBucket(bucket) => format!("create bucket {bucket}"),
             Request::CreateKey(key) => format!("create key {}", key.id),
             Request::RestrictKey(key) => format!("restore the restrictions of key {}", key.id),

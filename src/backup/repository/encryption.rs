@@ -1,35 +1,56 @@
-//! Keys of [age](https://age-encryption.org/v1).
+//! Keys of [age](https://age-encryption.org/v1), and the keys that authenticate objects.
+//!
+//! Anybody can encrypt to a public key. So the writers of a repository also get a secret for HMAC-SHA256. It is derived
+//! from the private key, and so a reader needs nothing else and trusts nothing that the repository says about keys.
+//!
+//! ```text
+//! authentication key  HMAC(private key as text, "troupe backup authentication")
+//! as text             hex(key ‖ the first 4 bytes of HMAC(key, "recipient " ‖ public key as text))
+//! ```
 
 use crate::error::BackupError;
-use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+use std::io::{self, Read, Write};
 use std::path::Path;
-use std::str::FromStr;
 use std::sync::Arc;
 
-/// The public key that backups are encrypted to: `age1…`, or the post-quantum `age1pq1…`.
+/// What a writer of encrypted backups needs: the public key, `age1…` or `age1pq1…`, and its authentication key.
 #[derive(Clone)]
 pub struct Recipient {
     text: String,
     key: Arc<dyn age::Recipient + Send + Sync>,
+    pub(super) auth_key: AuthKey,
 }
 
 /// The private keys of a file that `age-keygen` wrote.
-#[derive(Clone)]
-pub struct PrivateKeys(Arc<[Box<dyn age::Identity + Send + Sync>]>);
+pub struct PrivateKeys(Vec<PrivateKey>);
 
-impl FromStr for Recipient {
-    type Err = BackupError;
-
-    #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
-    fn from_str(text: &str) -> Result<Recipient, BackupError> {
-        let classic = text.parse::<age::x25519::Recipient>().map(|key| Arc::new(key) as _);
-        let key = classic.or_else(|_| text.parse::<age::pq::Recipient>().map(|key| Arc::new(key) as _));
-        Ok(Recipient { text: text.to_owned(), key: key.map_err(|_| BackupError::Recipient)? })
-    }
+struct PrivateKey {
+    identity: Box<dyn age::Identity>,
+    recipient: String,
+    auth_key: AuthKey,
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct AuthKey([u8; 32]);
+
 impl Recipient {
+    /// `auth_key` is one of [`PrivateKeys::auth_keys`].
+    ///
+    /// # Errors
+    /// [`BackupError::Recipient`], or [`BackupError::AuthKey`] if that is mistyped or belongs to another recipient.
+    #[expect(deprecated, reason = "`age-keygen` makes X25519 keys by default")]
+    pub fn new(text: &str, auth_key: &str) -> Result<Recipient, BackupError> {
+        let classic = text.parse::<age::x25519::Recipient>().map(|key| Arc::new(key) as _);
+        let key = classic.or_else(|_| text.parse::<age::pq::Recipient>().map(|key| Arc::new(key) as _));
+        let key = key.map_err(|_| BackupError::Recipient)?;
+        let parsed = hex::decode(auth_key).ok().and_then(|bytes| bytes.first_chunk().copied()).map(AuthKey);
+        let auth_key =
+            parsed.filter(|parsed| parsed.to_text(text) == auth_key).ok_or(BackupError::AuthKey)?;
+        Ok(Recipient { text: text.to_owned(), key, auth_key })
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.text
     }
@@ -48,23 +69,58 @@ impl PrivateKeys {
     /// # Errors
     /// [`BackupError::IdentityFile`].
     pub fn read(path: &Path) -> Result<PrivateKeys, BackupError> {
-        let file = File::open(path).and_then(|file| age::IdentityFile::from_buffer(BufReader::new(file)));
-        let reason = match file.map(age::IdentityFile::into_identities) {
-            Ok(Ok(keys)) if keys.is_empty() => "it is empty".to_owned(),
-            Ok(Ok(keys)) => return Ok(PrivateKeys(keys.into())),
-            Ok(Err(error)) => error.to_string(),
-            Err(error) => error.to_string(),
-        };
-        Err(BackupError::IdentityFile { path: path.to_owned(), reason })
+        let failure = |reason: String| BackupError::IdentityFile { path: path.to_owned(), reason };
+        let text = std::fs::read_to_string(path).map_err(|error| failure(error.to_string()))?;
+        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+        match lines.map(PrivateKey::parse).collect::<Option<Vec<_>>>() {
+            Some(keys) if keys.is_empty() => Err(failure("it is empty".to_owned())),
+            Some(keys) => Ok(PrivateKeys(keys)),
+            None => Err(failure("it has a line that is neither a key nor a comment".to_owned())),
+        }
+    }
+
+    /// The authentication key of each, as text. With it, backups can be written and forged, but not read.
+    pub fn auth_keys(&self) -> Vec<String> {
+        self.0.iter().map(|key| key.auth_key.to_text(&key.recipient)).collect()
+    }
+
+    pub(super) fn accepted(&self) -> impl Iterator<Item = AuthKey> {
+        self.0.iter().map(|key| key.auth_key)
     }
 
     pub(super) fn decrypt<'b>(&self, body: &'b [u8]) -> Result<impl Read + use<'b>, age::DecryptError> {
-        age::Decryptor::new_buffered(body)?.decrypt(self.0.iter().map(|key| &**key as _))
+        age::Decryptor::new_buffered(body)?.decrypt(self.0.iter().map(|key| &*key.identity))
     }
 }
 
-impl std::fmt::Debug for Recipient {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.text)
+impl PrivateKey {
+    fn parse(line: &str) -> Option<PrivateKey> {
+        let (recipient, identity): (_, Box<dyn age::Identity>) = match line.parse::<age::x25519::Identity>() {
+            Ok(classic) => (classic.to_public().to_string(), Box::new(classic)),
+            Err(_) => {
+                let hybrid: age::pq::Identity = line.parse().ok()?;
+                (hybrid.to_public().to_string(), Box::new(hybrid))
+            }
+        };
+        let derived = hmac(line.to_ascii_uppercase().as_bytes(), b"troupe backup authentication");
+        Some(PrivateKey { identity, recipient, auth_key: AuthKey(derived.finalize().into_bytes().into()) })
     }
+}
+
+impl AuthKey {
+    pub(super) fn tag(self, message: &[u8]) -> [u8; 32] {
+        hmac(&self.0, message).finalize().into_bytes().into()
+    }
+
+    pub(super) fn accepts(self, message: &[u8], tag: &[u8]) -> bool {
+        hmac(&self.0, message).verify_slice(tag).is_ok()
+    }
+
+    fn to_text(self, recipient: &str) -> String {
+        hex::encode([&self.0, &self.tag(format!("recipient {recipient}").as_bytes())[..4]].concat())
+    }
+}
+
+fn hmac(key: &[u8], message: &[u8]) -> Hmac<Sha256> {
+    Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length").chain_update(message)
 }

@@ -81,7 +81,7 @@ impl<'r> Leases<'r> {
         let (in_force, expired): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|lease| lease.is_in_force(now));
         for lease in expired {
-            self.remove(lease.run, lease.purpose).await;
+            let _ = self.remove(lease.run, lease.purpose).await;
         }
         Ok((now, in_force))
     }
@@ -89,7 +89,8 @@ impl<'r> Leases<'r> {
     pub(crate) async fn release(&self, purpose: Purpose) {
         let mut held = self.held.lock().await;
         if held.remove(&purpose) {
-            self.remove(self.run, purpose).await;
+            // After a failure, the lease expires.
+            let _ = self.remove(self.run, purpose).await;
         }
     }
 
@@ -123,9 +124,11 @@ impl<'r> Leases<'r> {
         Ok(leases.collect())
     }
 
-    /// A failure is ignored, because the lease expires.
-    pub(crate) async fn remove(&self, run: RunId, purpose: Purpose) {
-        let _ = self.repository.store.delete(&path(run, purpose)).await;
+    pub(crate) async fn remove(&self, run: RunId, purpose: Purpose) -> Result<(), BackupError> {
+        match self.repository.store.delete(&path(run, purpose)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.repository.location.failure(error)),
+        }
     }
 
     async fn keep_renewing(&self) -> Result<Infallible, BackupError> {

@@ -1,9 +1,9 @@
 use crate::error::BackupError;
-use crate::limits::{REQUEST_TIMEOUT, STORE_PATIENCE};
+use crate::limits::{REQUEST_TIMEOUT, RETRY_PAUSE, STORE_PATIENCE};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -11,6 +11,15 @@ use std::{fmt, fs, io};
 
 /// The owner that an NFS server gives to the files of root.
 const NOBODY: u32 = 65534;
+
+/// Without one of these, `object_store` would ask the metadata address of a cloud that may not be there.
+const CREDENTIAL_SOURCES: [AmazonS3ConfigKey; 5] = [
+    AmazonS3ConfigKey::AccessKeyId,
+    AmazonS3ConfigKey::WebIdentityTokenFile,
+    AmazonS3ConfigKey::ContainerCredentialsRelativeUri,
+    AmazonS3ConfigKey::ContainerCredentialsFullUri,
+    AmazonS3ConfigKey::MetadataEndpoint,
+];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepositoryLocation {
@@ -65,10 +74,16 @@ impl RepositoryLocation {
                     .find_map(|key| builder.get_config_value(key));
                 let is_plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
                 if endpoint.is_some_and(|url| {
-                    !(is_plain || url.starts_with("https://")) || url.parse::<http::Uri>().is_err()
+                    !(is_plain || url.starts_with("https://"))
+                        || url.contains('@')
+                        || url.parse::<http::Uri>().is_err()
                 }) {
                     return Err(BackupError::Endpoint);
                 }
+                if CREDENTIAL_SOURCES.iter().all(|key| builder.get_config_value(key).is_none()) {
+                    return Err(BackupError::NoCredentials);
+                }
+                let backoff = BackoffConfig { max_backoff: 4 * RETRY_PAUSE, ..BackoffConfig::default() };
                 let store = builder
                     .with_bucket_name(bucket)
                     .with_allow_http(is_plain)
@@ -81,7 +96,11 @@ impl RepositoryLocation {
                         AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
                         format!("{}s", REQUEST_TIMEOUT.as_secs()),
                     )
-                    .with_retry(RetryConfig { retry_timeout: STORE_PATIENCE, ..RetryConfig::default() })
+                    .with_retry(RetryConfig {
+                        backoff,
+                        max_retries: usize::MAX,
+                        retry_timeout: STORE_PATIENCE,
+                    })
                     .build();
                 Ok(Box::new(PrefixStore::new(store.map_err(|error| self.failure(error))?, prefix.clone())))
             }

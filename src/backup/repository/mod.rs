@@ -6,7 +6,7 @@ pub(crate) mod location;
 pub(crate) mod names;
 
 use super::error::BackupError;
-use super::limits::{DELETIONS_MAX, OBJECT_BYTES_MAX};
+use super::limits::{CLOCK_SKEW_MAX, DELETIONS_MAX, EXPANSION_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX};
 use super::record::{BackupTime, decode, encode};
 use encryption::{PrivateKeys, Recipient};
 use futures_util::stream::LocalBoxStream;
@@ -22,13 +22,16 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::{self, Read};
-use troupe_base::ids::ClusterId;
+use troupe_base::ids::{ClusterId, NodeId};
 
 /// The backups of one cluster.
 pub struct Repository {
     pub(super) store: Box<dyn ObjectStore>,
     pub(super) location: RepositoryLocation,
     keys: Option<PrivateKeys>,
+    pub(crate) recipient: Option<Recipient>,
+    /// The cluster that every object must name: that of `repository`, or else of the first object that was read.
+    pub(crate) cluster: Cell<Option<ClusterId>>,
     uploaded_bytes: Cell<u64>,
 }
 
@@ -51,7 +54,8 @@ pub struct BackupSpan {
 }
 
 impl Repository {
-    /// Opens a repository that exists. Without `keys`, encrypted items cannot be read.
+    /// Opens a repository that exists. With `keys`, it accepts only objects that were written for one of them. Without,
+    /// it checks only checksums, and cannot read encrypted items.
     ///
     /// # Errors
     /// [`BackupError::NoRepository`], or why the store cannot be used.
@@ -59,21 +63,25 @@ impl Repository {
         location: &RepositoryLocation,
         keys: Option<PrivateKeys>,
     ) -> Result<Repository, BackupError> {
-        let repository = Repository::new(location.connect()?, location.clone(), keys);
+        let repository = Repository::new(location.connect()?, location.clone(), keys, None);
         // Backups stay readable if only the cluster's id is lost.
-        if repository.folders("manifests").await?.is_empty() && !repository.has(Name::Repository).await? {
+        let is_named = repository.get_if_intact::<()>(Name::Repository).await?.is_some();
+        if !is_named && repository.folders("manifests").await?.is_empty() {
             return Err(BackupError::NoRepository(location.to_string()));
         }
         Ok(repository)
     }
 
-    /// Opens a repository for new backups. The first one initialises it.
+    /// Opens a repository for new backups, which are encrypted if there is a `recipient`. The first one initialises it.
     ///
     /// # Errors
     /// Why the folder or the S3 settings cannot be used.
-    pub fn open_or_create(location: &RepositoryLocation) -> Result<Repository, BackupError> {
+    pub fn open_or_create(
+        location: &RepositoryLocation,
+        recipient: Option<Recipient>,
+    ) -> Result<Repository, BackupError> {
         location.prepare()?;
-        Ok(Repository::new(location.connect()?, location.clone(), None))
+        Ok(Repository::new(location.connect()?, location.clone(), None, recipient))
     }
 
     /// All spans, the oldest first.
@@ -116,21 +124,30 @@ impl Repository {
         store: Box<dyn ObjectStore>,
         location: RepositoryLocation,
         keys: Option<PrivateKeys>,
+        recipient: Option<Recipient>,
     ) -> Repository {
-        Repository { store, location, keys, uploaded_bytes: Cell::new(0) }
+        Repository {
+            store,
+            location,
+            keys,
+            recipient,
+            cluster: Cell::new(None),
+            uploaded_bytes: Cell::new(0),
+        }
     }
 
     /// Checks that `cluster` may add backups. Otherwise the empty cluster that replaces a lost one would bury the backups
     /// that it is about to restore, and a forgotten option would put plain items beside encrypted ones.
-    pub(crate) async fn claim(&self, cluster: ClusterId, is_encrypted: bool) -> Result<(), BackupError> {
-        match self.get::<ClusterId>(Name::Repository).await {
-            Err(BackupError::Missing(_)) => self.put(Name::Repository, &cluster, None).await?,
-            Ok(owner) if owner != cluster => {
+    pub(crate) async fn claim(&self, cluster: ClusterId) -> Result<(), BackupError> {
+        self.cluster.set(Some(cluster));
+        match self.get(Name::Repository).await {
+            Err(BackupError::Missing(_)) => self.put(Name::Repository, &()).await?,
+            Err(BackupError::NotAuthentic(_)) => {
                 return Err(BackupError::OtherCluster(self.location.to_string()));
             }
-            owner => _ = owner?,
+            read => read?,
         }
-        if !is_encrypted
+        if self.recipient.is_none()
             && let Some(newest) = self.manifests(None).try_next().await?
             && intact(self.contents(newest).await)?.is_some_and(|contents| contents.is_encrypted)
         {
@@ -143,14 +160,19 @@ impl Repository {
         self.uploaded_bytes.get()
     }
 
-    /// The object is durable when this returns, and appears whole or not at all.
-    pub(crate) async fn put(
-        &self,
-        name: Name,
-        content: &impl Serialize,
-        recipient: Option<&Recipient>,
-    ) -> Result<(), BackupError> {
-        let object = pack(name, &encode(content), recipient).map_err(BackupError::Encoding)?;
+    /// The object is durable when this returns, and appears whole or not at all. It is not encrypted.
+    pub(crate) async fn put(&self, name: Name, content: &impl Serialize) -> Result<(), BackupError> {
+        self.upload(name, encode(content), None).await
+    }
+
+    /// Like [`Repository::put`], but encrypted if there is a recipient.
+    pub(crate) async fn put_private(&self, name: Name, content: &impl Serialize) -> Result<(), BackupError> {
+        self.upload(name, encode(content), self.recipient.as_ref()).await
+    }
+
+    async fn upload(&self, name: Name, content: Vec<u8>, to: Option<&Recipient>) -> Result<(), BackupError> {
+        let object = self.pack(name, &content, to).map_err(BackupError::Encoding)?;
+        drop(content);
         self.uploaded_bytes.set(self.uploaded_bytes.get() + object.len() as u64);
         self.store
             .put(&path(name), object.into())
@@ -163,7 +185,7 @@ impl Repository {
         decode(&self.content(name).await?).ok_or_else(|| BackupError::Damaged(name.to_string()))
     }
 
-    /// Like [`Repository::get`], but `None` for an object that is missing or damaged.
+    /// Like [`Repository::get`], but `None` for an object that is missing, damaged or not authentic.
     pub(crate) async fn get_if_intact<T: DeserializeOwned>(
         &self,
         name: Name,
@@ -181,11 +203,28 @@ impl Repository {
             Ok(object) => object.bytes().await,
             Err(error) => Err(error),
         };
-        unpack(name, &object.map_err(|error| self.location.failure(error))?, self.keys.as_ref())
+        self.unpack(name, &object.map_err(|error| self.location.failure(error))?)
     }
 
     pub(crate) async fn contents(&self, manifest: Manifest) -> Result<Contents, BackupError> {
         self.get(Name::Contents(manifest.run, manifest.contents)).await
+    }
+
+    /// The node and the time of the newest intact backup of a continuous run, by the cluster's time `now`.
+    pub(crate) async fn newest_shipped(
+        &self,
+        now: BackupTime,
+    ) -> Result<Option<(NodeId, BackupTime)>, BackupError> {
+        let mut manifests = self.manifests(Some(now.plus(CLOCK_SKEW_MAX))).take(PREDECESSORS_MAX);
+        while let Some(manifest) = manifests.try_next().await? {
+            if self.get_if_intact::<u64>(Name::Manifest(manifest)).await?.is_some()
+                && let Some(node) =
+                    intact(self.contents(manifest).await)?.and_then(|contents| contents.shipper)
+            {
+                return Ok(Some((node, manifest.time)));
+            }
+        }
+        Ok(None)
     }
 
     pub(crate) async fn has(&self, name: Name) -> Result<bool, BackupError> {
@@ -260,9 +299,10 @@ fn path(name: Name) -> Path {
     Path::from(name.to_string())
 }
 
-fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+/// `None` if an object is missing, damaged or not authentic.
+pub(crate) fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
-        Err(BackupError::Missing(_) | BackupError::Damaged(_)) => Ok(None),
+        Err(BackupError::Missing(_) | BackupError::Damaged(_) | BackupError::NotAuthentic(_)) => Ok(None),
         read => read.map(Some),
     }
 }
@@ -270,56 +310,90 @@ fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
 // The bytes of an object.
 //
 // ```text
-// object  "troupe" ‖ format u8 ‖ body ‖ SHA-256(name ‖ all before it)
-// body    0 ‖ zstd(content) | 1 ‖ age(zstd(content))
+// object  "troupe" ‖ format u8 ‖ cluster id ‖ body ‖ tag ‖ SHA-256(digest ‖ tag)
+// body    0 ‖ zstd(content) ‖ padding | 1 ‖ age(zstd(content) ‖ padding)
+// digest  SHA-256(name ‖ 0 ‖ all before the tag)
+// tag     HMAC-SHA256(authentication key, digest); zeros without a recipient
 // ```
 //
-// The checksum covers the stored bytes, so damage is found without the private key. It covers the name, so an object in
-// the wrong place is damaged too.
+// The checksum finds damage without any key. The tag binds the bytes to their name and their cluster, and is checked
+// before anything is decrypted or decompressed. `repository` only says which cluster to expect, and outlives changes of
+// the key, so its tag is not checked.
 
 const MAGIC: &[u8] = b"troupe";
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 5;
 
 /// The fastest regular level: a continuous backup shares its processor with clients.
 const ZSTD_LEVEL: i32 = 1;
 
-pub(crate) fn pack(name: Name, content: &[u8], recipient: Option<&Recipient>) -> io::Result<Vec<u8>> {
-    let compressed = zstd::bulk::compress(content, ZSTD_LEVEL)?;
-    let mut object = [MAGIC, &[FORMAT, u8::from(recipient.is_some())]].concat();
-    match recipient {
-        Some(recipient) => recipient.encrypt(&compressed, &mut object)?,
-        None => object.extend(compressed),
-    }
-    object.extend(checksum(name, &object));
-    if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
-        return Err(io::Error::other("it has an item of more than 100 MiB, which could not be restored"));
-    }
-    Ok(object)
-}
+/// That level needs a window of 2^19 bytes.
+const ZSTD_WINDOW_LOG_MAX: u32 = 21;
 
-/// [`BackupError::NoIdentity`] and [`BackupError::WrongIdentity`] imply that the checksum is right.
-pub(crate) fn unpack(name: Name, object: &[u8], keys: Option<&PrivateKeys>) -> Result<Vec<u8>, BackupError> {
-    let damaged = || BackupError::Damaged(name.to_string());
-    let checked = object.split_last_chunk().filter(|(rest, sum)| checksum(name, rest) == **sum);
-    let compressed: Box<dyn Read> =
-        match checked.and_then(|(rest, _)| rest.strip_prefix(MAGIC)).ok_or_else(damaged)? {
-            [FORMAT, 0, body @ ..] => Box::new(body),
-            [FORMAT, 1, body @ ..] => match keys.ok_or(BackupError::NoIdentity)?.decrypt(body) {
-                Ok(body) => Box::new(body),
-                Err(age::DecryptError::NoMatchingKeys) => return Err(BackupError::WrongIdentity),
-                Err(_) => return Err(damaged()),
-            },
-            _ => return Err(BackupError::OtherFormat(name.to_string())),
+impl Repository {
+    pub(crate) fn pack(&self, name: Name, content: &[u8], to: Option<&Recipient>) -> io::Result<Vec<u8>> {
+        let cluster = self.cluster.get().ok_or_else(|| io::Error::other("the repository was not claimed"))?;
+        let mut compressed = zstd::bulk::compress(content, ZSTD_LEVEL)?;
+        compressed.resize(compressed.len().max(content.len() / EXPANSION_MAX), 0);
+        let mut object = [MAGIC, &[FORMAT], &cluster.0, &[u8::from(to.is_some())]].concat();
+        match to {
+            Some(recipient) => recipient.encrypt(&compressed, &mut object)?,
+            None => object.extend(compressed),
+        }
+        let digest = digest(name, &object);
+        let tag = self.recipient.as_ref().map_or([0; 32], |recipient| recipient.auth_key.tag(&digest));
+        object.extend([tag, checksum(&digest, &tag)].concat());
+        if content.len().max(object.len()) as u64 >= OBJECT_BYTES_MAX {
+            return Err(io::Error::other("it has an item of more than 100 MiB, which could not be restored"));
+        }
+        Ok(object)
+    }
+
+    /// [`BackupError::NoIdentity`] implies that the checksum is right.
+    pub(crate) fn unpack(&self, name: Name, object: &[u8]) -> Result<Vec<u8>, BackupError> {
+        let damaged = || BackupError::Damaged(name.to_string());
+        let compressed: Box<dyn Read> = match self.authentic_body(name, object)? {
+            [0, body @ ..] => Box::new(body),
+            [1, body @ ..] => Box::new(
+                self.keys.as_ref().ok_or(BackupError::NoIdentity)?.decrypt(body).map_err(|_| damaged())?,
+            ),
+            _ => return Err(damaged()),
         };
-    let mut content = Vec::new();
-    match zstd::Decoder::new(compressed)
-        .and_then(|body| body.take(OBJECT_BYTES_MAX).read_to_end(&mut content))
-    {
-        Ok(bytes) if (bytes as u64) < OBJECT_BYTES_MAX => Ok(content),
-        Ok(_) | Err(_) => Err(damaged()),
+        let bytes_max = OBJECT_BYTES_MAX.min(object.len().saturating_mul(EXPANSION_MAX) as u64);
+        let mut content = Vec::new();
+        let read = zstd::Decoder::new(compressed).and_then(|mut body| {
+            body.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+            body.single_frame().take(bytes_max).read_to_end(&mut content)
+        });
+        if read.is_ok_and(|bytes| (bytes as u64) < bytes_max) { Ok(content) } else { Err(damaged()) }
+    }
+
+    fn authentic_body<'o>(&self, name: Name, object: &'o [u8]) -> Result<&'o [u8], BackupError> {
+        let damaged = || BackupError::Damaged(name.to_string());
+        let (rest, sum) = object.split_last_chunk().ok_or_else(damaged)?;
+        let (rest, tag) = rest.split_last_chunk().ok_or_else(damaged)?;
+        let digest = digest(name, rest);
+        let checked = rest.strip_prefix(MAGIC).filter(|_| checksum(&digest, tag) == *sum);
+        let [FORMAT, rest @ ..] = checked.ok_or_else(damaged)? else {
+            return Err(BackupError::OtherFormat(name.to_string()));
+        };
+        let (cluster, body) = rest.split_first_chunk().ok_or_else(damaged)?;
+        let own = self.recipient.iter().map(|recipient| recipient.auth_key);
+        let mut accepted = self.keys.iter().flat_map(PrivateKeys::accepted).chain(own).peekable();
+        let is_trusted = name == Name::Repository
+            || accepted.peek().is_none()
+            || accepted.any(|key| key.accepts(&digest, tag));
+        if !is_trusted || self.cluster.get().is_some_and(|expected| expected.0 != *cluster) {
+            return Err(BackupError::NotAuthentic(name.to_string()));
+        }
+        self.cluster.set(Some(ClusterId(*cluster)));
+        Ok(body)
     }
 }
 
-fn checksum(name: Name, bytes: &[u8]) -> [u8; 32] {
-    Sha256::new().chain_update(name.to_string()).chain_update(bytes).finalize().into()
+fn digest(name: Name, bytes: &[u8]) -> [u8; 32] {
+    Sha256::new().chain_update(name.to_string()).chain_update([0]).chain_update(bytes).finalize().into()
+}
+
+fn checksum(digest: &[u8; 32], tag: &[u8; 32]) -> [u8; 32] {
+    Sha256::new().chain_update(digest).chain_update(tag).finalize().into()
 }

@@ -1,7 +1,8 @@
 //! The names of objects, and what the objects hold.
 //!
 //! ```text
-//! repository                                            the id of the cluster
+//! repository                                            nothing: like every object, it names the cluster
+//! fork                                                  nothing: a node has found the backups of a copy of itself
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
 //! runs/RUN/changes-N                                    [(BucketId, Record)], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
@@ -11,6 +12,8 @@
 //!
 //! A *run* is one `backup create`, or one node's turn at a continuous backup. Chunks, changes and catalogs are encrypted.
 //! The other objects hold only ids, counts and times, so that `list`, `verify` and `prune` need no private key.
+//!
+//! No name is ever given to two different contents. So an authentic object cannot be replaced by an older one.
 
 use crate::record::{BackupTime, encode};
 use serde::{Deserialize, Serialize};
@@ -18,11 +21,12 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
-use troupe_base::ids::BucketId;
+use troupe_base::ids::{BucketId, NodeId};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Name {
     Repository,
+    Fork,
     Items(ObjectId),
     Changes(RunId, u64),
     Catalog(RunId, u64),
@@ -37,7 +41,7 @@ pub(crate) enum Name {
 pub(crate) struct ObjectId([u8; 16]);
 
 /// Random.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunId(pub(crate) u64);
 
 /// One backup. All of it is in the name, so that a listing tells what half a million of them need.
@@ -61,6 +65,8 @@ pub(crate) struct Contents {
     pub(crate) is_whole: bool,
     pub(crate) is_encrypted: bool,
     pub(crate) has_secrets: bool,
+    /// The node whose continuous backup it is.
+    pub(crate) shipper: Option<NodeId>,
     pub(crate) buckets: BTreeMap<BucketId, Scan>,
 }
 
@@ -103,6 +109,7 @@ impl Name {
         let run = |digits| u64::from_str_radix(digits, 16).ok().map(RunId);
         let name = match path.split(['/', '-']).collect::<Vec<_>>()[..] {
             ["repository"] => Name::Repository,
+            ["fork"] => Name::Fork,
             ["items", _, id] => Name::Items(ObjectId(u128::from_str_radix(id, 16).ok()?.to_be_bytes())),
             ["runs", id, "changes", number] => Name::Changes(run(id)?, number.parse().ok()?),
             ["runs", id, "catalog", number] => Name::Catalog(run(id)?, number.parse().ok()?),
@@ -127,6 +134,7 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Repository => f.write_str("repository"),
+            Name::Fork => f.write_str("fork"),
             Name::Items(ObjectId(id)) => write!(f, "items/{:02x}/{:032x}", id[0], u128::from_be_bytes(*id)),
             Name::Changes(run, number) => write!(f, "runs/{run}/changes-{number}"),
             Name::Catalog(run, number) => write!(f, "runs/{run}/catalog-{number}"),

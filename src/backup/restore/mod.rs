@@ -9,25 +9,24 @@ mod source;
 
 pub use source::PartitionFilter;
 
-use super::catalog::{BucketEntry, Catalog, KeyEntry};
+use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use super::cluster::Cluster;
 use super::cluster::request::{Description, Keys, Request, RestoreCounts, RestoreMode};
 use super::error::BackupError;
 use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
 use super::record::{BackupTime, Record, decode};
-use super::repository::Repository;
 use super::repository::names::{Contents, Manifest, Name, ObjectId};
-use crate::limits::BUCKET_IDS_MAX;
-use crate::record::encode;
+use super::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 use source::{Entry, Records, Sorter};
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::pin::pin;
-use troupe_base::ids::{BucketId, ClusterId};
+use std::time::Duration;
+use troupe_base::ids::BucketId;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_control::Alias;
 
@@ -35,6 +34,9 @@ use troupe_control::Alias;
 
 const NEWER_BUCKETS: &str =
     "Some buckets have newer backups. Restore each afterwards with `--bucket NAME --mode exact`.";
+
+const FORKED: &str = "Two copies of the cluster have used this repository, and this backup may be of either. Check that \
+                      it is the right one, with --dry-run or --into.";
 
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
@@ -44,9 +46,18 @@ pub struct RestoreOptions {
     /// The name of a new bucket, which gets no permissions.
     pub into: Option<Alias>,
     /// The newest backup from this time or before is restored; `None` for the newest of all.
-    pub at: Option<BackupTime>,
+    pub at: Option<RestoreTime>,
     /// What happens to the items that the cluster holds.
     pub mode: RestoreMode,
+    /// Whether keys and permissions return as the backup has them, although they were revoked later.
+    pub revives_access: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestoreTime {
+    At(BackupTime),
+    /// So long before the cluster's time.
+    Ago(Duration),
 }
 
 /// What a restore would do, or has done.
@@ -57,9 +68,13 @@ pub struct RestoreReport {
     pub complete_until: BackupTime,
     /// The backup holds no write that began after this time.
     pub time: BackupTime,
+    /// The time that was asked for, or else the cluster's time.
+    pub asked: BackupTime,
     pub buckets: Vec<RestoredBucket>,
     /// The ids of the access keys that are created.
     pub keys: Vec<String>,
+    /// The permissions that are given, such as `GK31… on mail: read, write`.
+    pub grants: Vec<String>,
     /// What the operator may not expect.
     pub warnings: Vec<String>,
 }
@@ -109,15 +124,20 @@ impl<'a> Restore<'a> {
     ) -> LocalBoxFuture<'a, Result<Restore<'a>, BackupError>> {
         Box::pin(async move {
             let Description { cluster: id, now_ms, catalog: present } = cluster.describe(false).await?;
+            let now = BackupTime(now_ms);
+            let at = options.at.map(|at| match at {
+                RestoreTime::At(time) => time,
+                RestoreTime::Ago(span) => now.minus(span),
+            });
             let (manifest, contents, catalog) =
-                choose(repository, options, &present, BackupTime(now_ms)).await?;
-            let is_origin = repository.get_if_intact::<ClusterId>(Name::Repository).await? == Some(id);
-            let complete_until = BackupTime(repository.get(Name::Manifest(manifest)).await?);
+                choose(repository, options.bucket.as_deref(), at, &present, now).await?;
             let report = RestoreReport {
-                complete_until,
+                complete_until: BackupTime(repository.get(Name::Manifest(manifest)).await?),
                 time: manifest.time,
+                asked: at.unwrap_or(now),
                 buckets: Vec::new(),
                 keys: Vec::new(),
+                grants: Vec::new(),
                 warnings: Vec::new(),
             };
             let (parts, keys, restricted_keys, sorter) = Default::default();
@@ -133,46 +153,12 @@ impl<'a> Restore<'a> {
                 sorter,
                 report,
             };
-            let mut records = 0;
-            for source in &catalog.buckets {
-                let scan = contents
-                    .buckets
-                    .get(&source.id)
-                    .ok_or_else(|| BackupError::Damaged(Name::Manifest(manifest).to_string()))?;
-                let target =
-                    Target::find(&restore.present, source, options.into.as_ref().map(Alias::as_str))?;
-                // The interrupted restore may have been of another time.
-                let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
-                let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
-                records += scan.items / all.max(1) as u64 * chunks.len() as u64;
-                restore.parts.push(Part {
-                    target,
-                    mode: if is_private { RestoreMode::Exact } else { options.mode },
-                    chunks,
-                });
+            let is_origin = repository.cluster.get() == Some(id);
+            restore.prepare(manifest, contents, catalog, is_origin, now).await?;
+            if options.bucket.is_none() && repository.manifests(at).try_next().await? != Some(manifest) {
+                restore.report.warnings.push(NEWER_BUCKETS.to_owned());
             }
-            if options.bucket.is_none() {
-                restore.check_empty(is_origin).await?;
-                if repository.manifests(options.at).try_next().await? != Some(manifest) {
-                    restore.report.warnings.push(NEWER_BUCKETS.to_owned());
-                }
-            }
-            restore.plan_keys(catalog.keys, is_origin);
-            restore.warn_of_side_effects();
-            restore.sort_present_keys().await?;
-            restore.sort_changes(manifest, &contents).await?;
-            meter.begin("Comparing items", records);
-            for part in &restore.parts {
-                // No bucket has the id zero.
-                let items = restore.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
-                let existing = part
-                    .target
-                    .id()
-                    .and_then(|id| restore.present.bucket(id))
-                    .filter(|_| !part.target.is_new());
-                let name = existing.unwrap_or(&part.target.settings).name();
-                restore.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items });
-            }
+            restore.warn_of_source(is_origin).await?;
             Ok(restore)
         })
     }
@@ -221,6 +207,144 @@ impl<'a> Restore<'a> {
         })
     }
 
+    async fn prepare(
+        &mut self,
+        manifest: Manifest,
+        contents: Contents,
+        mut catalog: Catalog,
+        is_origin: bool,
+        now: BackupTime,
+    ) -> Result<(), BackupError> {
+        let Restore { repository, options, meter, .. } = *self;
+        let mut records = 0_u64;
+        for source in &catalog.buckets {
+            let damaged = || BackupError::Damaged(Name::Manifest(manifest).to_string());
+            let scan = contents.buckets.get(&source.id).ok_or_else(damaged)?;
+            let target = Target::find(&self.present, source, options.into.as_ref().map(Alias::as_str))?;
+            // The interrupted restore may have been of another time.
+            let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
+            let (chunks, all) = options.partitions.chunks(repository, scan.base).await?;
+            records = records.saturating_add(scan.items / all.max(1) as u64 * chunks.len() as u64);
+            self.parts.push(Part {
+                target,
+                mode: if is_private { RestoreMode::Exact } else { options.mode },
+                chunks,
+            });
+        }
+        if options.bucket.is_none() {
+            self.check_empty(is_origin).await?;
+        }
+        let is_recreated = options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
+        if options.bucket.is_none() || is_recreated {
+            if !options.revives_access {
+                self.keep_revoked(&mut catalog, manifest, now).await?;
+            }
+            self.plan_keys(catalog.keys, is_origin);
+            self.plan_grants();
+        }
+        self.warn_of_side_effects();
+        self.sort_present_keys().await?;
+        self.sort_changes(manifest, &contents).await?;
+        meter.begin("Comparing items", records);
+        for part in &self.parts {
+            // No bucket has the id zero.
+            let items = self.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
+            let existing =
+                part.target.id().and_then(|id| self.present.bucket(id)).filter(|_| !part.target.is_new());
+            let name = existing.unwrap_or(&part.target.settings).name();
+            self.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items });
+        }
+        Ok(())
+    }
+
+    /// Items go back in time, but revocations do not. So this takes away what is lacking in the newest backups, and what
+    /// a bucket lacked when it was deleted in this cluster.
+    async fn keep_revoked(
+        &mut self,
+        catalog: &mut Catalog,
+        chosen: Manifest,
+        now: BackupTime,
+    ) -> Result<(), BackupError> {
+        let repository = self.repository;
+        let keys = catalog.keys.clone();
+        let mut has_whole = false;
+        let mut pending: Vec<&mut BucketEntry> =
+            self.parts.iter_mut().map(|part| &mut part.target.settings).collect();
+        let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
+        let mut unread = None;
+        let mut manifests = repository.manifests(Some(now.plus(CLOCK_SKEW_MAX)));
+        while !(has_whole && pending.is_empty())
+            && let Some(manifest) = manifests.try_next().await?.filter(|manifest| *manifest > chosen)
+        {
+            if seen.contains(&(manifest.run, manifest.contents)) {
+                continue;
+            }
+            // A forged manifest could pass an old catalog off as the newest.
+            let read = async {
+                repository.content(Name::Manifest(manifest)).await?;
+                let later: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
+                Ok((later, repository.contents(manifest).await?))
+            };
+            let Some((later, contents)) = intact(read.await)? else {
+                unread.get_or_insert(manifest.time);
+                continue;
+            };
+            seen.insert((manifest.run, manifest.contents));
+            if !has_whole {
+                has_whole = contents.is_whole;
+                catalog.restrict_keys(&later, has_whole);
+            }
+            pending.retain_mut(|bucket| {
+                let same = later.bucket(bucket.id).or_else(|| later.named(&bucket.name()));
+                same.inspect(|same| bucket.restrict_grants(&same.grants)).is_none()
+            });
+        }
+        self.report.warnings.extend(
+            unread.map(|time| format!("The backup of {time} cannot be read: what it revokes may return.")),
+        );
+        let mut revoked: BTreeSet<&str> =
+            keys.iter().filter(|key| !catalog.keys.contains(key)).map(|key| key.id.as_str()).collect();
+        for (Part { target, .. }, source) in self.parts.iter_mut().zip(&catalog.buckets) {
+            let former: Option<Vec<GrantEntry>> =
+                self.cluster.ask(Request::FormerGrants(source.clone())).await?;
+            if let Some(former) = former {
+                target.settings.restrict_grants(&former);
+            }
+            let grants = &mut target.settings.grants;
+            grants.retain(|grant| catalog.keys.iter().any(|key| key.id == grant.key));
+            revoked.extend(
+                source.grants.iter().filter(|grant| !grants.contains(grant)).map(|grant| grant.key.as_str()),
+            );
+        }
+        self.report.warnings.extend(revoked.into_iter().map(|key| {
+            format!("The key {key} has lost access since the backup, and does not regain it without --revive-access.")
+        }));
+        Ok(())
+    }
+
+    fn plan_grants(&mut self) {
+        for Part { target, .. } in &self.parts {
+            let held =
+                target.id().and_then(|id| self.present.bucket(id)).map_or(&[][..], |bucket| &bucket.grants);
+            for grant in target.settings.grants.iter().filter(|grant| !held.contains(grant)) {
+                if self.present.keys.iter().chain(&self.keys).any(|key| key.id == grant.key) {
+                    let name = target.settings.name();
+                    self.report.grants.push(format!("{} on {name}: {}", grant.key, grant.describe()));
+                }
+            }
+        }
+    }
+
+    async fn warn_of_source(&mut self, is_origin: bool) -> Result<(), BackupError> {
+        if self.repository.has(Name::Fork).await? {
+            self.report.warnings.push(FORKED.to_owned());
+        }
+        if !is_origin && self.options.bucket.is_some() {
+            self.report.warnings.push("The backup is of another cluster than this one.".to_owned());
+        }
+        Ok(())
+    }
+
     /// The buckets of the backup may hold items, which an interrupted restore has left.
     async fn check_empty(&self, is_origin: bool) -> Result<(), BackupError> {
         if is_origin {
@@ -237,10 +361,6 @@ impl<'a> Restore<'a> {
     }
 
     fn plan_keys(&mut self, keys: Vec<KeyEntry>, is_origin: bool) {
-        let is_recreated = self.options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
-        if self.options.bucket.is_some() && !is_recreated {
-            return;
-        }
         if !is_origin {
             self.restricted_keys = keys.iter().filter(|key| key.is_restricted()).cloned().collect();
         }
@@ -272,7 +392,7 @@ impl<'a> Restore<'a> {
     }
 
     fn warn_of_side_effects(&mut self) {
-        let RestoreOptions { bucket, partitions, into, .. } = self.options;
+        let RestoreOptions { partitions, into, .. } = self.options;
         for Part { target, .. } in &self.parts {
             let name = target.settings.name();
             if let Some(original) = self.present.bucket(target.settings.id)
@@ -287,25 +407,6 @@ impl<'a> Restore<'a> {
                 self.report
                     .warnings
                     .push(format!("The bucket `{name}` returns with only the chosen partitions."));
-            }
-            let Some(present) =
-                target.id().and_then(|id| self.present.bucket(id)).filter(|_| bucket.is_none())
-            else {
-                continue;
-            };
-            for grant in target
-                .settings
-                .grants
-                .iter()
-                .filter(|grant| !target.is_new() && !present.grants.contains(grant))
-            {
-                if self.present.keys.iter().any(|key| key.id == grant.key) {
-                    let warning = format!(
-                        "The key {} gets the permissions on `{name}` that it has in the backup.",
-                        grant.key
-                    );
-                    self.report.warnings.push(warning);
-                }
             }
         }
     }
@@ -402,17 +503,18 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// The newest backup that has what `options` ask for, narrowed to that. A damaged backup is an error, and is never passed
-/// over for an older one.
+/// The newest backup from `at` or before that has the `bucket`, or all buckets, and its catalog narrowed to that. A damaged
+/// backup is an error, and is never passed over for an older one.
 async fn choose(
     repository: &Repository,
-    options: &RestoreOptions,
+    bucket: Option<&str>,
+    at: Option<BackupTime>,
     present: &Catalog,
     now: BackupTime,
 ) -> Result<(Manifest, Contents, Catalog), BackupError> {
     let latest = now.plus(CLOCK_SKEW_MAX);
-    let mut manifests = repository.manifests(options.at.or(Some(latest)));
-    if let Some(at) = options.at.filter(|at| *at > latest)
+    let mut manifests = repository.manifests(at.or(Some(latest)));
+    if let Some(at) = at.filter(|at| *at > latest)
         && repository.manifests(Some(at)).try_next().await?.is_none_or(|manifest| manifest.time != at)
     {
         return Err(BackupError::Future(at, now));
@@ -425,7 +527,7 @@ async fn choose(
         let mut contents = repository.contents(manifest).await?;
         let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
         let find = |name: &str| catalog.named(name).or_else(|| catalog.bucket(present.named(name)?.id));
-        match options.bucket.as_ref().map(|name| (name, find(name).map(|bucket| bucket.id))) {
+        match bucket.map(|name| (name, find(name).map(|bucket| bucket.id))) {
             Some((name, Some(id))) => {
                 catalog.narrow_to(&[id]);
                 // The name that the operator gave decides which bucket of the cluster is meant.
@@ -441,17 +543,14 @@ async fn choose(
             Some((name, None)) => {
                 let names: Vec<String> = catalog.buckets.iter().map(BucketEntry::name).collect();
                 let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(BackupError::NotInBackup { name: name.clone(), time: manifest.time, names });
+                return Err(BackupError::NotInBackup { name: name.to_owned(), time: manifest.time, names });
             }
             None => {}
         }
         return Ok((manifest, contents, catalog));
     }
-    let what = options
-        .bucket
-        .as_ref()
-        .map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
-    Err(BackupError::NoBackup { what, at: options.at.unwrap_or(now) })
+    let what = bucket.map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
+    Err(BackupError::NoBackup { what, at: at.unwrap_or(now) })
 }
 
 fn stays_deleted(key: &KeyEntry) -> String {
@@ -542,12 +641,7 @@ impl Target {
         Err(BackupError::NameTaken(self.settings.name()))
     }
 
-    /// A cluster never uses an id twice, so there are many to try.
     fn ids(&self) -> impl Iterator<Item = BucketId> + use<> {
-        let original = self.settings.id;
-        let name = self.settings.name();
-        let derived = (0..BUCKET_IDS_MAX)
-            .map(move |attempt| BucketId(Sha256::digest(encode(&(original, &name, attempt))).into()));
-        (!self.is_copy).then_some(original).into_iter().chain(derived)
+        (!self.is_copy).then_some(self.settings.id).into_iter().chain(self.settings.successors())
     }
 }

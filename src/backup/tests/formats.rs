@@ -1,12 +1,20 @@
 use super::model::{BUCKET, key};
-use super::world::RECIPIENT;
+use super::world::{IDENTITY, private_keys, recipient};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
 use crate::repository::names::{Contents, Manifest, Name, ObjectId, RunId, Scan};
-use crate::repository::{pack, unpack};
-use crate::{BackupError, BackupTime, RepositoryLocation};
+use crate::{BackupError, BackupTime, PrivateKeys, Recipient, Repository, RepositoryLocation};
+use object_store::memory::InMemory;
 use proptest::prelude::*;
+use sha2::{Digest, Sha256};
+use troupe_base::ids::{ClusterId, PartitionKey};
 use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
+
+fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
+    let repository = Repository::new(Box::new(InMemory::new()), "memory".parse().unwrap(), keys, recipient);
+    repository.cluster.set(Some(ClusterId([7; 32])));
+    repository
+}
 
 #[test]
 fn what_is_stored_has_fixed_bytes() {
@@ -19,11 +27,16 @@ fn what_is_stored_has_fixed_bytes() {
     );
 
     let scan = Scan { base: ObjectId::of(&()), first_changes: 1, items: 2, bytes: 3 };
-    let contents =
-        Contents { is_whole: true, is_encrypted: false, has_secrets: true, buckets: [(BUCKET, scan)].into() };
+    let contents = Contents {
+        is_whole: true,
+        is_encrypted: false,
+        has_secrets: true,
+        shipper: None,
+        buckets: [(BUCKET, scan)].into(),
+    };
     assert_eq!(
         hex::encode(encode(&contents)),
-        format!("01000101{bucket}e3b0c44298fc1c149afbf4c8996fb924010203")
+        format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb924010203")
     );
 
     let permissions = Permissions { read: true, write: false, owner: false };
@@ -67,27 +80,64 @@ fn what_is_stored_has_fixed_bytes() {
         Name::Manifest(manifest).to_string(),
         "manifests/1970-01-01T01/3600001-000000000000000a-1-2-3"
     );
-    let object = hex::decode("74726f757065040028b52ffd200109000076c1621397e32d998a84313c20cf0816a64bccdd0dc28941d8d133fbf95599412c").unwrap();
-    assert_eq!(unpack(Name::Repository, &object, None).unwrap(), b"v");
-    let with_seconds = hex::decode("74726f757065020028b52ffd200109000076db0e186c31cb308dc00bd3721c6f010d368d12238dd84fd394dab2d3141728b2").unwrap();
-    assert!(matches!(unpack(Name::Repository, &with_seconds, None), Err(BackupError::OtherFormat(_))));
+}
+
+#[test]
+fn an_object_and_its_tag_have_fixed_bytes() {
+    let object = hex::decode("74726f7570650507070707070707070707070707070707070707070707070707070707070707070028b52ffd2001090000767cf593a4277c0cb43b96ada9e0d04c9b2a92475f0f0df319ec63a6ac696ce5616547a7bdadd35505cfd29b8eca1022924f6b853574e6dee38d38b9cba5f20602").unwrap();
+    assert_eq!(repository(Some(private_keys(IDENTITY)), None).unpack(Name::Fork, &object).unwrap(), b"v");
 }
 
 #[test]
 fn every_flipped_bit_every_truncation_and_another_name_are_damage_even_without_the_private_key() {
-    for recipient in [None, Some(RECIPIENT.parse().unwrap())] {
-        let object = pack(Name::Repository, b"content", recipient.as_ref()).unwrap();
+    let reader = repository(None, None);
+    for recipient in [None, Some(recipient())] {
+        let object =
+            repository(None, recipient.clone()).pack(Name::Fork, b"content", recipient.as_ref()).unwrap();
         let is_damaged =
-            |name, object: &[u8]| matches!(unpack(name, object, None), Err(BackupError::Damaged(_)));
-        assert!(!is_damaged(Name::Repository, &object) && is_damaged(Name::Changes(RunId(0), 0), &object));
+            |name, object: &[u8]| matches!(reader.unpack(name, object), Err(BackupError::Damaged(_)));
+        assert!(!is_damaged(Name::Fork, &object) && is_damaged(Name::Catalog(RunId(0), 0), &object));
         for bit in 0..object.len() * 8 {
             let mut flipped = object.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                is_damaged(Name::Repository, &flipped) && is_damaged(Name::Repository, &object[..bit / 8]),
-                "{bit}"
-            );
+            assert!(is_damaged(Name::Fork, &flipped) && is_damaged(Name::Fork, &object[..bit / 8]), "{bit}");
         }
+    }
+}
+
+#[test]
+fn an_object_that_expands_too_much_is_damaged_and_none_is_written() {
+    let repository = repository(None, None);
+    let zeros = vec![0; 1 << 20];
+    let padded = repository.pack(Name::Fork, &zeros, None).unwrap();
+    assert!(repository.unpack(Name::Fork, &padded).unwrap() == zeros);
+
+    let mut bomb = padded[..1000].to_vec();
+    let digest = Sha256::digest([b"fork\0", &bomb[..]].concat());
+    bomb.extend([0; 32]);
+    bomb.extend(Sha256::digest([&digest[..], &[0; 32]].concat()));
+    assert!(matches!(repository.unpack(Name::Fork, &bomb), Err(BackupError::Damaged(_))));
+}
+
+#[test]
+fn a_later_grant_only_narrows_an_earlier_one() {
+    let grant = |read, write, prefix: &str| GrantEntry {
+        key: "k".into(),
+        permissions: Permissions { read, write, owner: false },
+        read_prefix: (!prefix.is_empty()).then(|| PartitionKey::new(prefix).unwrap()),
+        write_prefix: None,
+    };
+    for (earlier, later, left) in [
+        (grant(true, true, ""), grant(true, false, "a"), Some(grant(true, false, "a"))),
+        (grant(true, false, "ab"), grant(true, true, "a"), Some(grant(true, false, "ab"))),
+        (grant(true, false, "a"), grant(true, false, "ab"), Some(grant(true, false, "ab"))),
+        (grant(true, false, "a"), grant(true, false, ""), Some(grant(true, false, "a"))),
+        (grant(true, false, "a"), grant(true, true, "b"), None),
+        (grant(true, true, ""), GrantEntry { key: "other".into(), ..grant(true, true, "") }, None),
+    ] {
+        let mut bucket = BucketEntry { grants: vec![earlier], ..BucketEntry::new(BUCKET, "a".into()) };
+        bucket.restrict_grants(&[later]);
+        assert!(bucket.grants.pop() == left);
     }
 }
 
@@ -122,9 +172,10 @@ proptest! {
         let receipt = Name::Receipt(manifest);
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));
+        let repository = repository(None, None);
         for name in [manifest, receipt, items, Name::Changes(run, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));
-            prop_assert_eq!(&unpack(name, &pack(name, &content, None).unwrap(), None).unwrap(), &content);
+            prop_assert_eq!(&repository.unpack(name, &repository.pack(name, &content, None).unwrap()).unwrap(), &content);
         }
     }
 }

@@ -159,6 +159,7 @@ impl Model {
             }
             Request::CreateBucket(_)
             | Request::CreateKey(_)
+            | Request::FormerGrants(_)
             | Request::RestrictKey(_)
             | Request::Configure(_) => {
                 panic!("the bucket exists")

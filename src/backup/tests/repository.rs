@@ -1,10 +1,15 @@
 use super::model::{Model, key};
-use super::world::{RECIPIENT, World};
-use crate::repository::lease::{Leases, Purpose};
-use crate::{BackupError, PartitionFilter};
+use super::world::{IDENTITY, NODE, World, private_keys, recipient};
+use crate::continuous::{Witness, check_history};
+use crate::repository::lease::{Lease, Leases, Purpose};
+use crate::repository::names::{Name, RunId};
+use crate::{BackupError, BackupTime, PartitionFilter};
+use age::secrecy::ExposeSecret;
 use object_store::ObjectStoreExt;
+use std::cell::RefCell;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::PartitionKey;
 
 /// `small` partitions of three items, and the large partition 5.
@@ -123,11 +128,11 @@ async fn a_partition_or_a_prefix_is_restored_and_nothing_beside_it() {
 async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_encrypted_one() {
     let mut world = filled(2);
     world.create().await.unwrap();
-    world.options.recipient = Some(RECIPIENT.parse().unwrap());
+    world.use_keys(None, Some(recipient()));
     world.create().await.unwrap();
     assert_eq!(world.prune(0).await.unwrap().deleted_backups, 1);
     for path in world.paths().await {
-        let name = crate::repository::names::Name::parse(path.as_ref()).unwrap();
+        let name = Name::parse(path.as_ref()).unwrap();
         let readable =
             String::from_utf8_lossy(&world.repository.content(name).await.unwrap_or_default()).into_owned();
         assert!(!["private", "p005", "mail"].iter().any(|word| readable.contains(word)), "{path}");
@@ -135,9 +140,9 @@ async fn only_a_restore_needs_the_private_key_and_no_plain_backup_follows_an_enc
     let found = world.verify().await;
     assert!(found.faults.is_empty() && found.not_decrypted > 0);
     assert!(matches!(world.restored(None).await, Err(BackupError::NoIdentity)));
-    world.add_private_key();
+    world.use_keys(Some(private_keys(IDENTITY)), None);
     assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
-    world.options.recipient = None;
+    world.use_keys(None, None);
     assert!(matches!(world.create().await, Err(BackupError::WouldBePlain)));
 }
 
@@ -228,14 +233,89 @@ async fn a_prune_keeps_the_last_intact_backup_if_the_newest_lacks_an_object() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wrong_private_key_is_no_damage() {
-    let mut world = filled(1);
-    world.options.recipient = Some(age::pq::Identity::generate().to_public().to_string().parse().unwrap());
+async fn a_private_key_accepts_neither_plain_backups_nor_those_for_another_key() {
+    let other = age::pq::Identity::generate().to_string();
+    for recipient in [None, Some(recipient())] {
+        let is_encrypted = recipient.is_some();
+        let mut world = filled(1);
+        world.use_keys(None, recipient);
+        world.create().await.unwrap();
+        world.use_keys(Some(private_keys(other.expose_secret())), None);
+        let found = world.verify().await;
+        assert!(
+            found.newest_intact.is_none() && found.faults.iter().all(|fault| fault.fault == "not authentic")
+        );
+        assert!(matches!(world.restored(None).await, Err(BackupError::NotAuthentic(_))));
+        world.use_keys(Some(private_keys(&format!("{}\n# old\n{IDENTITY}", other.expose_secret()))), None);
+        assert_eq!(world.verify().await.faults.is_empty(), is_encrypted);
+    }
+}
+
+/// Ships `count` backups beside a writer.
+async fn ship_changes(world: &World, count: usize) {
+    let write = async {
+        for _ in 1..count {
+            sleep(Duration::from_secs(1)).await;
+            world.cluster.write_random_batch(8, 3).await;
+        }
+    };
+    tokio::join!(world.ship(count), write).0.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_object_that_somebody_else_has_written_is_accepted() {
+    let mut world = filled(3);
+    world.use_keys(Some(private_keys(IDENTITY)), Some(recipient()));
+    ship_changes(&world, 4).await;
+    let forger = World::new(1).repository;
+    forger.cluster.set(Some(world.cluster.id));
+    let mut staging = World::new(2);
+    staging.use_keys(None, Some(recipient()));
+    simulate_clocks(WallMs(world.times().await[0].0));
+    let mut refused = 0;
+    for path in world.paths().await.iter().filter(|path| path.as_ref() != "repository") {
+        let name = Name::parse(path.as_ref()).unwrap();
+        let content = world.repository.content(name).await.unwrap();
+        let original = world.store.get(path).await.unwrap().bytes().await.unwrap();
+        for (writer, to) in
+            [(&forger, None), (&forger, Some(recipient())), (&staging.repository, Some(recipient()))]
+        {
+            world.store.put(path, writer.pack(name, &content, to.as_ref()).unwrap().into()).await.unwrap();
+            let found = world.verify().await;
+            let [fault] = &found.faults[..] else { panic!("{path}: {found:?}") };
+            assert_eq!((fault.object.as_str(), fault.fault), (path.as_ref(), "not authentic"));
+            refused += usize::from(world.restored(None).await.is_err());
+        }
+        world.store.put(path, original.into()).await.unwrap();
+    }
+    assert!(
+        refused >= 3 * 6,
+        "the manifest, the contents, the catalog, the base, chunks and changes: {refused}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_does_not_know_its_newest_backup_stops_and_warns_every_restore() {
+    let world = filled(1);
+    world.ship(1).await.unwrap();
     world.create().await.unwrap();
-    world.add_private_key();
-    let found = world.verify().await;
-    assert!(found.faults.is_empty() && found.for_another_key > 0, "{found:?}");
-    assert!(matches!(world.restored(None).await, Err(BackupError::WrongIdentity)));
+    let shipped = world.times().await[1];
+    let now = BackupTime::now();
+    let leased = [Lease { run: RunId(1), purpose: Purpose::Ship(NODE), renewed: now }];
+    let may_ship = async |run, time, is_alone, own: &[Lease]| {
+        let mut witness = Witness::default();
+        witness.run = Some(RunId(run));
+        witness.time = time;
+        check_history(&world.repository, &RefCell::new(witness), NODE, is_alone, own, now).await.is_ok()
+    };
+    assert!(may_ship(1, shipped.0, true, &leased).await, "a restart");
+    assert!(!may_ship(2, shipped.0, true, &leased).await, "a copy has begun a run");
+    assert!(!may_ship(1, shipped.0 - 1, false, &leased).await, "a copy of a cluster");
+    assert!(may_ship(1, shipped.0 - 1, false, &[]).await, "one disk of a cluster was set back");
+    assert!(!world.verify().await.forked);
+    assert!(!may_ship(1, shipped.0 - 1, true, &[]).await, "a copy has written a backup");
+    let (_, report) = world.restore(&world.cluster, None, PartitionFilter::All).await.unwrap();
+    assert!(world.verify().await.forked && report.warnings[0].contains("Two copies"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,12 +25,12 @@ async fn run(seed: u64, flaw: Option<Flaw>) -> Result<usize, String> {
             return Err(format!("{faults:?}"));
         }
         for time in world.times().await {
-            let (items, complete_until) = world
+            let (items, report) = world
                 .restore(&target, Some(time), PartitionFilter::All)
                 .await
                 .map_err(|error| error.to_string())?;
             let history = world.cluster.history.borrow();
-            let first = history.iter().rposition(|(_, ended, _)| *ended < complete_until).unwrap();
+            let first = history.iter().rposition(|(_, ended, _)| *ended < report.complete_until).unwrap();
             if !history[first..]
                 .iter()
                 .take_while(|(began, ..)| *began <= time)

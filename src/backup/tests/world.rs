@@ -1,11 +1,11 @@
 //! A slow repository in memory, and the commands on it.
 
 use super::model::{Items, Model};
-use crate::capture::Run;
+use crate::capture::{Run, Shipper};
 use crate::repository::lease::{Leases, Purpose};
 use crate::{
     BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter, PrivateKeys,
-    Repository, Restore, RestoreMode, RestoreOptions, Verification,
+    Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime, Verification,
 };
 use futures_util::TryStreamExt;
 use object_store::memory::InMemory;
@@ -18,8 +18,12 @@ use std::time::Duration;
 use troupe_base::clock::{WallMs, simulate_clocks};
 use troupe_base::ids::NodeId;
 
-pub(super) const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf";
-const IDENTITY: &str = "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
+const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttavsfjjxu5qw5mqvpj2gf";
+const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
+pub(super) const IDENTITY: &str =
+    "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
+
+pub(super) const NODE: NodeId = NodeId([0; 32]);
 
 pub(super) struct World {
     pub(super) cluster: Model,
@@ -33,16 +37,15 @@ impl World {
     pub(super) fn new(seed: u64) -> World {
         simulate_clocks(WallMs(1_000_000_800_000 - 5_000));
         let store = Arc::new(InMemory::new());
-        let repository = slow(&store, None);
+        let repository = slow(&store, None, None);
         let options = BackupOptions::default();
         let meter = Meter::default();
         World { cluster: Model::new(seed), store, repository, options, meter }
     }
 
-    pub(super) fn add_private_key(&mut self) {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, IDENTITY).unwrap();
-        self.repository = slow(&self.store, Some(PrivateKeys::read(file.path()).unwrap()));
+    pub(super) fn use_keys(&mut self, keys: Option<PrivateKeys>, recipient: Option<Recipient>) {
+        self.repository = slow(&self.store, keys, recipient);
+        self.repository.cluster.set(Some(self.cluster.id));
     }
 
     pub(super) async fn create(&self) -> Result<CreatedBackup, BackupError> {
@@ -53,8 +56,8 @@ impl World {
     pub(super) async fn ship(&self, mut count: usize) -> Result<CreatedBackup, BackupError> {
         let World { cluster, options, meter, .. } = self;
         let leases = &Leases::new(&self.repository);
-        self.repository.claim(cluster.id, options.recipient.is_some()).await?;
-        leases.take(Purpose::Ship(NodeId([0; 32]))).await?;
+        self.repository.claim(cluster.id).await?;
+        leases.take(Purpose::Ship(NODE)).await?;
         let run = Run {
             cluster: Cluster(cluster),
             id: cluster.id,
@@ -62,6 +65,7 @@ impl World {
             options,
             meter,
             interval: Duration::from_secs(1),
+            shipper: Some(Shipper { node: NODE, announce: &|_| {} }),
         };
         let on_backup = &mut |backup| {
             count -= 1;
@@ -70,23 +74,24 @@ impl World {
         leases.keep_during(run.capture(on_backup)).await
     }
 
-    /// Restores exactly into `target`. Returns its items, and the time until which the backup is complete.
+    /// Restores exactly into `target`. Returns its items and the report.
     pub(super) async fn restore(
         &self,
         target: &Model,
         at: Option<BackupTime>,
         partitions: PartitionFilter,
-    ) -> Result<(Items, BackupTime), BackupError> {
+    ) -> Result<(Items, RestoreReport), BackupError> {
         let options = RestoreOptions {
             bucket: Some("mail".to_owned()),
             partitions,
             into: None,
-            at,
+            at: at.map(RestoreTime::At),
+            revives_access: false,
             mode: RestoreMode::Exact,
         };
         let done =
             Restore::plan(Cluster(target), &self.repository, &options, &self.meter).await?.apply().await?;
-        Ok((target.items(), done.complete_until))
+        Ok((target.items(), done))
     }
 
     pub(super) async fn restored(&self, at: Option<BackupTime>) -> Result<Items, BackupError> {
@@ -118,7 +123,17 @@ impl World {
     }
 }
 
-fn slow(store: &Arc<InMemory>, keys: Option<PrivateKeys>) -> Repository {
+pub(super) fn recipient() -> Recipient {
+    Recipient::new(RECIPIENT, AUTH_KEY).unwrap()
+}
+
+pub(super) fn private_keys(text: &str) -> PrivateKeys {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    PrivateKeys::read(file.path()).unwrap()
+}
+
+fn slow(store: &Arc<InMemory>, keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
     let delay = Duration::from_millis(15);
     let delays = ThrottleConfig {
         wait_delete_per_call: delay,
@@ -128,5 +143,10 @@ fn slow(store: &Arc<InMemory>, keys: Option<PrivateKeys>) -> Repository {
         wait_put_per_call: delay,
         ..ThrottleConfig::default()
     };
-    Repository::new(Box::new(ThrottledStore::new(Arc::clone(store), delays)), "memory".parse().unwrap(), keys)
+    Repository::new(
+        Box::new(ThrottledStore::new(Arc::clone(store), delays)),
+        "memory".parse().unwrap(),
+        keys,
+        recipient,
+    )
 }

@@ -17,10 +17,10 @@ use tokio::time::timeout;
 use troupe_backup::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter, PartitionFilter,
     PrivateKeys, Recipient, Repository, RepositoryLocation, Restore, RestoreCounts, RestoreMode,
-    RestoreOptions,
+    RestoreOptions, RestoreTime,
 };
 use troupe_base::ids::PartitionKey;
-use troupe_config::duration;
+use troupe_config::{Secret, duration};
 use troupe_control::Alias;
 
 /// `list`, `verify` and `prune` do not ask for the `client`, so they need neither a node nor its configuration.
@@ -31,10 +31,18 @@ pub(super) async fn run(
 ) -> Result<Report, CliError> {
     let display = Display::new(is_quiet);
     match command {
-        BackupCommand::Create { repository, bucket, recipient, plain_secrets } => {
+        BackupCommand::AuthKey { identity } => {
+            let keys = PrivateKeys::read(&identity)?.auth_keys();
+            Ok(Report::new(&keys, keys.join("\n")).short(keys.join("\n")))
+        }
+        BackupCommand::Create { repository, bucket, recipient, auth_key, plain_secrets } => {
+            let auth_key = auth_key.map(|file| Secret::read_file(&file, true)).transpose();
+            let auth_key = auth_key.map_err(|error| BackupError::Refused(format!("--auth-key: {error}")))?;
+            let auth_key = auth_key.as_ref().map_or("", Secret::reveal);
+            let recipient = recipient.map(|text| Recipient::new(&text, auth_key)).transpose()?;
             let node = NodeAccess::connect(client()?, "CreateBackup").await?;
-            let repository = Repository::open_or_create(&repository.repository)?;
-            let options = BackupOptions { buckets: bucket, recipient, has_plain_secrets: plain_secrets };
+            let repository = Repository::open_or_create(&repository.repository, recipient)?;
+            let options = BackupOptions { buckets: bucket, has_plain_secrets: plain_secrets };
             let backup = display
                 .during(troupe_backup::create(Cluster(&node), &repository, &options, &display.meter))
                 .await?;
@@ -49,15 +57,16 @@ pub(super) async fn run(
             let found = display.during(troupe_backup::verify(&repository, &display.meter)).await?;
             let failure = match found.newest_intact {
                 _ if !found.faults.is_empty() => Some("some objects of the repository cannot be used"),
-                _ if found.for_another_key > 0 => {
-                    Some("some backups are encrypted to another key than those in the file of --identity")
-                }
+                _ if found.forked => Some(
+                    "two copies of the cluster have used the repository: when only the original does, delete its object `fork`",
+                ),
                 None => Some("the repository has no complete backup"),
                 Some(newest) => max_age
                     .filter(|age| BackupTime::now().since(newest) > *age)
                     .map(|_| "the newest backup is older than --max-age"),
             };
-            Ok(Report::new(&found, text::verified(&found)).failing(failure.map(CliError::BadBackups)))
+            Ok(Report::new(&found, text::verified(&found, identity.identity.is_some()))
+                .failing(failure.map(CliError::BadBackups)))
         }
         BackupCommand::Restore(args) => restore(client()?, &args, &display).await,
         BackupCommand::Prune { repository, keep, dry_run } => {
@@ -69,6 +78,11 @@ pub(super) async fn run(
     }
 }
 
+/// Whether a text has more than the beginning of a private key of age.
+pub(super) fn holds_private_key(text: &str) -> bool {
+    text.split_once("AGE-SECRET-KEY-").is_some_and(|(_, rest)| rest.len() > 32)
+}
+
 async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Result<Report, CliError> {
     let node = NodeAccess::connect(client, "RestoreBackup").await?;
     let repository = open(&args.repository, &args.identity).await?;
@@ -76,7 +90,7 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
     let restore =
         display.during(Restore::plan(Cluster(&node), &repository, &options, &display.meter)).await?;
     let plan = restore.report();
-    let text = text::planned(restore.report(), &options);
+    let text = text::planned(plan, &options);
     let has_work = options.bucket.is_none()
         || plan.buckets.iter().any(|bucket| bucket.new || bucket.items.written() > 0);
     if options.partitions != PartitionFilter::All
@@ -103,6 +117,12 @@ async fn open(repository: &RepositoryArg, identity: &IdentityArg) -> Result<Repo
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
+    /// Print the secret that authenticates encrypted backups; nodes need it, and cannot decrypt with it
+    AuthKey {
+        /// The file with the private key, which `age-keygen` makes
+        #[arg(long, value_name = "FILE")]
+        identity: PathBuf,
+    },
     /// Back up the cluster; only what the repository lacks is uploaded
     Create {
         #[command(flatten)]
@@ -112,7 +132,10 @@ pub(crate) enum BackupCommand {
         bucket: Vec<String>,
         /// Encrypt to this public key, which `age-keygen` makes; the backup then holds the secrets of access keys
         #[arg(long, value_name = "KEY")]
-        recipient: Option<Recipient>,
+        recipient: Option<String>,
+        /// The file with that key's authentication key, which `troupe backup auth-key` prints
+        #[arg(long, value_name = "FILE", requires = "recipient")]
+        auth_key: Option<PathBuf>,
         /// Store the secrets of access keys although the backup is not encrypted
         #[arg(long, conflicts_with = "recipient")]
         plain_secrets: bool,
@@ -122,7 +145,7 @@ pub(crate) enum BackupCommand {
         #[command(flatten)]
         repository: RepositoryArg,
     },
-    /// Read every object, and name the backups that need a damaged or missing one
+    /// Read every object, and name the backups that need a damaged, missing or forged one
     Verify {
         #[command(flatten)]
         repository: RepositoryArg,
@@ -156,7 +179,7 @@ pub(crate) struct RepositoryArg {
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArg {
-    /// The file with the private key of an encrypted backup
+    /// The file with the private key; with it, only backups that were written for that key are accepted
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Option<PathBuf>,
 }
@@ -179,10 +202,13 @@ pub(crate) struct RestoreArgs {
     into: Option<Alias>,
     /// Take the newest backup from this time or before: 2030-01-31T12:00:00Z, or "20m ago" [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = time)]
-    at: Option<BackupTime>,
+    at: Option<RestoreTime>,
     /// What happens to the items that the cluster holds
     #[arg(long, default_value = "missing")]
     mode: Mode,
+    /// Give keys and permissions back although they were revoked after the backup
+    #[arg(long, conflicts_with = "into")]
+    revive_access: bool,
     #[command(flatten)]
     pub(super) identity: IdentityArg,
     /// Only read and check the backup, and show what would change
@@ -195,9 +221,9 @@ pub(crate) struct RestoreArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Mode {
-    /// Write only the items that are deleted or absent
+    /// Write only the items that are deleted or absent, released locks and closed sessions included
     Missing,
-    /// Also overwrite the items that differ
+    /// Also overwrite the items that differ, which sets counters back
     Replace,
     /// Also delete the items that the backup lacks
     Exact,
@@ -215,6 +241,7 @@ impl RestoreArgs {
             partitions: partitions.unwrap_or(PartitionFilter::All),
             into: self.into.clone(),
             at: self.at,
+            revives_access: self.revive_access,
             mode: match self.mode {
                 Mode::Missing => RestoreMode::Missing,
                 Mode::Replace => RestoreMode::Replace,
@@ -237,17 +264,18 @@ fn retention(text: &str) -> Result<Duration, &'static str> {
     if is_ambiguous { Err("write `mo` for months, or `min` for minutes") } else { parse_span(text) }
 }
 
+fn time(text: &str) -> Result<RestoreTime, String> {
+    match text.strip_suffix(" ago").and_then(|ago| parse_span(ago).ok()) {
+        Some(ago) => Ok(RestoreTime::Ago(ago)),
+        None => timestamp(text).map(RestoreTime::At).map_err(|rule| format!("{rule}, or \"20m ago\"")),
+    }
+}
+
 /// A time without a zone is refused: a guess could be hours off.
-fn time(text: &str) -> Result<BackupTime, &'static str> {
-    let time = match text.strip_suffix(" ago") {
-        Some(ago) => parse_span(ago).ok().map(|ago| BackupTime::now().minus(ago)),
-        None => text
-            .parse::<Timestamp>()
-            .ok()
-            .and_then(|time| time.as_millisecond().try_into().ok())
-            .map(BackupTime),
-    };
-    time.ok_or("a time with its zone is expected, such as 2030-01-31T12:00:00Z or \"2030-01-31 13:00+01\", or \"20m ago\"")
+fn timestamp(text: &str) -> Result<BackupTime, &'static str> {
+    let time = text.parse::<Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
+    time.map(BackupTime)
+        .ok_or("a time with its zone is expected, such as 2030-01-31T12:00:00Z or \"2030-01-31 13:00+01\"")
 }
 
 /// Sends the requests of a backup or a restore to one call of the admin API.
@@ -336,9 +364,9 @@ mod tests {
 
     #[test]
     fn a_time_that_could_be_misread_is_refused() {
-        assert_eq!(time("1970-01-01 01:00:01+01"), Ok(BackupTime(1000)));
-        assert_eq!(time(&BackupTime(1234).to_string()), Ok(BackupTime(1234)));
-        assert!(time("20m ago").unwrap() <= BackupTime::now().minus(Duration::from_secs(1200)));
+        assert_eq!(time("1970-01-01 01:00:01+01"), Ok(RestoreTime::At(BackupTime(1000))));
+        assert_eq!(time(&BackupTime(1234).to_string()), Ok(RestoreTime::At(BackupTime(1234))));
+        assert_eq!(time("20m ago"), Ok(RestoreTime::Ago(Duration::from_secs(1200))));
         for text in ["", "20m", "-20m ago", "2030-01-31", "2030-01-31T12:00:00", "1700000000"] {
             assert!(time(text).is_err(), "{text}");
         }

@@ -7,6 +7,9 @@ use troupe_backup::{
 use troupe_config::Bytes;
 use troupe_config::duration;
 
+/// `-o json` has all.
+const FAULTS_SHOWN_MAX: usize = 100;
+
 pub(super) fn created(backup: &CreatedBackup) -> String {
     let CreatedBackup { time, buckets, items, .. } = backup;
     let protection = match (backup.encrypted, backup.secrets) {
@@ -47,7 +50,7 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
     )
 }
 
-pub(super) fn verified(found: &Verification) -> String {
+pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
     let mut text = format!(
         "Read {} of {}, {}.\n",
         counted(found.objects, "object"),
@@ -58,7 +61,7 @@ pub(super) fn verified(found: &Verification) -> String {
         text += "No object is damaged or missing.\n";
     } else {
         let time = |time: Option<BackupTime>| time.map_or("-".to_owned(), |time| time.to_string());
-        let rows = found.faults.iter().map(|fault| {
+        let rows = found.faults.iter().take(FAULTS_SHOWN_MAX).map(|fault| {
             vec![
                 fault.object.clone(),
                 fault.fault.to_owned(),
@@ -68,6 +71,9 @@ pub(super) fn verified(found: &Verification) -> String {
             ]
         });
         text += &format!("\n{}\n\n", table(&["Object", "Fault", "Backups affected", "From", "To"], rows));
+        if found.faults.len() > FAULTS_SHOWN_MAX {
+            text += &format!("These are the first of {} faults.\n", found.faults.len());
+        }
         text += "Move the damaged objects out of the repository, and run `troupe backup create`. It uploads again what the \
                  cluster still holds. Restart the node that ships a continuous backup, so that it does the same. \
                  A backup that still lacks an object then is lost in part, and is reported until it is pruned.\n";
@@ -75,8 +81,9 @@ pub(super) fn verified(found: &Verification) -> String {
     if let Some(newest) = found.newest_intact {
         text += &format!("The newest intact backup is of {newest}, {} ago.\n", age(newest));
     }
-    if found.not_decrypted > 0 {
-        text += "With --identity, this also checks that your private key decrypts the backups.\n";
+    if !has_identity {
+        text +=
+            "Only checksums were compared. For encrypted backups, --identity also proves who wrote them.\n";
     }
     text
 }
@@ -90,9 +97,10 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
 }
 
 pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String {
+    let distance = duration(plan.asked.since(plan.time).as_secs());
     let distance = match options.at {
-        Some(at) => format!("{} before the time that you gave", duration(at.since(plan.time).as_secs())),
-        None => format!("the newest, {} old; --at chooses an earlier one", age(plan.time)),
+        Some(_) => format!("{distance} before the time that you gave"),
+        None => format!("the newest, {distance} old; --at chooses an earlier one"),
     };
     let rows = plan.buckets.iter().map(|bucket| {
         let RestoreCounts { added, changed, deleted, unchanged, kept, expired } = bucket.items;
@@ -110,9 +118,8 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String 
     if options.bucket.is_none() || (options.into.is_none() && plan.buckets.iter().any(|bucket| bucket.new)) {
         text += "Names, permissions, quotas and CORS rules are restored too, where none are set.\n";
     }
-    if !plan.keys.is_empty() {
-        text += &format!("Access keys to create: {}.\n", plan.keys.len());
-    }
+    text.extend(plan.keys.iter().map(|key| format!("Key to create: {key}\n")));
+    text.extend(plan.grants.iter().map(|grant| format!("Permission to give: {grant}\n")));
     (text + &plan.warnings.join("\n")).trim_end().to_owned()
 }
 

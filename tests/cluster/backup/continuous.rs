@@ -1,7 +1,8 @@
-use super::repository::{Repository, fill, items};
+use super::repository::{Repository, fill, items, text};
 use serde_json::json;
 use std::fs;
-use troupe_harness::{Cluster, program, wait_for_text, wait_until};
+use std::process::Command;
+use troupe_harness::{Cluster, faketime, program, wait_for_text, wait_until};
 
 fn the_shipper(cluster: &Cluster) -> usize {
     wait_until("one node ships", || {
@@ -66,4 +67,48 @@ fn a_repository_that_cannot_be_used_is_an_alarm_and_a_new_cluster_leaves_old_bac
     wait_for_text("another cluster", || alarms(&new));
     repository.run(&new.members[0].cli, "restore --yes");
     assert_eq!(items(&new.client(0)), stored);
+}
+
+#[test]
+fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
+    let repository = Repository::folder();
+    let mut cluster = Cluster::start_under(1, "", &repository.settings());
+    let cli = cluster.members[0].cli.clone();
+    let meta = cluster.home(0).path().join("meta");
+    let image = repository.home.path().join("image");
+    repository.wait_until_shipped(&cli);
+    cluster.stop(0);
+    assert!(Command::new("cp").arg("-a").args([&meta, &image]).status().unwrap().success());
+    cluster.start_node(0);
+    cluster.wait_until_served(0);
+    fill(&cluster.client(0), "original", 1, 2, 8);
+    let stored = items(&cluster.client(0));
+    repository.wait_until_shipped(&cli);
+    repository.run(&cli, "verify");
+    cluster.stop(0);
+    fs::remove_dir_all(&meta).unwrap();
+    fs::rename(image, meta).unwrap();
+    cluster.start_node(0);
+    wait_for_text("a copy of this node", || cluster.try_command(0, &["alarms"]).text());
+    assert_eq!(repository.restored(&cluster, 0, ""), stored);
+    repository.refuses(&cli, "verify", "two copies");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_node_whose_clock_is_behind_dates_its_backups_by_the_clusters_time() {
+    let library = faketime().expect("libfaketime is installed");
+    let repository = Repository::folder();
+    let mut cluster = Cluster::start(3);
+    cluster.stop(0);
+    let clock =
+        [("LD_PRELOAD", library.to_str().unwrap()), ("FAKETIME", "-130"), ("DONT_FAKE_MONOTONIC", "1")];
+    cluster.start_node_under(0, &clock);
+    wait_for_text("clock_off", || cluster.try_command(0, &["alarms"]).text());
+    let cli = &cluster.members[0].cli;
+    let before = text(&repository.run(&cluster.members[1].cli, "create")["time"]);
+    fill(&cluster.client(1), "bug", 1, 1, 1);
+    let time = text(&repository.run(cli, "create")["time"]);
+    assert!(time > before, "{time} {before}");
+    assert!(repository.restored(&cluster, 1, &format!("--at {before}")).is_empty());
 }

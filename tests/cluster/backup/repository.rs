@@ -10,6 +10,8 @@ pub(super) const RECIPIENT: &str = "age1vtqq9lm7s7s72un8c632p9zev6zkl6vdan53ttav
 pub(super) const IDENTITY: &str =
     "AGE-SECRET-KEY-1UMK4CE9KMA8G4X8GA7ZT7QUJ6T4C9KZWWJFTFQYXMSNVFCESPEYQCTKYGJ";
 
+pub(super) const AUTH_KEY: &str = "93a575a589accf85580b13b658d3e738ef09bf4606649ccb83ebe08077342ff2e6b1931a";
+
 /// The sorted values of each item, each with its time of expiry.
 pub(super) type Items = BTreeMap<(String, String), Vec<String>>;
 

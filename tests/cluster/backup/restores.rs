@@ -1,4 +1,4 @@
-use super::repository::{IDENTITY, RECIPIENT, Repository, fill, items, text, written};
+use super::repository::{AUTH_KEY, IDENTITY, RECIPIENT, Repository, fill, items, text, written};
 use serde_json::{Value, json};
 use troupe_harness::{Admin, BUCKET, Cluster, Node, base64, now_s, program, wait_for_status};
 
@@ -44,7 +44,11 @@ fn an_encrypted_backup_of_four_nodes_brings_everything_back_on_one() {
     client.insert_batch(&json!(batch)).expect(204);
     let stored = items(&client);
     assert_eq!(stored[&("lease".into(), "l".into())], [format!("\"\" {expires}")]);
-    let create = format!("create --recipient {RECIPIENT}");
+    repository.refuses(&cluster.members[0].cli, &format!("create --recipient {RECIPIENT}"), "auth-key");
+    let misplaced = cluster.members[0].cli.fail(&["backup", "create", "x", "--recipient", IDENTITY]);
+    assert!(!misplaced.err.contains(&IDENTITY[20..]), "{misplaced:?}");
+    let auth_key = repository.home.write("auth", AUTH_KEY);
+    let create = format!("create --recipient {RECIPIENT} --auth-key {}", auth_key.display());
     assert_eq!(repository.run(&cluster.members[0].cli, &create)["items"], stored.len());
     let again = repository.run(&cluster.members[3].cli, &create);
     assert!(again["uploadedBytes"].as_u64().unwrap() < 10_000, "{again}");
@@ -125,6 +129,41 @@ fn a_deleted_bucket_returns_by_undelete_or_from_a_backup_but_a_revoked_permissio
     admin.deny(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
     assert_eq!(written(&repository.run(cli, "restore --bucket mail --yes")), [3, 0, 0]);
     client.put("p0", "x", None, "v").expect(403);
+    admin.allow(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
+    empty();
+    admin.deny(&admin.bucket_id("mail"), &cluster.credentials, &["write"]);
+    cli.run(&["bucket", "delete", "mail", "--yes"]);
+    repository.run(cli, "restore --bucket mail --yes");
+    assert_eq!(items(&client), before.0);
+    client.put("p0", "x", None, "v").expect(403);
+}
+
+#[test]
+fn items_go_back_in_time_but_revocations_do_not_unless_the_operator_asks() {
+    let [old, new, revived] = [(); 3].map(|()| Cluster::start_at_once(&program(), 1, "", &[]));
+    let repository = Repository::folder();
+    let admin = old.admin(0);
+    let mail = admin.create_bucket("mail");
+    let keys =
+        ["kept", "deleted", "denied", "disabled", "revoked"].map(|name| admin.create_key(name, "garage"));
+    keys.iter().for_each(|key| admin.allow(&mail, key, &["read"]));
+    let policy = json!({ "expires": now_s() + 3600, "bucket": "mail", "prefix": "u/ann/", "read": true });
+    let time = text(&repository.run(&old.members[0].cli, "create --plain-secrets")["time"]);
+    old.command(0, &["key", "delete", "deleted", "--yes"]);
+    admin.deny(&mail, &keys[2], &["read"]);
+    let past = json!({ "expiration": "2020-01-01T00:00:00Z" });
+    admin.post("/v2/UpdateKey", &[("id", &keys[3].key_id)], &past).expect(200);
+    old.command(0, &["key", "revoke", "revoked", "--prefix", "u/ann/"]);
+    repository.run(&old.members[0].cli, "create --plain-secrets");
+    for (cluster, option, expected) in
+        [(&new, "", [200, 403, 403, 403, 403]), (&revived, "--revive-access", [200; 5])]
+    {
+        let report = repository.run(&cluster.members[0].cli, &format!("restore --at {time} --yes {option}"));
+        let read =
+            |key| cluster.client(0).with_key(key).in_bucket("mail").delegated(&policy).index(&[]).status;
+        assert_eq!(keys.each_ref().map(read), expected, "{report}");
+        assert!(report["grants"].to_string().contains(&format!("{} on mail: read", keys[0].key_id)));
+    }
 }
 
 #[test]

@@ -69,6 +69,10 @@ fn a_store_that_is_wrongly_credentialed_full_or_unreachable_fails_a_backup_and_h
     let stored = items(&client);
     fill(&client, "later", 10, 20, 2000);
 
+    let endpoint =
+        repository.environment.insert("AWS_ENDPOINT_URL", "http://u:p@localhost".to_owned()).unwrap();
+    repository.refuses(cli, "list", "without a user or a password");
+    repository.environment.insert("AWS_ENDPOINT_URL", endpoint);
     let secret = repository.environment.insert("AWS_SECRET_ACCESS_KEY", "wrong".to_owned()).unwrap();
     repository.refuses(cli, "create", "AWS_SECRET_ACCESS_KEY");
     repository.environment.insert("AWS_SECRET_ACCESS_KEY", secret);
