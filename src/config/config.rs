@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 use troupe_base::limits;
-use troupe_transport::PeerAddr;
+use troupe_transport::{LinkTimeouts, PeerAddr};
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -70,6 +70,7 @@ pub struct RpcConfig {
     pub previous_secret: Option<Secret>,
     /// Nodes to connect to at first.
     pub bootstrap_peers: Vec<PeerAddr>,
+    pub timeouts: LinkTimeouts,
 }
 
 /// Automatic creation of a new cluster's first layout.
@@ -226,6 +227,7 @@ impl Config {
                 secret: None,
                 previous_secret: None,
                 bootstrap_peers: Vec::new(),
+                timeouts: LinkTimeouts::default(),
             },
             bootstrap: BootstrapConfig::default(),
             k2v: K2vConfig { bind_addr: None, region: REGION_DEFAULT.to_owned(), tls: None },

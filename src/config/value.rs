@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
-use troupe_base::limits::{REPLICATION_FACTOR_MAX, SHARD_COUNT};
+use troupe_base::limits::{LINK_TIMEOUT_MS, REPLICATION_FACTOR_MAX, SHARD_COUNT};
 use troupe_transport::PeerAddr;
 
 /// The largest size limit. LMDB and postcard use 32-bit lengths, so values and bodies must stay well below that.
@@ -86,6 +86,11 @@ impl Setting<'_> {
 
     pub(super) fn milliseconds(&self) -> Parsed<Duration> {
         self.or_refuse(self.as_number().map(Duration::from_millis), "a number of milliseconds")
+    }
+
+    pub(super) fn link_timeout(&self) -> Parsed<Duration> {
+        let time_ms = self.as_number().filter(|time_ms| LINK_TIMEOUT_MS.contains(time_ms));
+        self.or_refuse(time_ms.map(Duration::from_millis), "a number of milliseconds from 1000 to 600000")
     }
 
     pub(super) fn interval(&self) -> Parsed<Duration> {

@@ -26,7 +26,7 @@ use troupe_membership::incarnation::actor::CommitPositions;
 use troupe_membership::{AdvertisedAddr, MemberId, Membership};
 use troupe_store::journalled::NodeStore;
 use troupe_transport::tcp::{KnownPeers, Tcp, TcpOptions};
-use troupe_transport::{Duplicate, Environment, LinkTimeouts, PeerAddr, RpcSecret, Services, Transport};
+use troupe_transport::{Duplicate, Environment, PeerAddr, RpcSecret, Services, Transport};
 
 /// How often the store's latest commit is read and changes to the known peers are saved.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ impl Rpc {
             boot,
             run: rand::rng().next_u64(),
             public_addr: public_addr.clone(),
-            timeouts: LinkTimeouts::default(),
+            timeouts: config.rpc.timeouts,
             environments: Arc::new(move || published.load().to_vec()),
             disk: Arc::new(move || disk.state()),
             peers: config.rpc.bootstrap_peers.clone(),

@@ -26,6 +26,7 @@ fn samples(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {
     match kind {
         "text" => (&[], &["3", "true"]),
         "integer" => (&["3"], &["true", "0.5", "\"x\""]),
+        "milliseconds" => (&["1000", "600000"], &["999", "600001", "true"]),
         "boolean" => (&["true", "false"], &["3", "\"x\""]),
         "list" => (&["[\"x:1\"]"], &["3", "[3]"]),
         "size" => (&["1048576", "\"1MiB\""], &["true", "\"x\""]),
@@ -76,6 +77,13 @@ fn every_documented_key_takes_what_the_page_says() {
 }
 
 #[test]
+fn each_timeout_of_the_links_has_its_own_key() {
+    let text = with_key("rpc_ping_timeout_msec", "10000") + "rpc_timeout_msec = 20000\n";
+    let timeouts = Config::parse(Path::new("f.toml"), &text, &BTreeMap::new()).unwrap().rpc.timeouts;
+    assert_eq!((timeouts.ping.as_secs(), timeouts.transfer.as_secs()), (10, 20));
+}
+
+#[test]
 fn every_ignored_key_and_every_other_variable_is_named() {
     let page = repository("docs/reference/configuration.md");
     let ignored = KEYS.iter().filter(|key| key.store.is_none()).map(|key| key.path.to_owned());
@@ -106,6 +114,8 @@ fn documented_defaults_are_the_defaults() {
     assert_eq!(number("troupe.slow_request_ms"), config.requests.slow_request.as_millis());
     assert_eq!(text("troupe.log_partition_keys"), config.requests.log_partition_keys.to_string());
     assert_eq!(number("troupe.stop_delay_seconds"), u128::from(config.stop_delay.as_secs()));
+    assert_eq!(number("rpc_ping_timeout_msec"), config.rpc.timeouts.ping.as_millis());
+    assert_eq!(number("rpc_timeout_msec"), config.rpc.timeouts.transfer.as_millis());
     assert_eq!(text("rpc_bind_addr"), config.rpc.bind_addr.to_string());
     assert_eq!(text("k2v_api.s3_region"), config.k2v.region);
     assert_eq!(text("troupe.durability"), format!("{:?}", config.store.durability).to_lowercase());
