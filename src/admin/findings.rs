@@ -223,15 +223,25 @@ fn of_absence(snapshot: &ControlSnapshot, id: NodeId, peer: Option<&PeerInfo>) -
         return None;
     }
     let node = label(id, peer);
-    let state = state.word();
-    let mut text = format!(
-        "{node} has a role and is {state}: start it, or replace it with `troupe layout replace {id} NEW`"
-    );
+    let (kind, mut text) = if state == PeerLiveness::NotConnected {
+        let addr = peer.and_then(|peer| peer.addr.as_deref()).unwrap_or("HOST:PORT");
+        let text = format!(
+            "this node has no link to {node}, which other nodes report as running: check the network and the firewalls \
+             between the two, or correct the address in `troupe node connect {id}@{addr}`"
+        );
+        (FindingKind::LinkBroken, text)
+    } else {
+        let text = format!(
+            "{node} has a role and is down, or cut off from every node that this one reaches: repair the network, start \
+             it, or replace it with `troupe layout replace {id} NEW`"
+        );
+        (FindingKind::NodeAway, text)
+    };
     let newest = snapshot.layout.version().number;
     if snapshot.layout.withdrawal(newest).is_some_and(|(_, back)| !back.roles.contains_key(&id)) {
         text += &format!(", or undo the change with `troupe layout withdraw --version {newest}`");
     }
-    Some(FindingKind::NodeAway.found(text).about(id))
+    Some(kind.found(text).about(id))
 }
 
 fn label(id: NodeId, peer: Option<&PeerInfo>) -> String {

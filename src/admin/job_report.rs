@@ -133,6 +133,7 @@ finding_kinds! {
     "warning" {
         Joining = "joining",
         NodeAway = "node_away",
+        LinkBroken = "link_broken",
         LayoutWithdrawn = "layout_withdrawn",
         DataLoss = "data_loss",
         OtherConfiguration = "other_configuration",

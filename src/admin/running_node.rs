@@ -2,8 +2,8 @@
 
 use super::job_report::JobReport;
 use super::model::{
-    BucketUsage, DiskReadsResp, FreeSpaceResp, ListLargestPartitionsResponse, LocalAnswer, LocalCall,
-    LocalServing, MemoryResp, PartitionConflicts, RepairType,
+    BucketUsage, DiskReadsResp, FreeSpaceResp, LinkResp, ListLargestPartitionsResponse, LocalAnswer,
+    LocalCall, LocalServing, MemoryResp, PartitionConflicts, RepairType,
 };
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use std::collections::BTreeMap;
@@ -141,7 +141,7 @@ pub enum VariableError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PeerLiveness {
     Up,
-    /// Connected, but some node's recent probe got no response.
+    /// Connected, but probes of other nodes or of this one get no timely response.
     Suspected,
     /// Other nodes report it as running, but this node has no connection to it.
     NotConnected,
@@ -194,6 +194,8 @@ pub struct PeerInfo {
     pub clock_ahead_ms: Option<i64>,
     /// The state of its disk, as it last reported.
     pub disk: DiskState,
+    /// `None` without a link, and before its first pong.
+    pub link: Option<LinkResp>,
 }
 
 /// The host name of this machine.

@@ -14,7 +14,7 @@ use troupe_config::Bytes;
 use troupe_config::duration;
 
 /// The columns of the node table.
-const HEAD: [&str; 12] = [
+const HEAD: [&str; 14] = [
     "ID",
     "Hostname",
     "Address",
@@ -24,6 +24,8 @@ const HEAD: [&str; 12] = [
     "Shards",
     "Disk available",
     "Store / memory",
+    "Round trip",
+    "Sent / received",
     "Version",
     "Since",
     "State",
@@ -128,6 +130,10 @@ fn row(node: &NodeResp, shards: String) -> Vec<String> {
         node.data_partition.map_or("-".to_owned(), available),
         node.memory.map_or("-".to_owned(), |memory| {
             format!("{} / {}", Bytes(memory.store_bytes), Bytes(memory.limit_bytes))
+        }),
+        node.link.map_or("-".to_owned(), |link| format!("{:.1} ms", link.round_trip_micros as f64 / 1000.0)),
+        node.link.map_or("-".to_owned(), |link| {
+            format!("{} / {}", Bytes(link.sent_bytes), Bytes(link.received_bytes))
         }),
         text(&node.garage_version).trim_start_matches("troupe ").to_owned(),
         node.state_secs.map_or("-".to_owned(), duration),

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use troupe_admin::model::{DiskReadsResp, FreeSpaceResp, MemoryResp, RepairType, ScrubCommand};
+use troupe_admin::model::{DiskReadsResp, FreeSpaceResp, LinkResp, MemoryResp, RepairType, ScrubCommand};
 use troupe_admin::{
     JobReport, LocalAnswer, LocalCall, NodeStatus, PeerInfo, PeerLiveness, RunningNode, ShardAvailability,
     VariableError, local,
@@ -18,7 +18,7 @@ use troupe_base::ids::NodeId;
 use troupe_base::machine;
 use troupe_gateway::metrics::Exposition;
 use troupe_integrity::repair::{RepairCommand, RepairKind};
-use troupe_membership::{Member, MemberState, Membership};
+use troupe_membership::{MemberState, Membership};
 use troupe_transport::{LinkState, PeerAddr, Transport};
 
 impl RunningNode for NodeParts {
@@ -156,7 +156,7 @@ fn peers_seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership) -> B
         let about = member.and_then(|member| member.about.as_ref());
         let gossiped_addr = member.and_then(|member| member.addr.as_ref()).map(ToString::to_string);
         PeerInfo {
-            state: state(link, member),
+            state: state(link, member.map(|member| member.state)),
             since_s: member.map(|member| membership.ago(member.since).as_secs()),
             addr: gossiped_addr.or_else(|| link.and_then(|link| link.addr.clone())),
             version: about.map(|about| about.version.clone()),
@@ -164,18 +164,39 @@ fn peers_seen(links: &BTreeMap<NodeId, LinkState>, membership: &Membership) -> B
             hostname: about.map(|about| about.hostname.clone()),
             clock_ahead_ms: member.and_then(|member| member.clock_ahead_ms),
             disk: link.filter(|link| link.is_up).map(|link| link.condition.disk).unwrap_or_default(),
+            link: link.filter(|link| link.is_up).and_then(|link| {
+                let LinkState { round_trip_us, sent_bytes, received_bytes, .. } = *link;
+                Some(LinkResp { round_trip_micros: round_trip_us?, sent_bytes, received_bytes })
+            }),
         }
     };
     nodes.into_iter().map(|node| (node, peer(node))).collect()
 }
 
 /// Both sources are needed: a hanging node keeps its links for a while, and a node that is cut off only from this one
-/// still runs.
-fn state(link: Option<&LinkState>, member: Option<&Member>) -> PeerLiveness {
-    match (link.is_some_and(|link| link.is_up), member.map(|member| member.state)) {
+/// still runs. A link that shows life outweighs membership, whose probes do not wait for a full modem queue.
+fn state(link: Option<&LinkState>, member: Option<MemberState>) -> PeerLiveness {
+    let shows_life = link.is_some_and(|link| !link.is_suspected);
+    match (link.is_some_and(|link| link.is_up), member) {
         (true, None | Some(MemberState::Up)) => PeerLiveness::Up,
         (true, Some(MemberState::Suspected)) => PeerLiveness::Suspected,
+        (true, Some(MemberState::Down)) if shows_life => PeerLiveness::Suspected,
         (false, Some(MemberState::Up | MemberState::Suspected)) => PeerLiveness::NotConnected,
         (_, Some(MemberState::Down)) | (false, None) => PeerLiveness::Down,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_down_only_if_neither_its_link_nor_membership_shows_life() {
+        let link = |is_up, is_suspected| LinkState { is_up, is_suspected, ..LinkState::default() };
+        let down = Some(MemberState::Down);
+        assert_eq!(state(Some(&link(true, false)), down), PeerLiveness::Suspected);
+        assert_eq!(state(Some(&link(false, false)), Some(MemberState::Up)), PeerLiveness::NotConnected);
+        assert_eq!(state(Some(&link(true, true)), down), PeerLiveness::Down);
+        assert_eq!(state(Some(&link(false, false)), down), PeerLiveness::Down);
     }
 }

@@ -36,6 +36,8 @@ fn each_link_has_its_round_trip_and_its_bytes() {
             });
         }
     }
+    let status = cluster.command(0, &["status"]);
+    assert!(status.contains("Round trip") && status.matches(" ms ").count() == 2, "{status}");
 }
 
 #[test]

@@ -113,6 +113,7 @@ fn node_resp(admin: &Admin, node: NodeId, role: Option<&NodeRole>, peer: Option<
         data_partition: None,
         metadata_partition: None,
         memory: None,
+        link: peer.and_then(|peer| peer.link),
     }
 }
 

@@ -67,6 +67,21 @@ pub struct NodeResp {
     /// Troupe extension: the size of its store, and its memory.
     #[serde(default)]
     pub memory: Option<MemoryResp>,
+    /// Troupe extension: the responding node's link to it. Null for that node itself, and while there is no link.
+    #[serde(default)]
+    pub link: Option<LinkResp>,
+}
+
+/// The link between two nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct LinkResp {
+    /// The smoothed round trip of pings, in microseconds.
+    pub round_trip_micros: u64,
+    /// Bytes of messages that the responding node has sent over it since its start, without TLS and TCP.
+    pub sent_bytes: u64,
+    /// The same for the messages that it has received.
+    pub received_bytes: u64,
 }
 
 /// The result of connecting to one node.

@@ -147,6 +147,11 @@ impl RunningNode for FixedNode {
             hostname: text("host-b"),
             clock_ahead_ms: state.map(|_| -61_000),
             disk: if *self.is_peer_full.lock().unwrap() { DiskState::Full } else { DiskState::Writable },
+            link: Some(crate::model::LinkResp {
+                round_trip_micros: 50_000,
+                sent_bytes: 1,
+                received_bytes: 2,
+            }),
         };
         BTreeMap::from([(PEER, peer)])
     }

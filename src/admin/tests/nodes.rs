@@ -48,6 +48,7 @@ async fn status_and_health_follow_the_layout() {
         "garageVersion",
         "hostname",
         "lastSeenSecsAgo",
+        "link",
         "memory",
         "metadataPartition",
         "role",
@@ -184,6 +185,25 @@ async fn status_reports_the_state_its_duration_and_the_clock_skew_of_a_peer() {
     let status = api.get("/v2/GetClusterStatus").await;
     assert_eq!(shown(&status["nodes"][1]), (json!(false), json!(90), json!("not connected")));
     assert_eq!(api.get("/v2/GetClusterHealth").await["connectedNodes"], json!(1));
+}
+
+#[actix_rt::test]
+async fn a_running_node_without_a_link_is_not_to_be_started_or_replaced() {
+    let api = Api::without_layout(ListenerAuth::Socket, PortTokens::default()).await;
+    let own = json!({ "id": NODE.to_string(), "zone": "z", "capacity": 1_000_000, "tags": [] });
+    let peer = json!({ "id": PEER.to_string(), "zone": "z", "capacity": null, "tags": [] });
+    api.post("/v2/UpdateClusterLayout", json!({ "roles": [own, peer] })).await;
+    api.post("/v2/ApplyClusterLayout", json!({ "version": 1 })).await;
+    let link = json!({ "roundTripMicros": 50_000, "sentBytes": 1, "receivedBytes": 2 });
+    assert_eq!(api.get("/v2/GetClusterStatus").await["nodes"][1]["link"], link);
+    for (state, expected) in [(PeerLiveness::NotConnected, "link_broken"), (PeerLiveness::Down, "node_away")]
+    {
+        api.set_peer(state);
+        let mut said = findings(&api).await;
+        said.retain(|(kind, _)| kind == "link_broken" || kind == "node_away");
+        assert_eq!(kinds(&said), [expected]);
+        assert_eq!(said[0].1.contains("replace it"), state == PeerLiveness::Down, "{said:?}");
+    }
 }
 
 #[actix_rt::test]

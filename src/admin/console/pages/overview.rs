@@ -163,6 +163,10 @@ fn node_tile(node: &NodeResp) -> Markup {
             @if let Some(memory) = node.memory {
                 p { small { "Store: " (size(memory.store_bytes)) } small { "Memory: " (size(memory.limit_bytes)) } }
             }
+            @if let Some(link) = node.link {
+                p { small { "Round trip from here: " (latency(link.round_trip_micros as f64)) } }
+                p { small { "Sent: " (size(link.sent_bytes)) } small { "Received: " (size(link.received_bytes)) } }
+            }
             p { small { (role) } small { (cell(node.garage_version.as_deref().unwrap_or_default())) } }
         }
     }
