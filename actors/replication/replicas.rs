@@ -21,7 +21,7 @@ use super::transact::shell::finish_idle_proposals;
 use super::transact::{RequestOutcome, TakeKind, TakeWaiter, Transaction};
 use super::write::Writer;
 use futures_util::future::join_all;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, ShardIndex, SortKey};
@@ -214,6 +214,20 @@ impl Replicas {
         emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
     ) -> Result<Vec<ReadProgress>, ReadError> {
         range_read::read(self.router(), partition, readers, limits, self.repair_time, budget, emit).await
+    }
+
+    /// Reads at most [`troupe_base::limits::PAGE_ITEMS_MAX`] numbered queries at the same time. Each partition gets an equal part
+    /// of `budget`. Returns, by number, what `render` made of a query's items and how the query ended.
+    ///
+    /// The queries of a partition are answered together, from one snapshot of each replica. They are left out, and cost
+    /// no budget, if they exceed their part or their read fails: [`Replicas::read_ranges`] then reads them, or says why not.
+    pub async fn read_side_by_side<T: Send>(
+        &self,
+        queries: Vec<(usize, &Partition, ItemsReader)>,
+        budget: &mut PageBudget,
+        render: impl Fn(usize, &str, &Item<'_>) -> T + Sync,
+    ) -> BTreeMap<usize, (Vec<T>, ReadProgress)> {
+        range_read::read_side_by_side(self.router(), queries, self.repair_time, budget, &render).await
     }
 
     /// Lets other tasks run, and then reads as [`Replicas::read_range`] does, with a whole budget. A loop over it yields

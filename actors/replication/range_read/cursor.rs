@@ -64,6 +64,18 @@ impl PageBudget {
         self.siblings = self.siblings.saturating_sub(whole.siblings - part.siblings);
     }
 
+    /// How many parts are left, if a whole page has `parts` equal ones.
+    pub fn parts_left(&self, parts: usize) -> usize {
+        (self.items * parts / PAGE_ITEMS_MAX).min(self.bytes * parts / PAGE_BYTES_MAX)
+    }
+
+    /// The limits of one of `parts` equal parts of what is left.
+    pub(super) fn part(&self, parts: usize) -> PageLimits {
+        let items_max = self.items / parts.max(1);
+        let bytes_max = self.bytes / parts.max(1);
+        PageLimits { items_max, bytes_max, item_bytes_max: bytes_max, ..PageLimits::default() }
+    }
+
     /// Whether the page is full.
     pub fn is_spent(&self) -> bool {
         self.items == 0 || self.bytes == 0 || self.siblings == 0

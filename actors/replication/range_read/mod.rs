@@ -24,7 +24,7 @@ use super::local_replica::{self, PageRequest};
 use super::repair::{RepairTime, read_repair};
 use super::router::Router;
 use cursor::{PageBudget, PageLimits, Selection};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use merge::MergedPage;
 use pages::{Hashes, MergedPages, PageFailure, merged_pages};
@@ -92,6 +92,65 @@ pub(crate) async fn read(
         }
     }
     Ok(results)
+}
+
+/// See [`super::Replicas::read_side_by_side`].
+pub(crate) async fn read_side_by_side<T: Send>(
+    router: &Router,
+    queries: Vec<(usize, &Partition, ItemsReader)>,
+    repair_time: RepairTime,
+    budget: &mut PageBudget,
+    render: &(impl Fn(usize, &str, &Item<'_>) -> T + Sync),
+) -> BTreeMap<usize, (Vec<T>, ReadProgress)> {
+    let mut groups: BTreeMap<&Partition, (Vec<usize>, Vec<ItemsReader>)> = BTreeMap::new();
+    for (number, partition, reader) in queries {
+        groups.entry(partition).or_default().extend([(number, reader)]);
+    }
+    let limits = budget.part(groups.len());
+    let reads = groups.into_iter().map(async |(partition, (numbers, mut readers))| {
+        let mut items: Vec<Vec<T>> = numbers.iter().map(|_| Vec::new()).collect();
+        let mut own = PageBudget::new(limits);
+        let emit =
+            &mut |at: usize, key: &str, item: &Item<'_>| items[at].push(render(numbers[at], key, item));
+        let ends = read_once(router, partition, &mut readers, limits, repair_time, &mut own, emit).await?;
+        let is_whole = ends.len() == numbers.len() && !ends.contains(&ReadProgress::More);
+        is_whole.then(|| (numbers.into_iter().zip(items.into_iter().zip(ends)), own))
+    });
+    let mut answers = BTreeMap::new();
+    for (whole, own) in join_all(reads).await.into_iter().flatten() {
+        answers.extend(whole);
+        budget.take_used(&own, limits);
+    }
+    answers
+}
+
+/// Advances `readers` over one snapshot of each replica. `None` if that fails, or would take a second snapshot.
+async fn read_once(
+    router: &Router,
+    partition: &Partition,
+    readers: &mut [ItemsReader],
+    limits: PageLimits,
+    repair_time: RepairTime,
+    budget: &mut PageBudget,
+    emit: &mut (dyn FnMut(usize, &str, &Item<'_>) + Send),
+) -> Option<Vec<ReadProgress>> {
+    debug_assert!((1..=PAGE_ITEMS_MAX).contains(&readers.len()), "one message holds the queries");
+    let layout = router.layout();
+    if router.is_sole(&layout, partition.shard()) {
+        return read(router, partition, readers, limits, repair_time, budget, emit).await.ok();
+    }
+    // Only a page with room for a second item shows that a query has one.
+    let items_max = (limits.items_max / readers.len()).max(2);
+    let queries: Vec<_> = readers.iter().map(|reader| reader.query_within(items_max)).collect();
+    let request = PageRequest { partition: partition.hash, queries: &queries, limits };
+    let (merged, _) =
+        Box::pin(quorum_pages(router, &layout, partition, request, repair_time, 0)).await.ok()?;
+    let now = router.shards().time().now();
+    let steps = readers.iter_mut().zip(merged.pages).enumerate().map(|(at, (reader, merged))| {
+        reader.set_time(now);
+        reader.step(merged.page, budget, &mut |key, item| emit(at, key, item))
+    });
+    merged.do_all_fit.then(|| steps.collect())
 }
 
 /// See [`super::Replicas::read_logged`].

@@ -71,7 +71,7 @@ pub(crate) async fn merged_pages(
         pages.push(fetch_differences(router, nodes, request, query, page, &mut hashes).await?);
     }
     let hashes = nodes.iter().copied().zip(hashes).collect();
-    Ok(MergedPages { pages, hashes, do_all_fit: do_all_fit && !do_listed_differ })
+    Ok(MergedPages { pages, hashes, do_all_fit: do_all_fit && !do_listed_differ && !do_omitted_differ })
 }
 
 /// The first replica's page for one query, beside the hashes of the others.

@@ -50,6 +50,10 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 200_000;
 /// Beyond it: 400.
 pub(crate) const BATCH_QUERIES_MAX: usize = 50_000;
 
+/// Partitions of a ReadBatch, or queries of a DeleteBatch, that are read side by side. They share the memory of one page, so
+/// each may have 4 KiB and 15 items. Larger ones are read in smaller numbers.
+pub(crate) const SIDE_BY_SIDE_MAX: usize = 64;
+
 /// Bytes that a take expects of each item that it asks for, up to those of one page, and reserves for its response. If the
 /// first item is larger, the take reserves more and starts again. The bytes of one item need no share of the budget.
 pub(crate) const TAKE_BYTES_PER_ITEM: usize = 16 << 10;

@@ -6,12 +6,13 @@ use super::request::{null_is_false, parse_list, range_query};
 use super::service::{Admitted, JSON, Outcome, Service, despite_hang_up};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
-use crate::http::json::{push_bool, push_number, push_string};
-use crate::http::limits::BATCH_QUERIES_MAX;
+use crate::http::json::{push_bool, push_list, push_number, push_string};
+use crate::http::limits::{BATCH_QUERIES_MAX, SIDE_BY_SIDE_MAX};
 use crate::http::response_budget::ResponseBudget;
 use actix_web::HttpResponse;
 use actix_web::http::header::CONTENT_TYPE;
 use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_BYTES_MAX;
@@ -19,9 +20,9 @@ use troupe_causality::Item;
 use troupe_replication::Replicas;
 use troupe_replication::RunningBatch;
 use troupe_replication::range_read::core::{ItemsReader, ReadProgress};
-use troupe_replication::range_read::cursor::PageLimits;
+use troupe_replication::range_read::cursor::{PageBudget, PageLimits};
 use troupe_replication::range_read::{deletion, tombstone};
-use troupe_shard::{BatchPart, ItemWrite};
+use troupe_shard::{BatchPart, ItemWrite, WriteError};
 use troupe_store::range::KeyRange;
 
 pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<Outcome, ApiError> {
@@ -79,7 +80,7 @@ pub fn parse_delete_batch(body: &[u8], grant: &Grant) -> Result<Vec<DeleteQuery>
     validated.collect()
 }
 
-/// Answers the queries one after the other, and each page by page: memory does not grow with what is deleted.
+/// Answers small queries side by side, and a large one page by page: memory does not grow with what is deleted.
 async fn delete_batch(
     service: &Service,
     grant: &Grant,
@@ -91,64 +92,107 @@ async fn delete_batch(
     if shows_counts {
         grant.require_read()?;
     }
-    let mut out = vec![b'['];
-    let mut deleted_so_far = 0;
-    let mut running = None;
-    for (at, query) in queries.iter().enumerate() {
-        if at > 0 {
-            out.push(b',');
+    let mut call = DeleteCall { service, grant, running: None };
+    let mut counts = Vec::new();
+    let mut width = SIDE_BY_SIDE_MAX;
+    while let rest @ [first, others @ ..] = &queries[counts.len()..] {
+        let next = &rest[..rest.len().min(width)];
+        let small = if others.is_empty() { Vec::new() } else { call.delete_small(next).await? };
+        width = if small.len() == next.len() { width * 2 } else { width / 2 }.clamp(2, SIDE_BY_SIDE_MAX);
+        if small.is_empty() {
+            counts.push(call.delete_range(memory, first).await?);
         }
-        let deleted = delete_range(service, grant, memory, query, deleted_so_far > 0, &mut running).await?;
-        deleted_so_far += deleted;
-        push_answer(&mut out, query, if shows_counts { deleted } else { 0 });
+        counts.extend(small);
     }
-    if running.is_some_and(|batch| batch.was_cut_off()) {
+    if call.running.is_some_and(|batch| batch.was_cut_off()) {
         return Err(ApiError::BatchCutOff);
     }
-    out.push(b']');
+    let mut out = Vec::new();
+    push_list(&mut out, queries.iter().zip(counts), |out, (query, deleted)| {
+        push_answer(out, query, if shows_counts { deleted } else { 0 });
+    });
     Ok(out)
 }
 
-/// How many items it deleted. `is_begun`: something was deleted before, so that no error may claim that nothing was.
-async fn delete_range(
-    service: &Service,
-    grant: &Grant,
-    memory: &ResponseBudget,
-    query: &DeleteQuery,
-    is_begun: bool,
-    running: &mut Option<Arc<RunningBatch>>,
-) -> Result<u64, ApiError> {
-    let shard = query.partition.shard();
-    let mut reader = deletion(query.range.clone());
-    let mut deleted = 0;
-    loop {
-        let is_begun = is_begun || deleted > 0;
-        let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
-        let (progress, tombstones) =
-            next_page(&service.replicas, memory, &query.partition, &mut reader).await.map_err(partly)?;
-        let count = tombstones.len() as u64;
-        let parts = vec![BatchPart { shard, writes: Arc::new(tombstones) }];
-        let turn = service.replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
-        if running.is_none() && count > 0 {
-            *running = Some(Arc::new(service.replicas.begin_batch(query.partition.bucket).await));
+/// A DeleteBatch that is being served.
+struct DeleteCall<'c> {
+    service: &'c Service,
+    grant: &'c Grant,
+    /// Set by the first page that is written. From then on no error may claim that nothing was deleted.
+    running: Option<Arc<RunningBatch>>,
+}
+
+impl DeleteCall<'_> {
+    /// Deletes for the first queries, as far as they fit into one page together. Returns their counts, perhaps none.
+    async fn delete_small(&mut self, queries: &[DeleteQuery]) -> Result<Vec<u64>, ApiError> {
+        tokio::task::yield_now().await;
+        let readers =
+            (0..).zip(queries).map(|(at, query)| (at, &query.partition, deletion(query.range.clone())));
+        let render = |at: usize, key: &str, item: &Item<'_>| tombstone(&queries[at].partition, key, item);
+        let budget = &mut PageBudget::new(PageLimits::default());
+        let mut answers = self.service.replicas.read_side_by_side(readers.collect(), budget, render).await;
+        let mut counts = Vec::new();
+        let mut keys = BTreeSet::new();
+        let mut tombstones = Vec::new();
+        while let Some((found, _)) = answers.remove(&counts.len()) {
+            let mut found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+            // Queries may overlap. The first one deletes the item.
+            found.retain(|write| keys.insert((write.partition.hash, write.sort_key.clone())));
+            counts.push(found.len() as u64);
+            tombstones.extend(found);
         }
-        grant.check(&service.control).map_err(partly)?;
-        if count > 0 {
-            let replicas = service.replicas.clone();
-            let guards = (turn, running.clone());
-            let write = async move {
-                let _guards = guards;
-                replicas.write_all(&replicas.layout(), parts, false).await.pop()
-            };
-            match despite_hang_up(write).await.flatten() {
-                Some(Ok(_)) => {}
-                Some(Err(error)) if error.is_certainly_not_stored() => return Err(partly(error.into())),
-                Some(Err(_)) | None => return Err(ApiError::PartlyDeleted),
+        self.write(tombstones).await?;
+        Ok(counts)
+    }
+
+    /// Returns how many items it deleted.
+    async fn delete_range(&mut self, memory: &ResponseBudget, query: &DeleteQuery) -> Result<u64, ApiError> {
+        let mut reader = deletion(query.range.clone());
+        let mut deleted = 0;
+        loop {
+            let page = next_page(&self.service.replicas, memory, &query.partition, &mut reader).await;
+            let (progress, tombstones) =
+                page.map_err(|error| if self.running.is_some() { ApiError::PartlyDeleted } else { error })?;
+            deleted += tombstones.len() as u64;
+            self.write(tombstones).await?;
+            if progress != ReadProgress::More {
+                return Ok(deleted);
             }
-            deleted += count;
         }
-        if progress != ReadProgress::More {
-            return Ok(deleted);
+    }
+
+    /// Writes the tombstones of one page.
+    async fn write(&mut self, tombstones: Vec<ItemWrite>) -> Result<(), ApiError> {
+        let Service { replicas, control, .. } = self.service;
+        let is_begun = self.running.is_some();
+        let partly = |error: ApiError| if is_begun { ApiError::PartlyDeleted } else { error };
+        let Some(bucket) = tombstones.first().map(|write| write.partition.bucket) else {
+            return self.grant.check(control).map_err(partly);
+        };
+        let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for write in tombstones {
+            by_shard.entry(write.partition.shard()).or_default().push(write);
+        }
+        let parts = by_shard.into_iter().map(|(shard, writes)| BatchPart { shard, writes: Arc::new(writes) });
+        let parts: Vec<BatchPart> = parts.collect();
+        let turn = replicas.admit(&parts).await.map_err(|error| partly(error.into()))?;
+        if !is_begun {
+            self.running = Some(Arc::new(replicas.begin_batch(bucket).await));
+        }
+        self.grant.check(control).map_err(partly)?;
+        let replicas = replicas.clone();
+        let guards = (turn, self.running.clone());
+        let write = async move {
+            let _guards = guards;
+            replicas.write_all(&replicas.layout(), parts, false).await
+        };
+        let outcomes = despite_hang_up(write).await.ok_or(ApiError::PartlyDeleted)?;
+        let is_unchanged =
+            outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(WriteError::is_certainly_not_stored));
+        match outcomes.into_iter().find_map(Result::err) {
+            None => Ok(()),
+            Some(error) if is_unchanged => Err(partly(error.into())),
+            Some(_) => Err(ApiError::PartlyDeleted),
         }
     }
 }

@@ -8,9 +8,10 @@ use super::service::{Admitted, Outcome, Service};
 use crate::http::error::ApiError;
 use crate::http::grant::Grant;
 use crate::http::json::{push_bool, push_optional_number, push_string};
-use crate::http::limits::BATCH_QUERIES_MAX;
+use crate::http::limits::{BATCH_QUERIES_MAX, SIDE_BY_SIDE_MAX};
+use futures_util::future::join;
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::Partition;
 use troupe_base::limits::PAGE_ITEMS_MAX;
 use troupe_causality::{Item, TokenKey};
@@ -109,8 +110,9 @@ impl ReadQuery {
 
 /// The answers to the queries of a ReadBatch.
 ///
-/// Queries of one partition are read together, so that they share a snapshot. An answer that is read ahead of its turn
-/// is kept only until the page is sent, because no budget counts it.
+/// Queries of one partition are read together, so that they share a snapshot. The next partitions are read at the same
+/// time, within what is left of the page. An answer that is read ahead of its turn is kept only until the page is sent,
+/// because no budget counts it.
 struct ReadBatchPages {
     replicas: Replicas,
     tokens: TokenKey,
@@ -122,19 +124,31 @@ struct ReadBatchPages {
     /// Whether a group reaches past queries of other partitions. Only the first page of a call that may fit into it does
     /// that: later ones would drop most of what they had read.
     groups_across: bool,
+    /// How many partitions that are read ahead share a whole page. It is halved when one of them does not fit, and doubled
+    /// with each page.
+    parts: usize,
 }
 
 /// The answer to a query, or its beginning, before its turn.
 struct EarlyAnswer {
     json: Vec<u8>,
-    reader: ItemsReader,
+    /// Continues a beginning.
+    reader: Option<ItemsReader>,
     progress: ReadProgress,
 }
 
 impl ReadBatchPages {
     fn new(replicas: Replicas, tokens: TokenKey, queries: Vec<ReadQuery>) -> ReadBatchPages {
         let groups_across = queries.len() <= PAGE_ITEMS_MAX;
-        ReadBatchPages { replicas, tokens, queries, at: 0, reader: None, groups_across }
+        ReadBatchPages {
+            replicas,
+            tokens,
+            queries,
+            at: 0,
+            reader: None,
+            groups_across,
+            parts: SIDE_BY_SIDE_MAX,
+        }
     }
 
     /// The positions of the current query and of those that are read with it.
@@ -149,9 +163,71 @@ impl ReadBatchPages {
         }
     }
 
+    /// The positions of the groups of the next partitions, of at most `partitions_max`. No group overtakes an earlier one of
+    /// its partition.
+    fn ahead(&self, early: &BTreeMap<usize, EarlyAnswer>, partitions_max: usize) -> Vec<usize> {
+        let current = self.queries[self.at].partition.hash;
+        let mut partitions = BTreeSet::from([current]);
+        let mut ahead = Vec::new();
+        let mut end = self.at;
+        for run in self.queries[self.at..].chunk_by(|a, b| a.partition.hash == b.partition.hash) {
+            let start = end;
+            end += run.len();
+            let partition = run[0].partition.hash;
+            let is_repeated = start > self.at && partitions.contains(&partition);
+            if end - self.at > PAGE_ITEMS_MAX || (is_repeated && !self.groups_across) {
+                break;
+            }
+            let has_room = is_repeated || partitions.len() <= partitions_max;
+            if has_room && partition != current && !early.contains_key(&start) {
+                partitions.insert(partition);
+                ahead.extend(start..end);
+            }
+        }
+        ahead
+    }
+
+    /// Reads the current query into `out`, and later ones into `early`.
+    async fn read_next(
+        &mut self,
+        out: &mut Vec<u8>,
+        early: &mut BTreeMap<usize, EarlyAnswer>,
+        limits: PageLimits,
+        budget: &mut PageBudget,
+    ) -> Result<ReadProgress, ReadError> {
+        let mut reader = self.reader.take();
+        // A query that has filled a page is likely to fill the next one too.
+        let ahead =
+            if reader.is_none() { self.ahead(early, budget.parts_left(self.parts)) } else { Vec::new() };
+        let queries = ahead.iter().map(|&at| (at, &self.queries[at].partition, self.queries[at].reader()));
+        let render = |at: usize, sort_key: &str, item: &Item<'_>| {
+            let ReadQuery { partition, fields, .. } = &self.queries[at];
+            let mut json = Vec::new();
+            push_item(&mut json, partition.hash, sort_key, item, &self.tokens, *fields);
+            json
+        };
+        // The group has a budget of its own, so that the end of a page does not split it.
+        let mut own = PageBudget::new(limits);
+        let (progress, answers) = join(
+            self.read_group(&mut reader, out, early, limits, &mut own),
+            self.replicas.read_side_by_side(queries.collect(), budget, render),
+        )
+        .await;
+        budget.take_used(&own, limits);
+        self.reader = reader;
+        if answers.len() < ahead.len() {
+            self.parts /= 2;
+        }
+        for (at, (items, progress)) in answers {
+            early.insert(at, EarlyAnswer { json: items.join(&b','), reader: None, progress });
+        }
+        progress
+    }
+
     /// Reads the current query into `out`, and the others of its group into `early`.
     async fn read_group(
-        &mut self,
+        &self,
+        reader: &mut Option<ItemsReader>,
         out: &mut Vec<u8>,
         early: &mut BTreeMap<usize, EarlyAnswer>,
         limits: PageLimits,
@@ -159,7 +235,7 @@ impl ReadBatchPages {
     ) -> Result<ReadProgress, ReadError> {
         let group = self.group(early);
         let mut readers: Vec<ItemsReader> = group.iter().map(|at| self.queries[*at].reader()).collect();
-        if let Some(reader) = self.reader.take() {
+        if let Some(reader) = reader.take() {
             readers[0] = reader;
         }
         let mut has_items: Vec<bool> = readers.iter().map(|reader| reader.emitted() > 0).collect();
@@ -172,12 +248,9 @@ impl ReadBatchPages {
             }
             push_item(json, partition.hash, sort_key, item, &self.tokens, self.queries[group[member]].fields);
         };
-        // The group has a budget of its own, so that the end of a page does not split it.
-        let mut own = PageBudget::new(limits);
-        let read = self.replicas.read_ranges(partition, &mut readers, limits, &mut own, &mut emit).await;
-        budget.take_used(&own, limits);
+        let read = self.replicas.read_ranges(partition, &mut readers, limits, budget, &mut emit).await;
         let mut readers = readers.into_iter();
-        self.reader = readers.next();
+        *reader = readers.next();
         let mut results = read?;
         if results.len() < group.len() || results.last() == Some(&ReadProgress::More) {
             // The group did not fit. Queries that come later get another chance to be read with their neighbours.
@@ -186,7 +259,7 @@ impl ReadBatchPages {
         let mut results = results.into_iter();
         let progress = results.next().unwrap_or(ReadProgress::More);
         for ((at, json), (reader, progress)) in group[1..].iter().zip(jsons).zip(readers.zip(results)) {
-            early.insert(*at, EarlyAnswer { json, reader, progress });
+            early.insert(*at, EarlyAnswer { json, reader: Some(reader), progress });
         }
         Ok(progress)
     }
@@ -206,10 +279,10 @@ impl ReadBatchPages {
             let progress = match answer {
                 Some(EarlyAnswer { json, reader, progress }) => {
                     out.extend_from_slice(&json);
-                    self.reader = Some(reader);
+                    self.reader = reader;
                     progress
                 }
-                None => self.read_group(out, &mut early, limits, &mut budget).await?,
+                None => self.read_next(out, &mut early, limits, &mut budget).await?,
             };
             match progress {
                 ReadProgress::More => return Ok(PageEnd::More),
@@ -229,6 +302,7 @@ impl Pages for ReadBatchPages {
     async fn next_page(&mut self, out: &mut Vec<u8>, item_bytes_max: usize) -> Result<PageEnd, ReadError> {
         let end = self.write_page(out, PageLimits { item_bytes_max, ..PageLimits::default() }).await;
         self.groups_across = false;
+        self.parts = (self.parts * 2).clamp(1, SIDE_BY_SIDE_MAX);
         end
     }
 }

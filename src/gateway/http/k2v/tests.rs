@@ -1,4 +1,4 @@
-//! Calls on a node in memory. A test can hold a call between two of its steps, and the clock is virtual.
+//! Calls on nodes in memory. A test can hold a call between two of its steps, and the clock is virtual.
 
 use super::request::parse;
 use super::{
@@ -29,20 +29,24 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use troupe_base::clock::wall_now;
+use troupe_base::clock::{simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
-use troupe_base::ids::{BucketId, NodeId, PartitionKey};
+use troupe_base::ids::{BucketId, NodeId, Partition, PartitionKey, SortKey};
 use troupe_base::job::Stop;
 use troupe_base::limits::{PAGE_ITEMS_MAX, VALUE_BYTES_MAX_DEFAULT, *};
+use troupe_causality::Context;
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{Command, Control, ControlOptions, KeyId};
 use troupe_replication::Replicas;
-use troupe_shard::{ShardLimits, ShardParts, Shards};
+use troupe_shard::{BatchPart, ItemWrite, MergeServer, ShardLimits, ShardParts, Shards};
 use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
 use troupe_store::lane::actor::LaneActor;
+use troupe_test_kit::layouts::held_by;
+use troupe_test_kit::network::MemoryNetwork;
 use troupe_test_kit::no_peers::NoPeers;
 use troupe_test_kit::store::memory_store;
+use troupe_transport::{Peers, Services, Subsystem};
 
 const NODE: NodeId = NodeId([1; 32]);
 
@@ -54,6 +58,8 @@ const OWNER: KeyId = KeyId::from_random([2; 12]);
 
 const MINUTE: Duration = Duration::from_secs(60);
 
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
 type Answer = LocalBoxFuture<'static, Result<HttpResponse, ApiError>>;
 
 /// A node with the bucket `app`, whose partition `p` has items.
@@ -63,26 +69,9 @@ struct Scene {
 
 impl Scene {
     async fn with_items(count: usize) -> Scene {
-        let store = Arc::new(memory_store(Epoch(1)));
-        let arbiter = Arbiter::current();
-        let lane = LaneActor::start_on(&arbiter, store.clone(), Box::new(|reason| panic!("{reason}")));
-        let lane = LaneHandle::new(lane.recipient());
         let peers = NoPeers::peers();
-        let control = provisioned_control(lane.clone()).await;
-        let parts = ShardParts {
-            node: NODE,
-            peers: Arc::clone(&peers),
-            clock: ClusterClock::start(),
-            limits: ShardLimits::default(),
-            store,
-            lane,
-            threads: vec![arbiter],
-            may_vote: Arc::new(|_| true),
-            may_read: Arc::new(|_| true),
-            has_peers: Arc::new(|_| false),
-            quotas: Arc::new(|_| None),
-        };
-        let shards = Shards::start(parts, &mut rand::rng()).unwrap();
+        let (shards, lane) = start_shards(NODE, &peers);
+        let control = provisioned_control(lane).await;
         let source = control.clone();
         let (replicas, _) =
             Replicas::new(NODE, shards, peers, Arc::new(move || source.snapshot().layout.clone()));
@@ -94,6 +83,50 @@ impl Scene {
         let items = (0..count).map(|at| json!({ "pk": "p", "sk": at.to_string(), "v": "" })).collect();
         scene.admit(OWNER, "/app", &Value::Array(items)).await.await.unwrap();
         scene
+    }
+
+    /// Three nodes that hold every shard, [`ROUND_TRIP`] apart. They share one control plane.
+    async fn three_sites() -> ([Scene; 3], MemoryNetwork) {
+        tokio::time::pause();
+        simulate_clocks(wall_now());
+        let service = Scene::with_items(0).await.service;
+        let network = MemoryNetwork::new();
+        let nodes = [1, 2, 3].map(|number| NodeId([number; 32]));
+        let layout = held_by(&nodes);
+        let start = |node| {
+            nodes.iter().for_each(|other| network.delay(node, *other, ROUND_TRIP / 2));
+            let peers: Peers = network.node(node);
+            let (shards, _) = start_shards(node, &peers);
+            let merges = MergeServer::new(shards.clone(), Arc::new(|_| true));
+            let layout = layout.clone();
+            let (replicas, reads) = Replicas::new(node, shards, peers, Arc::new(move || layout.clone()));
+            let services = Services::default().with(Subsystem::Merge, Arc::new(merges));
+            network.start(node, 1, services.with(Subsystem::Replication, Arc::new(reads)));
+            Scene { service: Service { replicas, ..service.clone() } }
+        };
+        (nodes.map(start), network)
+    }
+
+    /// Writes `items` values of `bytes` each into a partition, under the sort keys 0, 1, and so on.
+    async fn fill(&self, partition: &str, items: usize, bytes: usize) {
+        let partition = Partition::new(BucketId([1; 32]), PartitionKey::new(partition).unwrap());
+        let write = |at: usize| ItemWrite {
+            partition: partition.clone(),
+            sort_key: SortKey::new(&at.to_string()).unwrap(),
+            context: Context::empty(),
+            value: troupe_causality::Value::Bytes(vec![0; bytes].into()),
+        };
+        let part = BatchPart { shard: partition.shard(), writes: Arc::new((0..items).map(write).collect()) };
+        let replicas = &self.service.replicas;
+        replicas.write_all(&replicas.layout(), vec![part], false).await.remove(0).unwrap();
+    }
+
+    /// The answer to a POST, and the round trips that it took.
+    async fn timed(&self, uri: &str, body: &Value) -> (Value, f64) {
+        let began = Instant::now();
+        let answer = self.admit(OWNER, uri, body).await.await.unwrap();
+        let answer = to_bytes(answer.into_body()).await.unwrap();
+        (serde_json::from_slice(&answer).unwrap(), round_trips_since(began))
     }
 
     /// Admits a POST. The call goes on only while its answer is polled.
@@ -144,6 +177,32 @@ impl Scene {
         }
         (stream, events)
     }
+}
+
+fn start_shards(node: NodeId, peers: &Peers) -> (Shards, LaneHandle) {
+    let store = Arc::new(memory_store(Epoch(node.0[0].into())));
+    let arbiter = Arbiter::current();
+    let lane = LaneActor::start_on(&arbiter, store.clone(), Box::new(|reason| panic!("{reason}")));
+    let lane = LaneHandle::new(lane.recipient());
+    let parts = ShardParts {
+        node,
+        peers: Arc::clone(peers),
+        clock: ClusterClock::start(),
+        limits: ShardLimits::default(),
+        store,
+        lane: lane.clone(),
+        threads: vec![arbiter],
+        may_vote: Arc::new(|_| true),
+        may_read: Arc::new(|_| true),
+        has_peers: Arc::new(|_| false),
+        quotas: Arc::new(|_| None),
+    };
+    (Shards::start(parts, &mut rand::rng()).unwrap(), lane)
+}
+
+/// In whole halves: a timer of the virtual clock is up to a millisecond late.
+fn round_trips_since(began: Instant) -> f64 {
+    began.elapsed().div_duration_f64(ROUND_TRIP / 2).floor() / 2.0
 }
 
 async fn provisioned_control(lane: LaneHandle) -> Control {
@@ -225,7 +284,7 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
     const ITEMS: usize = 4 * PAGE_ITEMS_MAX;
     let one_range = json!([{ "partitionKey": "p" }]);
     let single = |at: usize| json!({ "partitionKey": "p", "start": at.to_string(), "singleItem": true });
-    for queries in [one_range, (0..10).map(single).collect()] {
+    for queries in [one_range, (0..4 * SIDE_BY_SIDE_MAX).map(single).collect()] {
         let scene = Scene::with_items(ITEMS).await;
         let mut answer = scene.admit(CALLER, "/app?delete", &queries).await;
         while scene.items().await == ITEMS {
@@ -239,6 +298,79 @@ async fn a_revocation_ends_a_delete_batch_between_two_pages_with_a_503_that_prom
         assert!(!response.headers().contains_key("x-troupe-applied"));
         assert_eq!(scene.items().await, left);
     }
+}
+
+/// The partition of each answer of a ReadBatch, and its number of items.
+fn listed(answers: &Value) -> Vec<(&str, usize)> {
+    let answers = answers.as_array().unwrap().iter();
+    answers.map(|it| (it["partitionKey"].as_str().unwrap(), it["items"].as_array().unwrap().len())).collect()
+}
+
+#[actix_rt::test]
+async fn twenty_partitions_are_read_in_one_round_trip_and_deleted_in_two() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    let partitions: Vec<String> = (0..20).map(|at| format!("p{at}")).collect();
+    for partition in &partitions {
+        site.fill(partition, 3, 256).await;
+    }
+    // Each partition has two queries, which are apart and overlap.
+    let single = |partition| json!({ "partitionKey": partition, "start": "1", "singleItem": true });
+    let whole = |partition| json!({ "partitionKey": partition });
+    let queries: Value = partitions.iter().map(single).chain(partitions.iter().map(whole)).collect();
+    let with_items = |count| partitions.iter().map(move |partition| (partition.as_str(), count));
+
+    let (answers, trips) = site.timed("/app?search", &queries).await;
+    assert_eq!((listed(&answers), trips), (with_items(1).chain(with_items(3)).collect(), 1.0));
+
+    let (answers, trips) = site.timed("/app?delete", &queries).await;
+    let counts: Vec<_> =
+        answers.as_array().unwrap().iter().map(|it| it["deletedItems"].as_u64().unwrap()).collect();
+    assert_eq!((counts, trips), ([[1; 20], [2; 20]].concat(), 2.0));
+    let (answers, _) = site.timed("/app?search", &queries).await;
+    assert!(listed(&answers).iter().all(|(_, items)| *items == 0));
+}
+
+#[actix_rt::test]
+async fn partitions_that_exceed_their_part_of_a_page_are_answered_whole_and_in_order() {
+    let ([site, ..], network) = Scene::three_sites().await;
+    let sizes = [(1, 10), (1, 100_000), (300, 10), (2, 10), (1200, 10), (1, 400_000), (40, 1000), (1, 10)];
+    let partitions: Vec<_> = (0..).zip(sizes.repeat(2)).map(|(at, size)| (format!("p{at}"), size)).collect();
+    // The third node misses everything, so it finds every partition different.
+    network.sever(NODE, NodeId([3; 32]));
+    for (partition, (items, bytes)) in &partitions {
+        site.fill(partition, *items, *bytes).await;
+    }
+    network.reconnect(NODE, NodeId([3; 32]));
+    network.sever(NODE, NodeId([2; 32]));
+    let queries: Value =
+        partitions.iter().map(|(partition, _)| json!({ "partitionKey": partition })).collect();
+    let expected: Vec<_> =
+        partitions.iter().map(|(partition, (items, _))| (partition.as_str(), *items)).collect();
+    for _ in 0..2 {
+        assert_eq!(listed(&site.timed("/app?search", &queries).await.0), expected);
+    }
+    let (answers, _) = site.timed("/app?delete", &queries).await;
+    let counts = answers.as_array().unwrap().iter().map(|it| it["deletedItems"].as_u64().unwrap());
+    assert!(counts.eq(expected.iter().map(|(_, items)| *items as u64)), "{answers}");
+}
+
+#[actix_rt::test]
+async fn partitions_that_are_read_side_by_side_stay_within_two_pages() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    for at in 0..SIDE_BY_SIDE_MAX {
+        site.fill(&at.to_string(), 1, PAGE_BYTES_MAX / 8).await;
+    }
+    let queries = (0..SIDE_BY_SIDE_MAX).map(|at| json!({ "partitionKey": at.to_string() })).collect();
+    let began = Instant::now();
+    let mut stream = site.admit(OWNER, "/app?search", &queries).await.await.unwrap().into_body();
+    loop {
+        let (_, page) = next_chunk(&mut stream).await;
+        assert!(page.len() < 2 * PAGE_BYTES_MAX * 4 / 3, "{} bytes of base64", page.len());
+        if page.ends_with(']') {
+            break;
+        }
+    }
+    assert!(round_trips_since(began) <= 32.0, "{} round trips for eight pages", round_trips_since(began));
 }
 
 #[actix_rt::test]
