@@ -179,6 +179,8 @@ impl StreamHandler<IncomingRequest> for AntiEntropyActor {
             IncomingRequest::Linked(peer) => {
                 self.links.insert(peer);
                 self.step(Event::Link { peer, is_up: true });
+                // A node that was paused must know that it lost its other links too, before it answers this peer.
+                self.check_links();
             }
         }
     }
@@ -392,7 +394,7 @@ impl AntiEntropyActor {
             AntiEntropyRequest::List(..)
             | AntiEntropyRequest::Outcomes(..)
             | AntiEntropyRequest::Digests(..)
-            | AntiEntropyRequest::Compare(_)
+            | AntiEntropyRequest::Compare(..)
             | AntiEntropyRequest::Push(..)
             | AntiEntropyRequest::Finish { .. } => 0,
         };

@@ -8,7 +8,7 @@ use super::round_queue::{
 };
 use super::schedule::{ReplicaPair, Schedule, Urgency};
 use crate::catch_up::{CatchUp, Counterpart, ShardTask, ShardView};
-use crate::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, RoundStart};
+use crate::message::{AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, ExpectedSides, RoundStart};
 use crate::replica::{LocalReplica, ShardSummary};
 use crate::round::{Round, RoundInput, RoundOutput};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,6 +124,8 @@ impl AntiEntropyCore {
             Event::Rate(rate) => self.throttle.set_rate(rate),
             Event::CompareNow(what) => self.compare_now(what),
         }
+        debug_assert!(self.rounds.running.len() <= self.limits.running_max);
+        debug_assert!(self.pushes.len() <= ANTI_ENTROPY_PUSHES_MAX);
         effects
     }
 
@@ -264,6 +266,7 @@ impl AntiEntropyCore {
             return Ok(None);
         };
         let summary = replica.summary(shard)?;
+        let is_in_step = held.peers.iter().any(|&peer| self.schedule.is_in_step(ReplicaPair { shard, peer }));
         Ok(Some(ComparisonSide {
             writer: summary.writer,
             committed: summary.committed,
@@ -279,6 +282,8 @@ impl AntiEntropyCore {
             register: None,
             items: replica.items(shard),
             outcomes_upto_ms: None,
+            // A replica with a full disk starts no rounds, so its peers must not wait for that.
+            is_returning: !is_in_step && !self.full.contains_key(&self.me),
         }))
     }
 
@@ -345,29 +350,35 @@ impl AntiEntropyCore {
 
     // Comparisons of many shards at once.
 
-    /// Sends each available peer the digests of the shards that are due.
+    /// Sends each available peer the sides of the shards that are due, and one hash for those that have not changed.
     fn compare_due(&mut self, now_ms: u64, replica: &dyn LocalReplica, effects: &mut Vec<Effect>) {
         let shards = &self.shards;
-        let due = self.schedule.due(now_ms, |shard| urgency(shards.get(&shard)));
+        let due = self.schedule.due(now_ms, &self.limits, |shard| urgency(shards.get(&shard)));
         for (peer, due) in due {
             let mut sides = Vec::with_capacity(due.len());
+            let mut expected = BTreeMap::new();
             for shard in due {
-                match self.asking_side(shard, replica) {
-                    Ok(Some(side)) => sides.push((shard, side)),
+                let pair = ReplicaPair { shard, peer };
+                let Ok(Some(own)) = self.asking_side(shard, replica) else {
                     // The shard may be readable at the next attempt.
-                    Ok(None) | Err(_) => {
-                        self.schedule.failed(ReplicaPair { shard, peer }, now_ms, &self.limits);
-                    }
+                    self.schedule.failed(pair, now_ms, &self.limits);
+                    continue;
+                };
+                match own.quiet().and_then(|own| self.schedule.expected(pair, own)) {
+                    Some(theirs) => _ = expected.insert(shard, (own, theirs)),
+                    None => sides.push((shard, own)),
                 }
             }
-            if sides.is_empty() {
+            if sides.is_empty() && expected.is_empty() {
                 continue;
             }
+            let theirs = expected.iter().map(|(shard, (_, theirs))| (*shard, *theirs));
+            let hash = (!expected.is_empty()).then(|| Box::new(ExpectedSides::of(theirs)));
             let ask = AskId(self.next_id());
-            let sent = SentComparison { peer, sides: sides.clone(), moment: self.moment };
+            let sent = SentComparison { peer, sides: sides.clone(), expected, moment: self.moment };
             self.rounds.asks.insert(ask, RequestPurpose::Compare(sent));
             self.schedule.asked(peer, true);
-            effects.push(Effect::Ask { ask, peer, question: AntiEntropyRequest::Compare(sides) });
+            effects.push(Effect::Ask { ask, peer, question: AntiEntropyRequest::Compare(sides, hash) });
         }
     }
 
@@ -390,12 +401,19 @@ impl AntiEntropyCore {
         &mut self,
         now_ms: u64,
         sent: SentComparison,
-        answer: Option<AntiEntropyResponse>,
+        mut answer: Option<AntiEntropyResponse>,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let SentComparison { peer, sides, moment } = sent;
+        let SentComparison { peer, mut sides, expected, moment } = sent;
         self.schedule.asked(peer, false);
+        if let Some(AntiEntropyResponse::Compared(_, theirs)) = &mut answer
+            && theirs.len() == sides.len()
+        {
+            // The hash was right, so the peer has left these sides out.
+            theirs.extend(expected.values().map(|(_, theirs)| Some(theirs.side())));
+        }
+        sides.extend(expected.into_iter().map(|(shard, (own, _))| (shard, own)));
         let (their_moment, theirs) = match answer {
             Some(AntiEntropyResponse::Compared(their_moment, theirs)) if theirs.len() == sides.len() => {
                 (their_moment, theirs)
@@ -452,9 +470,7 @@ impl AntiEntropyCore {
         let peer = start.pair.peer;
         let is_awaited = self.awaits(start.pair);
         let urgency = urgency(held);
-        // An incomplete peer fetches from one replica. If all of them pushed, it would receive each item several times.
-        if start.own.is_complete && !start.theirs.is_complete && !is_awaited && !self.full.contains_key(&peer)
-        {
+        if start.theirs.fetches_from(&start.own) && !is_awaited && !self.full.contains_key(&peer) {
             self.schedule.left_to_peer(start.pair, now_ms, &self.limits);
         } else if self.schedule.found_different(start.pair, now_ms, &self.limits) {
             if is_on(Mutation::ClockRaisedBeforeTheRound) {
@@ -477,7 +493,8 @@ impl AntiEntropyCore {
         match self.compared(outcome, replica, effects) {
             Ok(is_awaited) => {
                 self.progress.comparisons += 1;
-                self.schedule.found_equal(pair, now_ms, &self.limits);
+                let sides = outcome.own.quiet().zip(outcome.theirs.quiet());
+                self.schedule.found_equal(pair, sides, now_ms, &self.limits);
                 if is_awaited {
                     self.schedule.failed(pair, now_ms, &self.limits);
                 }
@@ -492,6 +509,7 @@ impl AntiEntropyCore {
         now_ms: u64,
         from: NodeId,
         theirs: Vec<(ShardIndex, ComparisonSide)>,
+        expected: Option<&ExpectedSides>,
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) -> AntiEntropyResponse {
@@ -521,11 +539,31 @@ impl AntiEntropyCore {
                 let outcome =
                     FinishedComparison { shard, peer: from, own, theirs, began: moment, is_answer: false };
                 self.record_equal(now_ms, &outcome, replica, effects);
+            } else if own.is_complete && own.fetches_from(&theirs) {
+                self.schedule.left_to_this_node(pair);
             } else if own.is_complete && !self.full.contains_key(&from) {
                 self.schedule.left_to_peer(pair, now_ms, &self.limits);
             }
         }
+        sides.extend(expected.into_iter().flat_map(|expected| self.unless_expected(expected, from, replica)));
         AntiEntropyResponse::Compared(RoundStart { boot, moment }, sides)
+    }
+
+    /// This node's sides of the expected shards; none if they are as `from` expects them.
+    fn unless_expected(
+        &self,
+        expected: &ExpectedSides,
+        from: NodeId,
+        replica: &dyn LocalReplica,
+    ) -> Vec<Option<ComparisonSide>> {
+        let shards = ShardIndex::all().filter(|shard| expected.shards.contains(*shard));
+        let side = |shard| self.side(shard, replica).ok().flatten().filter(|_| self.serves(shard, from));
+        let sides: Vec<_> = shards.map(|shard| (shard, side(shard))).collect();
+        let quiet = sides.iter().filter_map(|(shard, side)| Some((*shard, side.as_ref()?.quiet()?)));
+        if ExpectedSides::of(quiet) == *expected {
+            return Vec::new();
+        }
+        sides.into_iter().map(|(_, side)| side).collect()
     }
 
     // Rounds that this node initiates.
@@ -599,6 +637,10 @@ impl AntiEntropyCore {
             let Some(start) = self.rounds.next() else { return };
             let ComparisonStart { pair, own, theirs, .. } = &start;
             let pair = *pair;
+            debug_assert!(
+                self.rounds.running.keys().all(|running| running.shard != pair.shard),
+                "two rounds of a shard would fetch the same items"
+            );
             // A round with another peer may have filled the shard since the comparison.
             let own = ComparisonSide { items: replica.items(pair.shard), ..own.clone() };
             let mut round = Round::new(pair.shard, &own, theirs, self.limits.answers);
@@ -810,7 +852,10 @@ impl AntiEntropyCore {
         replica: &dyn LocalReplica,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(RunningRound { mut start, round, .. }) = self.rounds.running.remove(&pair) else { return };
+        let Some(RunningRound { mut start, round, pages, .. }) = self.rounds.running.remove(&pair) else {
+            return;
+        };
+        debug_assert!(pages.is_empty(), "the clock rises only once every copied page is durable");
         if is_on(Mutation::ClockRaisedToTheEndOfTheRound)
             && let Ok(summary) = replica.summary(pair.shard)
         {
@@ -851,8 +896,8 @@ impl AntiEntropyCore {
         effects: &mut Vec<Effect>,
     ) {
         let answer = match question {
-            AntiEntropyRequest::Compare(sides) => {
-                self.respond_to_compare(now_ms, from, sides, replica, effects)
+            AntiEntropyRequest::Compare(sides, expected) => {
+                self.respond_to_compare(now_ms, from, sides, expected.as_deref(), replica, effects)
             }
             AntiEntropyRequest::Push(shard, states) => {
                 if !self.serves(shard, from) || self.pushes.len() >= ANTI_ENTROPY_PUSHES_MAX {

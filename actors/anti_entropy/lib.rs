@@ -43,7 +43,7 @@ pub use catch_up::{ShardTask, ShardView};
 pub use event::{AntiEntropyView, AskId, CompareNow, Effect, Event, IncomingId, MergeId, MergeOutcome};
 pub use limits::{AntiEntropyLimits, Rate};
 pub use message::{
-    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ListedRows,
+    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ExpectedSides, ListedRows,
     MalformedAntiEntropyMessage, RoundStart, SpanListing,
 };
 pub use progress::{AntiEntropyProgress, FillProgress, PeerProgress, RoundFailure};

@@ -12,6 +12,7 @@
 
 use super::replica::Span;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use troupe_base::ids::{ItemKey, ShardIndex, WriterId};
 use troupe_base::limits::{
@@ -19,6 +20,7 @@ use troupe_base::limits::{
     SHARD_COUNT, SHARD_SEGMENTS,
 };
 use troupe_causality::Context;
+use troupe_control::layout::ShardSet;
 use troupe_shard::{ItemState, Moment, Register, States};
 use troupe_store::outcomes::OutcomeSpan;
 
@@ -51,6 +53,88 @@ pub struct ComparisonSide {
     pub items: u64,
     /// Beside `register`, and read after it: the time of its newest request id, if it knows any.
     pub outcomes_upto_ms: Option<u64>,
+    /// Whether it has been equal to no other replica since their links came up. This chooses who starts the round, and
+    /// proves nothing.
+    pub is_returning: bool,
+}
+
+impl ComparisonSide {
+    /// Whether `other` leaves the round to this replica, which probably lacks more. If all its peers pushed, it would
+    /// receive each item several times.
+    pub(crate) fn fetches_from(&self, other: &ComparisonSide) -> bool {
+        other.is_complete && (!self.is_complete || (self.is_returning && !other.is_returning))
+    }
+
+    /// `None` unless the replica is complete, has no values in flight, and wants nothing.
+    pub(crate) fn quiet(&self) -> Option<QuietSide> {
+        let ComparisonSide { writer, committed, digest, finished, .. } = *self;
+        let has_wishes = self.wants_clock || self.wants_register;
+        (self.is_complete && self.under_way.is_empty() && !has_wishes).then_some(QuietSide {
+            writer,
+            committed,
+            digest,
+            finished,
+        })
+    }
+}
+
+/// All that a comparison of equal replicas learns from the side of a quiet one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct QuietSide {
+    writer: WriterId,
+    committed: u64,
+    digest: u64,
+    finished: u64,
+}
+
+impl QuietSide {
+    /// The side that it stands for. No round can begin with it.
+    pub(crate) fn side(self) -> ComparisonSide {
+        let QuietSide { writer, committed, digest, finished } = self;
+        ComparisonSide {
+            writer,
+            committed,
+            is_complete: true,
+            digest,
+            learned: Moment::default(),
+            under_way: BTreeSet::new(),
+            wants_clock: false,
+            clock: None,
+            finished,
+            wants_register: false,
+            register: None,
+            items: 0,
+            outcomes_upto_ms: None,
+            is_returning: false,
+        }
+    }
+
+    pub(crate) fn is_equal_to(self, other: QuietSide) -> bool {
+        self.digest == other.digest
+    }
+}
+
+/// Shards of which the initiator expects the responder's sides to be those of their last comparison.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ExpectedSides {
+    /// The shards.
+    pub shards: ShardSet,
+    /// The first bytes of SHA-256 over the sides, ascending by shard: writer id, committed, digest and finished, big-endian.
+    pub hash: [u8; 16],
+}
+
+impl ExpectedSides {
+    /// `sides` ascend by shard.
+    pub(crate) fn of(sides: impl IntoIterator<Item = (ShardIndex, QuietSide)>) -> ExpectedSides {
+        let mut shards = ShardSet::default();
+        let mut hasher = Sha256::new();
+        for (shard, QuietSide { writer, committed, digest, finished }) in sides {
+            shards.insert(shard);
+            hasher.update([writer.0, committed, digest, finished].map(u64::to_be_bytes).as_flattened());
+        }
+        let hash = hasher.finalize();
+        ExpectedSides { shards, hash: std::array::from_fn(|at| hash[at]) }
+    }
 }
 
 /// The start of a round in the responder's logical time. Returned in [`AntiEntropyRequest::Finish`].
@@ -65,8 +149,9 @@ pub struct RoundStart {
 /// A request from the initiator of a comparison or round.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AntiEntropyRequest {
-    /// Exchanges shard summaries. Both replicas learn which shards are equal.
-    Compare(Vec<(ShardIndex, ComparisonSide)>),
+    /// Exchanges shard summaries. Both replicas learn which of the listed shards are equal, and the initiator also learns it
+    /// of the expected ones.
+    Compare(Vec<(ShardIndex, ComparisonSide)>, Option<Box<ExpectedSides>>),
     /// The digests of a shard's segments.
     Segments(ShardIndex),
     /// Lists these spans: item by item if they are small, otherwise as digests of runs.
@@ -94,7 +179,8 @@ pub enum AntiEntropyRequest {
 /// The response to a [`AntiEntropyRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AntiEntropyResponse {
-    /// To [`AntiEntropyRequest::Compare`]: the same shards; `None` for one that this node does not hold.
+    /// To [`AntiEntropyRequest::Compare`]: the listed shards, and then the expected ones unless the hash is right. `None`
+    /// for one that this node does not hold.
     Compared(RoundStart, Vec<Option<ComparisonSide>>),
     /// To [`AntiEntropyRequest::Segments`].
     Segments(WriterId, Vec<u64>),
@@ -180,7 +266,7 @@ impl AntiEntropyRequest {
     /// The shard that the request is about; `None` if it covers several.
     pub fn shard(&self) -> Option<ShardIndex> {
         match self {
-            AntiEntropyRequest::Compare(_) => None,
+            AntiEntropyRequest::Compare(..) => None,
             AntiEntropyRequest::Segments(shard)
             | AntiEntropyRequest::List(shard, _)
             | AntiEntropyRequest::Digests(shard, _)
@@ -200,8 +286,9 @@ impl AntiEntropyRequest {
                 && keys.iter().all(|key| key.partition.shard() == shard)
         };
         match self {
-            AntiEntropyRequest::Compare(sides) => {
-                sides.len() <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
+            AntiEntropyRequest::Compare(sides, expected) => {
+                let count = sides.len() + expected.as_ref().map_or(0, |expected| expected.shards.len());
+                count <= SHARD_COUNT && sides.iter().all(|(shard, _)| is_shard(*shard))
             }
             AntiEntropyRequest::Segments(shard) | AntiEntropyRequest::Finish { shard, .. } => {
                 is_shard(*shard)

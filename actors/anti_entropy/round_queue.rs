@@ -2,7 +2,7 @@
 
 use super::event::{AskId, MergeId};
 use super::schedule::{ReplicaPair, Urgency};
-use crate::message::{AntiEntropyRequest, ComparisonSide, RoundStart};
+use crate::message::{AntiEntropyRequest, ComparisonSide, QuietSide, RoundStart};
 use crate::round::Round;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -95,6 +95,8 @@ pub(super) struct Rounds {
 pub(super) struct SentComparison {
     pub(super) peer: NodeId,
     pub(super) sides: Vec<(ShardIndex, ComparisonSide)>,
+    /// The shards that only a hash was sent for, each with this node's side and the one that is expected of the peer.
+    pub(super) expected: BTreeMap<ShardIndex, (ComparisonSide, QuietSide)>,
     pub(super) moment: u64,
 }
 
@@ -130,13 +132,14 @@ impl Rounds {
 
     /// Takes the most urgent queued round of a shard that has no running round.
     ///
-    /// An incomplete replica is filled by its first round, so that one goes to the complete peer that serves the fewest
+    /// An incomplete or returning replica is filled by its first round, so that one goes to the complete peer that serves the fewest
     /// rounds. Its rounds with the other peers move to the front: they find little, and make the replica complete.
     /// They all run before a source is chosen again, or the preferred peers could keep another one waiting forever.
     pub(super) fn next(&mut self) -> Option<ComparisonStart> {
         let is_free = |pair: &ReplicaPair| !self.running.keys().any(|running| running.shard == pair.shard);
         let (_, place, first) = self.queue.iter().find(|(_, _, pair)| is_free(pair)).copied()?;
-        if place == FRONT || self.start.get(&first)?.2.own.is_complete {
+        let (_, _, ComparisonStart { own, .. }) = self.start.get(&first)?;
+        if place == FRONT || (own.is_complete && !own.is_returning) {
             return self.dequeue(first).map(|(_, start)| start);
         }
         let of_shard =

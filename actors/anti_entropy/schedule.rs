@@ -1,6 +1,7 @@
 //! Schedules the comparisons of each shard with each of its other replicas.
 
 use super::limits::AntiEntropyLimits;
+use super::message::QuietSide;
 use super::progress::PeerProgress;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex};
@@ -33,6 +34,10 @@ struct PairState {
     is_suspect: bool,
     /// Whether a round is queued or running.
     is_in_round: bool,
+    /// Whether they have been equal since the link last changed.
+    is_in_step: bool,
+    /// This node's side and the peer's at the last comparison, if that found them quiet and equal.
+    quiet_sides: Option<(QuietSide, QuietSide)>,
 }
 
 #[derive(Debug, Default)]
@@ -55,10 +60,25 @@ impl Schedule {
     /// Records a link change. When a link comes up, all comparisons with the peer become due.
     pub(super) fn link(&mut self, peer: NodeId, is_up: bool) {
         self.peers.entry(peer).or_default().is_up = is_up;
-        if is_up {
-            let of_peer = self.changing().iter_mut().filter(|(pair, _)| pair.peer == peer);
-            of_peer.for_each(|(_, comparison)| comparison.due_ms = 0);
+        for (_, comparison) in self.changing().iter_mut().filter(|(pair, _)| pair.peer == peer) {
+            comparison.is_in_step = false;
+            if is_up {
+                comparison.due_ms = 0;
+            }
         }
+    }
+
+    /// Whether the pair has been equal since its link last changed.
+    pub(super) fn is_in_step(&self, pair: ReplicaPair) -> bool {
+        self.comparisons.get(&pair).is_some_and(|comparison| comparison.is_in_step)
+    }
+
+    /// The side that the peer had at the last comparison, if the two were equal then and this node's side is still `own`.
+    pub(super) fn expected(&self, pair: ReplicaPair, own: QuietSide) -> Option<QuietSide> {
+        let comparison = self.comparisons.get(&pair)?;
+        let (before, theirs) = comparison.quiet_sides?;
+        debug_assert!(!comparison.is_suspect, "a round begins only with sides that were sent");
+        (before == own).then_some(theirs)
     }
 
     /// Whether any of these peers is unreachable.
@@ -86,10 +106,12 @@ impl Schedule {
         }
     }
 
-    /// The available peers, each with its due shards, the most urgent first.
+    /// The available peers, each with its due shards, the most urgent first. Quiet shards that are due within half an
+    /// interval go along with them. Otherwise shards that were once repaired at different times would never share a hash again.
     pub(super) fn due(
         &mut self,
         now_ms: u64,
+        limits: &AntiEntropyLimits,
         urgency: impl Fn(ShardIndex) -> Urgency,
     ) -> Vec<(NodeId, Vec<ShardIndex>)> {
         let mut due: BTreeMap<NodeId, Vec<(Urgency, Option<u64>, ShardIndex)>> = BTreeMap::new();
@@ -103,6 +125,15 @@ impl Schedule {
             if comparison.due_ms <= now_ms && self.peers.get(&pair.peer).is_some_and(is_free) {
                 let entry = (urgency(pair.shard), comparison.compared_ms, pair.shard);
                 due.entry(pair.peer).or_default().push(entry);
+            }
+        }
+        let soon = now_ms.saturating_add(1)..=now_ms.saturating_add(limits.interval_ms / 2);
+        for (pair, comparison) in &self.comparisons {
+            if comparison.quiet_sides.is_some()
+                && soon.contains(&comparison.due_ms)
+                && let Some(due) = due.get_mut(&pair.peer)
+            {
+                due.push((urgency(pair.shard), comparison.compared_ms, pair.shard));
             }
         }
         let ordered = |(peer, mut shards): (NodeId, Vec<_>)| {
@@ -122,12 +153,20 @@ impl Schedule {
         self.peers.entry(peer).or_default().is_asked = is_asked;
     }
 
-    /// Records that the pair is equal.
-    pub(super) fn found_equal(&mut self, pair: ReplicaPair, now_ms: u64, limits: &AntiEntropyLimits) {
+    /// Records that the pair is equal. `sides` are this node's and the peer's from the start of the comparison, if both were quiet.
+    pub(super) fn found_equal(
+        &mut self,
+        pair: ReplicaPair,
+        sides: Option<(QuietSide, QuietSide)>,
+        now_ms: u64,
+        limits: &AntiEntropyLimits,
+    ) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             *comparison = PairState {
                 due_ms: now_ms.saturating_add(limits.interval_ms),
                 compared_ms: Some(now_ms),
+                is_in_step: true,
+                quiet_sides: sides.filter(|(own, theirs)| own.is_equal_to(*theirs)),
                 ..PairState::default()
             };
         }
@@ -144,6 +183,7 @@ impl Schedule {
         let differed_before = std::mem::replace(&mut comparison.is_suspect, true);
         comparison.due_ms = now_ms.saturating_add(limits.recheck_ms);
         comparison.is_in_round |= differed_before;
+        comparison.quiet_sides = None;
         differed_before
     }
 
@@ -151,6 +191,7 @@ impl Schedule {
     pub(super) fn needs_round(&mut self, pair: ReplicaPair) {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.is_in_round = true;
+            comparison.quiet_sides = None;
         }
     }
 
@@ -170,6 +211,13 @@ impl Schedule {
         }
     }
 
+    /// Makes a pair due that the peer leaves to this node.
+    pub(super) fn left_to_this_node(&mut self, pair: ReplicaPair) {
+        if let Some(comparison) = self.changing().get_mut(&pair) {
+            comparison.due_ms = 0;
+        }
+    }
+
     /// The comparisons, for a change that may make one due earlier.
     fn changing(&mut self) -> &mut BTreeMap<ReplicaPair, PairState> {
         self.quiet_until_ms = 0;
@@ -180,6 +228,7 @@ impl Schedule {
         if let Some(comparison) = self.changing().get_mut(&pair) {
             comparison.is_in_round = false;
             comparison.due_ms = due_ms;
+            comparison.quiet_sides = None;
         }
     }
 

@@ -390,6 +390,7 @@ impl Round {
             return Ok(RoundOutput::Pause);
         }
         if self.spans.is_empty() {
+            debug_assert!(self.suspects.is_empty() && self.differing.is_empty() && self.to_push.is_empty());
             return Ok(RoundOutput::Equal);
         }
         let asked: Vec<Span> = self.spans.drain(..self.spans.len().min(ANTI_ENTROPY_SPANS_MAX)).collect();

@@ -76,9 +76,9 @@ fn read(
                 CopiedPage { states: States { outcomes, ..States::default() }, is_cut },
             )
         }
-        AntiEntropyRequest::Compare(_) | AntiEntropyRequest::Push(..) | AntiEntropyRequest::Finish { .. } => {
-            AntiEntropyResponse::Declined
-        }
+        AntiEntropyRequest::Compare(..)
+        | AntiEntropyRequest::Push(..)
+        | AntiEntropyRequest::Finish { .. } => AntiEntropyResponse::Declined,
     };
     // The layout may have taken the shard away meanwhile, and the clock covers the rows that its removal has deleted.
     // A shard is `Dropping` before the first row goes, and has another writer id after the last.

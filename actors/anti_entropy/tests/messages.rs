@@ -1,7 +1,7 @@
 //! The bytes of anti-entropy's messages.
 
 use crate::{
-    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ListedRows,
+    AntiEntropyRequest, AntiEntropyResponse, ComparisonSide, CopiedPage, ExpectedSides, ListedRows,
     MalformedAntiEntropyMessage, RoundStart, Span, SpanListing,
 };
 use proptest::prelude::*;
@@ -25,6 +25,7 @@ fn side(seed: u64) -> ComparisonSide {
         register: None,
         items: 9,
         outcomes_upto_ms: None,
+        is_returning: false,
     }
 }
 
@@ -52,7 +53,7 @@ fn questions(name: &str, number: u64) -> Vec<AntiEntropyRequest> {
     let clock = Context::from_ascending(vec![(WriterId(number), 9)]).unwrap();
     let span = Span { after: Some(key(name)), ..Span::segment(Segment::of(partition().hash).index) };
     vec![
-        AntiEntropyRequest::Compare(vec![(shard(), side(number))]),
+        AntiEntropyRequest::Compare(vec![(shard(), side(number))], None),
         AntiEntropyRequest::Segments(shard()),
         AntiEntropyRequest::List(shard(), vec![span.clone()]),
         AntiEntropyRequest::Digests(shard(), vec![key(name)]),
@@ -89,19 +90,19 @@ fn answers(name: &str, number: u64) -> Vec<AntiEntropyResponse> {
 }
 
 const QUESTIONS: [&str; 9] = [
-    "00019c0707ac02000506010400000000000900",
+    "00019c0707ac020005060104000000000009000000",
     "019c07",
     "029c07019901PLACE017300",
     "039c0701PLACE0173",
     "049c0701PLACE0173",
     "059c07010709010101010101010101010101010101010101010101010101010101010101010101017001730f0101000000000000000001020101760000",
-    "069c07070207ac0200050601040000000000090003ac02000506010401000000000900",
+    "069c07070207ac020005060104000000000009000003ac0200050601040100000000090000",
     "079c07019901PLACE017300",
     "089c070007",
 ];
 
 const ANSWERS: [&str; 9] = [
-    "000107020107ac0200050601040000000000090000",
+    "000107020107ac020005060104000000000009000000",
     "0207020001PLACE017307000101PLACE01730701PLACE0173",
     "030702010700",
     "040701070902010101010101010101010101010101010101010101010101010101010101010101017001730f01010000000000000000010201017600",
@@ -134,6 +135,10 @@ fn the_bytes_of_entropy_responses_never_change() {
 fn what_lies_outside_of_its_bounds_is_refused() {
     let elsewhere = ShardIndex::new((shard().index() + 1) % 1024).unwrap();
     let outside = [
+        AntiEntropyRequest::Compare(
+            vec![(shard(), side(1))],
+            Some(Box::new(ExpectedSides { shards: ShardIndex::all().collect(), hash: [0; 16] })),
+        ),
         AntiEntropyRequest::Fetch(elsewhere, vec![key("s")]),
         AntiEntropyRequest::Fetch(shard(), Vec::new()),
         AntiEntropyRequest::List(shard(), vec![Span::segment(0); 65]),

@@ -150,14 +150,15 @@ fn equal_contexts_are_not_taken_for_equal_values() {
 }
 
 #[test]
-fn replicas_that_agree_exchange_sixty_bytes_for_each_comparison() {
+fn replicas_that_agree_exchange_a_few_bytes_for_each_comparison() {
     let mut world = two_nodes();
     let partition = &partitions(1)[0];
     put(&mut world.nodes[0].replica, partition, "a");
     world.pass(5_000);
     let before = world.bytes;
     world.pass(10_000);
-    let comparisons = 10;
+    // Each of the two asks once a second.
+    let comparisons = 20;
     let bytes = (world.bytes - before) / comparisons;
     assert!(bytes <= 80, "{bytes} bytes");
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use troupe_base::clock::{simulate_clocks, wall_now};
 use troupe_base::cluster_time::ClusterClock;
 use troupe_base::ids::{BucketId, ItemKey, NodeId, Partition, PartitionKey, ShardIndex, SortKey};
-use troupe_base::limits::SHARD_COUNT;
+use troupe_base::limits::{ANTI_ENTROPY_INTERVAL_MS, SHARD_COUNT};
 use troupe_causality::{Context, Value};
 use troupe_control::layout::{Layout, LayoutParameters, LayoutVersion, NodeRole, StagedRole, ZoneRedundancy};
 use troupe_shard::{ItemWrite, MergeServer, ShardLimits, ShardParts, Shards, WritePlan};
@@ -27,6 +27,8 @@ use troupe_transport::{Peers, Services, Subsystem};
 const NODES: usize = 3;
 
 const ITEMS: usize = 300;
+
+const INTERVAL: Duration = Duration::from_millis(ANTI_ENTROPY_INTERVAL_MS);
 
 /// A timeout that is long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -197,6 +199,68 @@ fn a_node_that_was_cut_off_while_others_wrote_catches_up() {
             nodes.iter().map(|node| node.entropy.progress().items).sum::<u64>() >= ITEMS as u64
         })
         .await;
+    });
+}
+
+/// Three nodes that hold every shard, 50 ms apart, once they have compared the items of [`write_all`].
+async fn three_sites() -> (Vec<RunningNode>, MemoryNetwork, WritePlan) {
+    let network = MemoryNetwork::new();
+    let layout = held_by(&[id(0), id(1), id(2)]);
+    let shared: Shared = Arc::new(RwLock::new(layout.clone()));
+    let nodes: Vec<RunningNode> = (0..NODES).map(|node| start(&network, node, &shared)).collect();
+    let plan = WritePlan::new(layout);
+    until_layout_is_seen(&nodes).await;
+    write_all(&nodes[0], &plan).await;
+    delay_all(&network);
+    tokio::time::sleep(3 * INTERVAL).await;
+    (nodes, network, plan)
+}
+
+fn delay_all(network: &MemoryNetwork) {
+    for (from, to) in (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))) {
+        network.delay(id(from), id(to), Duration::from_millis(25));
+    }
+}
+
+#[test]
+fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in_one_interval() {
+    with_paused_time(async {
+        let (nodes, network, _) = three_sites().await;
+        let before = network.traffic();
+        tokio::time::sleep(3 * INTERVAL).await;
+        let messages = network.traffic().messages - before.messages;
+        let bytes = network.traffic().bytes - before.bytes;
+        assert!(messages <= 3 * 12 && bytes <= 3 * 6 * 200, "{messages} messages of {bytes} bytes");
+
+        let lost = write(ITEMS);
+        let alone = WritePlan::new(held_by(&[id(1)]));
+        nodes[1].shards.write(lost.partition.shard(), Arc::new(vec![lost.clone()]), alone).await.unwrap();
+        tokio::time::sleep(INTERVAL + Duration::from_secs(2)).await;
+        assert!(nodes.iter().all(|node| holds(node, &lost)));
+    });
+}
+
+#[test]
+fn a_node_that_was_away_receives_what_it_missed_once() {
+    const VALUE_BYTES: usize = 16 << 10;
+    with_paused_time(async {
+        let (nodes, network, plan) = three_sites().await;
+        (0..2).for_each(|other| network.sever(id(other), id(2)));
+        // Half of the items exist already, and the other half is new.
+        let missed = (ITEMS / 2..ITEMS * 3 / 2).map(|number| {
+            let write = ItemWrite { value: Value::Bytes(vec![1; VALUE_BYTES].into()), ..write(number) };
+            nodes[number % 2].shards.write(write.partition.shard(), Arc::new(vec![write]), plan.clone())
+        });
+        futures_util::future::try_join_all(missed).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let before = network.traffic().bytes;
+        (0..2).for_each(|other| network.reconnect(id(other), id(2)));
+        delay_all(&network);
+        until("the node does not catch up", || are_equal(&nodes[0], &nodes[2])).await;
+        tokio::time::sleep(INTERVAL).await;
+        let bytes = network.traffic().bytes - before;
+        let missed_bytes = (ITEMS * VALUE_BYTES) as u64;
+        assert!(bytes <= missed_bytes * 13 / 10, "all nodes sent {bytes} bytes for {missed_bytes}");
     });
 }
 

@@ -130,6 +130,7 @@ impl Scene {
             register: Some(Box::default()),
             items: self.peer.items(shard()),
             outcomes_upto_ms: None,
+            is_returning: false,
         }
     }
 
@@ -141,8 +142,9 @@ impl Scene {
 
     fn true_answer(&self) -> AntiEntropyResponse {
         match &self.asks[0].1 {
-            AntiEntropyRequest::Compare(sides) => {
-                AntiEntropyResponse::Compared(START, vec![Some(self.side()); sides.len()])
+            AntiEntropyRequest::Compare(sides, expected) => {
+                let count = sides.len() + expected.as_ref().map_or(0, |expected| expected.shards.len());
+                AntiEntropyResponse::Compared(START, vec![Some(self.side()); count])
             }
             AntiEntropyRequest::Push(..) => AntiEntropyResponse::Pushed(THEIRS),
             question => respond(&self.peer, question, limits().answers),
@@ -187,7 +189,10 @@ impl Scene {
     fn sides_for(&mut self, from: NodeId, theirs: &ComparisonSide) -> Vec<Option<ComparisonSide>> {
         self.asked(
             from,
-            AntiEntropyRequest::Compare(self.shards.iter().map(|shard| (*shard, theirs.clone())).collect()),
+            AntiEntropyRequest::Compare(
+                self.shards.iter().map(|shard| (*shard, theirs.clone())).collect(),
+                None,
+            ),
         );
         let Some(AntiEntropyResponse::Compared(_, sides)) = self.reply.take() else {
             panic!("no comparison")
@@ -388,9 +393,109 @@ fn a_complete_replica_leaves_the_repair_to_a_peer_that_fetches() {
     add(&mut scene.peer, &["a"]);
     scene.compare(|side| side.is_complete = false);
     assert_eq!(scene.wait(), "1000 Compare");
-    for (mut scene, next) in [(Scene::new(), "1000 Compare"), (Scene::recovering(), "0 Compare")] {
+    let mut in_step = Scene::new();
+    in_step.compare(|_| {});
+    in_step.now_ms += 500;
+    for (mut scene, next) in [(in_step, "1000 Compare"), (Scene::recovering(), "0 Compare")] {
         scene.sides_for(id(1), &ComparisonSide { digest: 1, ..scene.side() });
         assert_eq!(scene.wait(), next);
+    }
+}
+
+#[test]
+fn a_returning_replica_fetches_and_a_peer_that_stayed_leaves_the_repair_to_it() {
+    let stayed = || {
+        let mut scene = Scene::new();
+        scene.compare(|_| {});
+        add(&mut scene.peer, &["a"]);
+        scene
+    };
+    for (is_relinked, next) in [(false, "1000 Compare"), (true, "60 Compare")] {
+        let mut scene = stayed();
+        if is_relinked {
+            scene.step(Event::Link { peer: id(1), is_up: true });
+        }
+        scene.compare(|side| side.is_returning = true);
+        assert_eq!(scene.wait(), next, "if both return, neither waits for the other");
+    }
+    let mut scene = stayed();
+    scene.step(Event::Link { peer: id(1), is_up: true });
+    scene.compare(|_| {});
+    let is_returning =
+        |scene: &mut Scene| scene.sides_for(id(1), &scene.side()).remove(0).unwrap().is_returning;
+    assert_eq!((is_returning(&mut scene), scene.wait().as_str()), (true, "0 Compare"));
+    scene.pushed();
+    scene.merged(MergeOutcome::DiskFull);
+    assert!(!is_returning(&mut scene), "it starts no rounds");
+}
+
+/// The shards of the oldest comparison in flight: how many are listed, and how many stand under the hash.
+fn listed_and_expected(scene: &Scene) -> (usize, usize) {
+    let AntiEntropyRequest::Compare(sides, expected) = &scene.asks[0].1 else { panic!("no comparison") };
+    (sides.len(), expected.as_ref().map_or(0, |expected| expected.shards.len()))
+}
+
+#[test]
+fn one_hash_stands_for_the_shards_that_have_not_changed_and_proves_as_much_as_their_sides() {
+    let mut scene = Scene::of(3, limits(), &[&[0, 1]]);
+    let stored = scene.compare(|_| {});
+    assert_eq!((scene.wait().as_str(), listed_and_expected(&scene)), ("1000 Compare", (0, 3)));
+    assert_eq!(scene.answer_with(Some(AntiEntropyResponse::Compared(START, Vec::new())), 0), stored);
+
+    add(&mut scene.peer, &["missed"]);
+    assert_eq!((scene.wait().as_str(), listed_and_expected(&scene)), ("1000 Compare", (0, 3)));
+    assert_eq!([scene.answer(), scene.wait()], ["", "60 Compare"], "a wrong hash costs no round trip");
+    assert_eq!(listed_and_expected(&scene), (3, 0));
+}
+
+#[test]
+fn a_replica_that_has_changed_or_wants_something_sends_its_side() {
+    let changes: [fn(&mut Scene); 3] = [
+        |scene| add(&mut scene.own, &["a"]),
+        |scene| _ = scene.lay_out(&[&[0, 1, 2]], 1),
+        |scene| scene.own.completeness.apply(Transition::DataLost),
+    ];
+    for change in changes {
+        let mut scene = Scene::new();
+        scene.compare(|_| {});
+        change(&mut scene);
+        scene.wait();
+        assert_eq!(listed_and_expected(&scene), (1, 0));
+    }
+}
+
+#[test]
+fn a_responder_sends_its_sides_if_anything_that_the_initiator_would_learn_has_changed() {
+    let mut scene = Scene::new();
+    let own = scene.sides_for(id(1), &scene.side()).remove(0).unwrap();
+    let mut sides_sent = |from, expected: &ComparisonSide| {
+        let expected = ExpectedSides::of([(shard(), expected.quiet().unwrap())]);
+        let effects =
+            scene.asked(id(from), AntiEntropyRequest::Compare(Vec::new(), Some(Box::new(expected))));
+        assert_eq!(effects, "Compared", "it learns nothing from a hash");
+        let Some(AntiEntropyResponse::Compared(_, sides)) = scene.reply.take() else { panic!() };
+        sides.len()
+    };
+    assert_eq!([sides_sent(1, &own), sides_sent(2, &own)], [0, 1]);
+    for other in [
+        ComparisonSide { writer: THEIRS, ..own.clone() },
+        ComparisonSide { committed: 7, ..own.clone() },
+        ComparisonSide { digest: 7, ..own.clone() },
+        ComparisonSide { finished: 7, ..own.clone() },
+    ] {
+        assert_eq!(sides_sent(1, &other), 1, "{other:?}");
+    }
+}
+
+#[test]
+fn quiet_shards_that_were_compared_at_different_times_come_to_share_a_hash() {
+    let mut scene = Scene::of(2, limits(), &[&[0, 1]]);
+    scene.compare(|_| {});
+    scene.now_ms += 700;
+    scene.asked(id(1), AntiEntropyRequest::Compare(vec![(shard(), scene.side())], None));
+    for expected in [("300 Compare", (0, 1)), ("700 Compare", (0, 2)), ("1000 Compare", (0, 2))] {
+        assert_eq!((scene.wait().as_str(), listed_and_expected(&scene)), expected);
+        scene.answer();
     }
 }
 
@@ -398,7 +503,7 @@ fn a_complete_replica_leaves_the_repair_to_a_peer_that_fetches() {
 fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_after_the_voiding() {
     let mut scene = Scene::recovering();
     assert_eq!((scene.progress().recovering, scene.wait().as_str()), (1, "0 Compare"));
-    let AntiEntropyRequest::Compare(sides) = &scene.asks[0].1 else { panic!() };
+    let AntiEntropyRequest::Compare(sides, _) = &scene.asks[0].1 else { panic!() };
     assert!(!sides[0].1.is_complete && sides[0].1.wants_clock && sides[0].1.wants_register);
     scene.step(Event::Voided { peer: id(1) });
     assert_eq!(scene.answer(), "RoundStored");
@@ -407,7 +512,7 @@ fn a_recovery_ends_with_an_answer_that_has_clock_and_register_and_was_asked_for_
         assert_eq!([scene.wait(), scene.compared(omit)], ["150 Compare", "RoundStored"]);
     }
     assert_eq!(
-        scene.asked(id(1), AntiEntropyRequest::Compare(vec![(shard(), scene.side())])),
+        scene.asked(id(1), AntiEntropyRequest::Compare(vec![(shard(), scene.side())], None)),
         "RoundStored, Compared"
     );
     assert_eq!([scene.compare(|_| {}), scene.wait()], ["RoundStored, CaughtUp", "1000 Compare"]);

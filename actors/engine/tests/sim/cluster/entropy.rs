@@ -117,7 +117,7 @@ impl AntiEntropy {
     /// Records the other replica's histories when it opens a round.
     fn remember(&mut self, event: &Event, sender: &EntropySender, asked: Option<&[ShardIndex]>) {
         let (way, sides): (Direction, Vec<(ShardIndex, ComparisonSide)>) = match event {
-            Event::Asked { question: AntiEntropyRequest::Compare(sides), .. } => {
+            Event::Asked { question: AntiEntropyRequest::Compare(sides, _), .. } => {
                 (Direction::Request, sides.clone())
             }
             Event::Answered { answer: Some(AntiEntropyResponse::Compared(_, sides)), .. } => {
@@ -282,6 +282,9 @@ impl Cluster {
         }
         process.entropy.moments.add(&machine.disk.held);
         let is_asked = matches!(event, Event::Asked { .. });
+        // The answer may leave out sides, so it is its own record.
+        let is_compared =
+            matches!(event, Event::Answered { answer: Some(AntiEntropyResponse::Compared(..)), .. });
         let began = match &event {
             Event::Asked { question: AntiEntropyRequest::Finish { asker, .. }, .. } => Some(asker.clone()),
             _ => None,
@@ -299,7 +302,12 @@ impl Cluster {
             match effect {
                 Effect::Ask { ask, peer, question } => {
                     let asked = match &question {
-                        AntiEntropyRequest::Compare(sides) => sides.iter().map(|(shard, _)| *shard).collect(),
+                        AntiEntropyRequest::Compare(sides, expected) => {
+                            let is_expected =
+                                |shard: &ShardIndex| expected.iter().any(|it| it.shards.contains(*shard));
+                            let expected = BTreeSet::from_iter(SHARDS.iter().copied().filter(is_expected));
+                            sides.iter().map(|(shard, _)| *shard).chain(expected).collect()
+                        }
                         other => other.shard().into_iter().collect(),
                     };
                     let to = self.node_of(peer);
@@ -339,6 +347,7 @@ impl Cluster {
                     let known = process.and_then(|process| {
                         process.entropy.known_at_begin(peer, number_of(shard), way, &end.side, began.as_ref())
                     });
+                    let known = sender.filter(|_| is_compared).map(|sender| sender.known.clone()).or(known);
                     let known = known.ok_or_else(|| Violation {
                         invariant: "a round that has ended had begun",
                         what: format!("{end:?}"),
