@@ -14,7 +14,7 @@ use super::range_read::merge::HashPage;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, WriterId};
+use troupe_base::ids::{BucketId, ItemKey, PartitionHash, ShardIndex, SortKey, WriterId};
 use troupe_base::limits::{EXPIRY_INDEX_ROWS_MAX, PAGE_ITEMS_MAX};
 use troupe_causality::{Context, Item, SeenMarker};
 use troupe_shard::{Shards, Unseen, View};
@@ -220,6 +220,20 @@ pub(super) async fn pages<T>(
         }
     };
     Ok(take(Vote::of(shards, partition.shard(), PageReply { pages, omitted })))
+}
+
+/// The state hashes of the first of `keys`, as far as one page goes. An item without a row has the hash zero.
+pub(super) async fn key_hashes(shards: &Shards, partition: PartitionHash, keys: &[SortKey]) -> Vec<u64> {
+    let selection = Selection::Keys(keys.to_vec());
+    let queries = &[PageQuery::new(&selection, PAGE_ITEMS_MAX, true)];
+    let request = PageRequest { partition, queries, limits: PageLimits::default() };
+    let first = |vote: Vote<PageReply<'_>>| match vote.reply.pages {
+        Pages::Hashes(mut pages) => pages.pop(),
+        Pages::States(..) | Pages::TooLarge(_) => None,
+    };
+    // The reader asks for the items whose hashes are missing, and gets the error then.
+    let page = pages(shards, request, PageForm::Hashes, first).await.ok().flatten();
+    page.map_or(Vec::new(), |page| page.hashes_of(keys))
 }
 
 /// The keys of a page that changed since the pairs `seen` of a seen marker; without pairs, all keys.

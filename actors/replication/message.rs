@@ -117,6 +117,8 @@ pub enum Message<'a> {
     Signal {
         /// Which subscription.
         poll: u64,
+        /// The state hash of a watched item after the commit, if the sender may vote.
+        hash: Option<WireHash>,
     },
     /// What changed in a range since a seen marker: answered by a [`ChangesAnswer`].
     Changes {

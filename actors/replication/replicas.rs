@@ -177,7 +177,35 @@ impl Replicas {
         bytes_max: usize,
         render: impl FnOnce(&Item<'_>) -> T,
     ) -> Result<(T, Vec<NodeId>), ReadError> {
-        item_read::read(self.router(), partition, key, bytes_max, self.repair_time, render).await
+        let read = item_read::read(self.router(), partition, key, bytes_max, self.repair_time, render).await;
+        read.map(|(rendered, sources)| (rendered, sources.readers))
+    }
+
+    /// The read of a poll: as [`Replicas::read_item`], but it ends early, and names no replicas, if the signals of `subscription`
+    /// prove a state that `is_wanted`. That state includes what the last read with this subscription returned, and is stored at
+    /// a write quorum. It may lack a write that was acknowledged after that read began.
+    ///
+    /// # Errors
+    /// As [`Replicas::read_item`].
+    pub async fn poll_item<T>(
+        &self,
+        subscription: &mut QuorumSubscription,
+        partition: &Partition,
+        key: &ItemKey,
+        bytes_max: usize,
+        is_wanted: impl Fn(&Item<'_>) -> bool,
+        render: impl Fn(&Item<'_>) -> T,
+    ) -> Result<(T, Vec<NodeId>), ReadError> {
+        let router = self.router();
+        let render_wanted = |item: &Item<'_>| is_wanted(item).then(|| render(item));
+        let (rendered, sources) = tokio::select! {
+            biased;
+            // Boxed, so that a waiting poll does not carry the memory for it.
+            proven = Box::pin(subscription.proven(router, key, bytes_max, render_wanted)) => return Ok((proven, Vec::new())),
+            read = item_read::read(router, partition, key, bytes_max, self.repair_time, &render) => read?,
+        };
+        subscription.has_read(sources.is_held_here);
+        Ok((rendered, sources.readers))
     }
 
     /// Advances `reader` at a quorum and passes its items to `emit`, until `budget` is spent or the range ends.

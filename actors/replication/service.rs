@@ -21,7 +21,7 @@ use super::transact::take::{TakeQueues, WaiterLines};
 use super::write::{WriteMode, Writer};
 use super::{totals, transact};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -68,7 +68,9 @@ impl PeerService for ReplicaService {
 
     fn on_tell(&self, from: NodeId, body: Bytes) {
         match Message::decode(&body) {
-            Ok(Message::Signal { poll }) => self.inner.router.subscriptions().signalled(from, poll),
+            Ok(Message::Signal { poll, hash }) => {
+                self.inner.router.subscriptions().signalled(from, poll, hash.map(|hash| hash.0));
+            }
             Ok(Message::Unsubscribe { poll }) => {
                 self.inner.subscribers().remove(&(from, poll)).as_ref().map(AbortHandle::abort);
             }
@@ -262,11 +264,20 @@ impl Inner {
     ) -> Result<Vec<u8>, Refusal> {
         let shards = self.router.shards();
         let changes = shards.changes(partition, range, marker).await;
+        let hashes = match &changes {
+            Ok(Changes { since: Since::Recent(keys), .. }) if !keys.is_empty() => {
+                in_turns(pin!(local_replica::key_hashes(shards, partition, keys))).await
+            }
+            Ok(_) | Err(_) => Vec::new(),
+        };
+        let hashes = hashes.into_iter().map(WireHash).collect();
         let may_vote = shards.may_read(partition.shard());
         let Changes { marker, since, .. } = match changes {
             Ok(changes) => changes,
             Err(PollError::MarkerExpired) => {
-                return Ok(ChangesAnswer { may_vote, reach: None, since: WireSince::Expired }.encode());
+                return Ok(
+                    ChangesAnswer { may_vote, reach: None, since: WireSince::Expired, hashes }.encode()
+                );
             }
             Err(PollError::TooMany | PollError::Stopping) => return Err(Refusal::Stopping),
         };
@@ -275,7 +286,7 @@ impl Inner {
             Since::Recent(keys) => WireSince::Recent(keys.iter().map(|key| key.as_str().into()).collect()),
             Since::Unseen => WireSince::Unseen,
         };
-        Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since }.encode())
+        Ok(ChangesAnswer { may_vote, reach: marker.seen.first().copied(), since, hashes }.encode())
     }
 
     async fn subscribe(
@@ -300,7 +311,7 @@ impl Inner {
         self.keep_signalling(from, poll, async move {
             loop {
                 appended.notified().await;
-                signal(&router, from, poll).await;
+                signal(&router, from, poll, None).await;
             }
         });
         SubscribeAnswer::Subscribed { may_vote: true }
@@ -315,13 +326,17 @@ impl Inner {
     async fn subscribe_at_shard(&self, from: NodeId, poll: u64, watched: Watched) -> SubscribeAnswer {
         let shards = self.router.shards();
         let shard = watched.shard();
+        let item = match &watched {
+            Watched::Item(key) => Some(key.clone()),
+            Watched::Range(..) => None,
+        };
         match shards.subscribe(watched).await {
             Ok(subscription) => {
                 let router = Arc::clone(&self.router);
                 self.keep_signalling(from, poll, async move {
                     loop {
                         subscription.changed().await;
-                        signal(&router, from, poll).await;
+                        signal(&router, from, poll, item.as_ref()).await;
                     }
                 });
                 SubscribeAnswer::Subscribed { may_vote: shards.may_read(shard) }
@@ -338,12 +353,16 @@ impl Inner {
 
 /// Signals a commit to the node `to`. If the link's queue is full, one later signal stands for all commits until then.
 /// If the link is down, the other node notices that itself.
-async fn signal(router: &Router, to: NodeId, poll: u64) {
-    let body = Bytes::from(Message::Signal { poll }.encode());
-    while let Err(error) = router.peers().tell(to, Subsystem::Replication, body.clone()) {
-        match error {
-            NotSent::QueueFull => tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await,
-            NotSent::NoLink | NotSent::TooLong | NotSent::Stopping => break,
+async fn signal(router: &Router, to: NodeId, poll: u64, item: Option<&ItemKey>) {
+    loop {
+        // Boxed, so that a waiting subscription does not carry the memory for it.
+        let vote =
+            OptionFuture::from(item.map(|key| Box::pin(local_replica::item_hash(router.shards(), key))));
+        let hash = vote.await.and_then(|vote| vote.ok()?.counted()?).map(WireHash);
+        match router.peers().tell(to, Subsystem::Replication, Message::Signal { poll, hash }.encode().into())
+        {
+            Err(NotSent::QueueFull) => tokio::time::sleep(Duration::from_millis(SIGNAL_RETRY_MS)).await,
+            Ok(()) | Err(NotSent::NoLink | NotSent::TooLong | NotSent::Stopping) => return,
         }
     }
 }

@@ -274,6 +274,11 @@ impl ReadSetSubscription {
         Ok(ReadSetSubscription { subscription, read_set, layout_changes })
     }
 
+    /// The argument of [`Replicas::poll_item`].
+    pub fn signals(&mut self) -> &mut QuorumSubscription {
+        &mut self.subscription
+    }
+
     /// Waits for a commit or a lost subscription, after a read at `readers`. A new read set counts as lost: writes will soon
     /// stop reaching the old one. Cancelling it loses nothing.
     pub async fn next_event(&mut self, replicas: &Replicas, watched: &Watched, readers: &[NodeId]) -> Event {

@@ -74,6 +74,16 @@ enum Known {
     State(ReplicaItem),
 }
 
+impl Known {
+    fn hash(&self) -> Option<u64> {
+        match self {
+            Known::Asked => None,
+            Known::Hash(hash) => Some(*hash),
+            Known::State(state) => Some(state.item.state_hash()),
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemRead {
     /// How many replicas must answer.
@@ -163,6 +173,11 @@ impl ItemRead {
         self.replicas.iter().filter(|(_, known)| is_included(known)).map(|(node, _)| *node).collect()
     }
 
+    /// After [`Effect::Answer`]: whether the replica returned the very state that is the answer.
+    pub fn is_answer_of(&self, node: NodeId) -> bool {
+        self.answer_hash.is_some() && self.replicas.get(&node).and_then(Known::hash) == self.answer_hash
+    }
+
     fn repaired(&mut self, mut repairing: Repairing, event: &Event) -> Vec<Effect> {
         let needs_another = match event {
             Event::Repaired(node, is_durable) if repairing.awaited.remove(node) => {
@@ -232,12 +247,8 @@ impl ItemRead {
             .filter(|(_, known)| matches!(known, Known::State(item) if item.item.state_hash() != hash))
             .map(|(node, _)| *node)
             .collect();
-        let holds = |known: &Known| match known {
-            Known::Asked => false,
-            Known::Hash(held) => *held == hash,
-            Known::State(state) => state.item.state_hash() == hash,
-        };
-        let holders = self.replicas.iter().filter(|(_, known)| holds(known)).map(|(node, _)| *node);
+        debug_assert!(self.readers().len() >= self.needed, "an answer includes a read quorum");
+        let holders = self.replicas.keys().copied().filter(|node| self.is_answer_of(*node));
         let holders: BTreeSet<NodeId> = holders.collect();
         let merged = merged.into_owned();
         // A missing item needs no repair in other versions: no later read can return something older.

@@ -17,6 +17,14 @@ use troupe_control::layout::{Layout, ReplicaSet};
 /// A reply as an event of the core; or the size of a state that exceeds the reader's limit.
 type Reply = Result<Event, usize>;
 
+/// Where the result of a read came from.
+#[derive(Default)]
+pub(crate) struct Sources {
+    pub(crate) readers: Vec<NodeId>,
+    /// Whether this node is one of several replicas, and returned that very state.
+    pub(crate) is_held_here: bool,
+}
+
 /// See [`super::Replicas::read_item`].
 pub(crate) async fn read<T>(
     router: &Router,
@@ -25,7 +33,7 @@ pub(crate) async fn read<T>(
     bytes_max: usize,
     repair_time: RepairTime,
     render: impl FnOnce(&Item<'_>) -> T,
-) -> Result<(T, Vec<NodeId>), ReadError> {
+) -> Result<(T, Sources), ReadError> {
     let layout = router.layout();
     let shard = partition.shard();
     if router.is_sole(&layout, shard) {
@@ -33,13 +41,13 @@ pub(crate) async fn read<T>(
         let snapshot = router.shards().store().snapshot()?;
         let mut item = local_replica::item_within(&snapshot, key, bytes_max)?.map_err(ReadError::TooLarge)?;
         hide_expired(router, &mut item);
-        return Ok((render(&item), Vec::new()));
+        return Ok((render(&item), Sources::default()));
     }
     // Boxed, so that a waiting poll does not carry the memory for it.
-    let (mut item, readers) =
+    let (mut item, sources) =
         Box::pin(read_quorum(router, &layout, partition, key, bytes_max, repair_time)).await?;
     hide_expired(router, &mut item);
-    Ok((render(&item), readers))
+    Ok((render(&item), sources))
 }
 
 /// Reads no clock for an item without an expiring value.
@@ -56,7 +64,7 @@ async fn read_quorum(
     key: &ItemKey,
     bytes_max: usize,
     repair_time: RepairTime,
-) -> Result<(Item<'static>, Vec<NodeId>), ReadError> {
+) -> Result<(Item<'static>, Sources), ReadError> {
     let shard = partition.shard();
     let own = router.node();
     let set = layout.read_set(shard);
@@ -72,6 +80,7 @@ async fn read_quorum(
         ),
     };
     let mut pending: FuturesUnordered<BoxFuture<'_, Reply>> = FuturesUnordered::new();
+    let sources = |read: &ItemRead| Sources { readers: read.readers(), is_held_here: read.is_answer_of(own) };
     let repair = |node, item: &Item<'_>| {
         router.counts().repaired(1);
         router.spawn(read_repair(router, node, partition, [(&key.sort_key, item)]))
@@ -94,7 +103,7 @@ async fn read_quorum(
                 })),
                 Effect::Repair(nodes, item) if repair_time == RepairTime::Background => {
                     nodes.into_iter().for_each(|node| drop(repair(node, &item)));
-                    return Ok((item, read.readers()));
+                    return Ok((item, sources(&read)));
                 }
                 Effect::Repair(nodes, item) => {
                     for node in nodes {
@@ -106,7 +115,7 @@ async fn read_quorum(
                 Effect::RepairLater(nodes, item) => {
                     nodes.into_iter().for_each(|node| drop(repair(node, &item)));
                 }
-                Effect::Answer(item) => return Ok((item, read.readers())),
+                Effect::Answer(item) => return Ok((item, sources(&read))),
                 Effect::Unavailable => {
                     router.counts().no_quorum();
                     return Err(ReadError::Unavailable);

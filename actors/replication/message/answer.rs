@@ -7,7 +7,7 @@
 //! pages          clock ‖ 0 | 1 omitted u64 LE ‖ 0 [(upto 0 | 1 key, [(key, item)])] | 1 [(upto, [(key, hash u64 LE)])] | 2 bytes
 //! partitions     shards that may not vote [varint] instead of one bool ‖ upto 0 | 1 key ‖ [(key, counters, digest u64 LE)]
 //! subscribe      0 subscribed | 1 too many | 2 stopping
-//! changes        marker's pair 0 | 1 (writer, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired
+//! changes        marker's pair 0 | 1 (writer, time) ‖ 0 everything | 1 [key] | 2 as the rows say | 3 marker expired ‖ [hash u64 LE]
 //! changed keys   no vote ‖ upto 0 | 1 key ‖ [key]
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
@@ -162,6 +162,8 @@ pub struct ChangesAnswer<'a> {
     /// Where the changes are.
     #[serde(borrow)]
     pub since: WireSince<'a>,
+    /// The state hashes of the first keys of [`WireSince::Recent`], from a snapshot that contains `reach`. Zero without a row.
+    pub hashes: Vec<WireHash>,
 }
 
 /// Where the changes since a marker are.

@@ -90,7 +90,8 @@ fn the_bytes_of_requests_never_change() {
     let watched = WireWatched::Range { partition, range: WireRange::of(&all) };
     check(&Message::Subscribe { poll: 4, watched }, &format!("060401{place}020200"));
     check(&Message::Unsubscribe { poll: 4 }, "0704");
-    check(&Message::Signal { poll: 4 }, "0804");
+    check(&Message::Signal { poll: 4, hash: None }, "080400");
+    check(&Message::Signal { poll: 4, hash: Some(WireHash(5)) }, "0804010500000000000000");
     check(
         &Message::Changes { partition, range: WireRange::of(&all), marker: vec![(WriterId(1), 2)] },
         &format!("09{place}020200010102"),
@@ -136,11 +137,13 @@ fn the_bytes_of_answers_never_change() {
     assert_eq!(hex::encode(partitions.encode()), "01ac020001016b010203040500000000000000");
     assert_eq!(hex::encode(SubscribeAnswer::Subscribed { may_vote: true }.encode()), "0001");
     assert_eq!(hex::encode(SubscribeAnswer::Stopping.encode()), "02");
-    let changes = |since| ChangesAnswer { may_vote: true, reach: Some((WriterId(1), 2)), since };
-    assert_eq!(hex::encode(changes(WireSince::Everything).encode()), "0101010200");
-    assert_eq!(hex::encode(changes(WireSince::Recent(vec!["k".into()])).encode()), "010101020101016b");
-    assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "0101010202");
-    assert_eq!(hex::encode(changes(WireSince::Expired).encode()), "0101010203");
+    let changes =
+        |since| ChangesAnswer { may_vote: true, reach: Some((WriterId(1), 2)), since, hashes: Vec::new() };
+    assert_eq!(hex::encode(changes(WireSince::Everything).encode()), "010101020000");
+    let recent = ChangesAnswer { hashes: vec![WireHash(5)], ..changes(WireSince::Recent(vec!["k".into()])) };
+    assert_eq!(hex::encode(recent.encode()), "010101020101016b010500000000000000");
+    assert_eq!(hex::encode(changes(WireSince::Unseen).encode()), "010101020200");
+    assert_eq!(hex::encode(changes(WireSince::Expired).encode()), "010101020300");
     assert_eq!(hex::encode(ChangedKeysAnswer { upto: Some("k"), keys: vec!["a"] }.encode()), "01016b010161");
 }
 

@@ -5,9 +5,11 @@
 //! subscription is lost, the poll subscribes and reads again. If a read reaches other replicas than the subscribed
 //! ones, the poll adds subscriptions: see [`missing_subscriptions`].
 
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::coverage::{self, Situation};
 use troupe_base::ids::NodeId;
 use troupe_base::mutation::{Mutation, is_on};
+use troupe_control::layout::ReplicaSet;
 
 /// What the shell reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +64,18 @@ pub fn missing_subscriptions(
     others.take(read_quorum.saturating_sub(subscribed)).collect()
 }
 
+/// Whether a poll of an item may answer with the state of the replica `own`, which has this `hash`, without another read.
+///
+/// `own` must have returned the result of the poll's last read, so that its state includes every write that was acknowledged
+/// or returned before the poll began. The hashes that other replicas have `signalled` since then must complete a write quorum
+/// in the `sets` of all live layout versions, so that every later read includes the state.
+pub fn is_proven(own: NodeId, hash: u64, signalled: &BTreeMap<NodeId, u64>, sets: &[ReplicaSet]) -> bool {
+    debug_assert!(!signalled.contains_key(&own), "a replica counts once");
+    let others = signalled.iter().filter(|(_, theirs)| **theirs == hash).map(|(node, _)| *node);
+    let holders: BTreeSet<NodeId> = others.chain([own]).collect();
+    sets.iter().all(|set| set.count(&holders) >= set.repair_quorum)
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PollCore {
     /// It is subscribing or reading, not waiting.
@@ -89,6 +103,10 @@ impl PollCore {
 
     /// Handles one event. Returns `None` if the running effect has to finish first.
     pub fn step(&mut self, event: Event) -> Option<Effect> {
+        debug_assert!(
+            self.is_busy || !matches!(event, Event::ReadDone { .. }),
+            "only a read that began can end"
+        );
         match event {
             Event::Subscribed => {
                 let was_subscribed = std::mem::replace(&mut self.is_subscribed, true);

@@ -3,18 +3,21 @@
 pub mod core;
 pub mod remote;
 
-use self::core::missing_subscriptions;
+use self::core::{is_proven, missing_subscriptions};
 use super::error::ReadError;
+use super::local_replica;
 use super::message::WireWatched;
 use super::router::Router;
 use remote::Subscriber;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use troupe_base::clock::monotonic_now;
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{ItemKey, NodeId};
 use troupe_base::limits::{RESUBSCRIBE_PAUSE_MS, SUBSCRIBE_TIMEOUT_MS};
+use troupe_causality::Item;
 use troupe_shard::{Subscription, Watched};
 
 /// A poller's subscriptions at the replicas of a read quorum. Dropping it ends them.
@@ -26,6 +29,10 @@ pub struct QuorumSubscription {
     notify: Arc<Notify>,
     /// Set while subscriptions that were added after a read are not confirmed.
     extension: Option<Extension>,
+    /// Whether this node's replica returned the result of the last read of an item.
+    is_result_held_here: bool,
+    /// A read has taken a signal that [`QuorumSubscription::wait`] has yet to report.
+    has_peeked: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -84,6 +91,54 @@ impl QuorumSubscription {
     /// Waits for the next reason to read again. Returns at once if there has been one since the last call. Cancelling it
     /// loses nothing.
     pub async fn wait(&mut self) -> WakeReason {
+        if std::mem::take(&mut self.has_peeked) && !self.is_lost() {
+            return WakeReason::Signalled;
+        }
+        self.next_reason().await
+    }
+
+    /// Resolves once the signals prove this node's state of the item, and `render` accepts that. The signals are left to
+    /// [`QuorumSubscription::wait`] too.
+    pub(crate) async fn proven<T>(
+        &mut self,
+        router: &Router,
+        key: &ItemKey,
+        bytes_max: usize,
+        render: impl Fn(&Item<'_>) -> Option<T>,
+    ) -> T {
+        while self.is_result_held_here {
+            let signalled =
+                self.remote.iter().filter_map(|subscriber| Some((subscriber.peer(), subscriber.hash()?)));
+            let signalled: BTreeMap<NodeId, u64> = signalled.collect();
+            if !signalled.is_empty() {
+                let layout = router.layout();
+                let mut sets = layout.other_sets(key.partition.shard());
+                sets.push(layout.read_set(key.partition.shard()).clone());
+                let own = local_replica::item_state(router.shards(), key, bytes_max, |vote| {
+                    let mut item = vote.counted()?.0.ok()?;
+                    let is_proven = is_proven(router.node(), item.state_hash(), &signalled, &sets);
+                    // Only a quorum can tell that a value was not renewed before it expired.
+                    (is_proven && !item.expire(router.shards().time().now())).then(|| render(&item))?
+                });
+                if let Ok(Some(rendered)) = own.await {
+                    return rendered;
+                }
+            }
+            if self.next_reason().await == WakeReason::Lost {
+                break;
+            }
+            self.has_peeked = true;
+        }
+        std::future::pending().await
+    }
+
+    /// Records the end of a read of an item. Earlier signals prove nothing from now on, so none is older than one read.
+    pub(crate) fn has_read(&mut self, is_result_held_here: bool) {
+        self.is_result_held_here = is_result_held_here;
+        self.remote.iter().for_each(Subscriber::forget_hash);
+    }
+
+    async fn next_reason(&mut self) -> WakeReason {
         loop {
             if self.is_lost() {
                 if let Some(extension) = self.extension {

@@ -38,6 +38,8 @@ struct Flags {
     is_subscribed: bool,
     is_signalled: bool,
     is_lost: bool,
+    /// The state hash in the last signal.
+    hash: Option<u64>,
 }
 
 /// One poller's part in a subscription at one replica. Dropping it unsubscribes.
@@ -74,8 +76,8 @@ impl RemoteSubscriptions {
     }
 
     /// A replica signalled a commit.
-    pub(crate) fn signalled(&self, peer: NodeId, poll: u64) {
-        let effects = self.lock().subscriptions.signalled(peer, poll);
+    pub(crate) fn signalled(&self, peer: NodeId, poll: u64, hash: Option<u64>) {
+        let effects = self.lock().subscriptions.signalled(peer, poll, hash);
         self.run(effects);
     }
 
@@ -113,7 +115,9 @@ impl RemoteSubscriptions {
         for effect in effects {
             match effect {
                 Effect::Subscribed(waiter) => self.update(waiter, |flags| flags.is_subscribed = true),
-                Effect::Wake(waiter) => self.update(waiter, |flags| flags.is_signalled = true),
+                Effect::Wake(waiter, hash) => {
+                    self.update(waiter, |flags| *flags = Flags { is_signalled: true, hash, ..*flags });
+                }
                 Effect::Lost(waiter) => self.update(waiter, |flags| flags.is_lost = true),
                 Effect::Unsubscribe { peer, poll } => self.unsubscribe(peer, poll),
                 // Only `join` produces this effect, and handles it itself.
@@ -157,6 +161,16 @@ impl Subscriber {
         std::mem::take(&mut flags.is_signalled)
     }
 
+    /// The state hash that the replica has signalled last, unless the subscription has ended.
+    pub(crate) fn hash(&self) -> Option<u64> {
+        let flags = self.flags();
+        flags.hash.filter(|_| !flags.is_lost)
+    }
+
+    pub(crate) fn forget_hash(&self) {
+        self.state.flags.lock().unwrap_or_else(PoisonError::into_inner).hash = None;
+    }
+
     fn flags(&self) -> Flags {
         *self.state.flags.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -193,8 +207,8 @@ pub enum Effect {
     },
     /// The waiter is subscribed: every commit from now on wakes it.
     Subscribed(Waiter),
-    /// There was a commit.
-    Wake(Waiter),
+    /// There was a commit. The signal may name the state hash of the item after it.
+    Wake(Waiter, Option<u64>),
     /// The subscription ended or was refused.
     Lost(Waiter),
 }
@@ -250,9 +264,13 @@ impl Subscriptions {
     }
 
     /// A replica signalled a commit.
-    pub fn signalled(&self, peer: NodeId, poll: u64) -> Vec<Effect> {
+    pub fn signalled(&self, peer: NodeId, poll: u64, hash: Option<u64>) -> Vec<Effect> {
         let shared = self.shared.get(&poll).filter(|shared| shared.target.0 == peer);
-        shared.into_iter().flat_map(|shared| &shared.waiters).copied().map(Effect::Wake).collect()
+        shared
+            .into_iter()
+            .flat_map(|shared| &shared.waiters)
+            .map(|waiter| Effect::Wake(*waiter, hash))
+            .collect()
     }
 
     /// The link to a replica was lost, which ends all subscriptions there.
@@ -308,13 +326,13 @@ mod tests {
         let (_, effect) = subscriptions.join(node(2), item("a"));
         assert_eq!(effect, Some(Effect::Subscribe { peer: node(2), poll: 1 }));
         assert_eq!(
-            subscriptions.signalled(node(1), 0),
-            [Effect::Wake(first), Effect::Wake(second), Effect::Wake(third)]
+            subscriptions.signalled(node(1), 0, Some(7)),
+            [first, second, third].map(|waiter| Effect::Wake(waiter, Some(7)))
         );
-        assert_eq!(subscriptions.signalled(node(2), 0), [], "a number is the replica's own");
+        assert_eq!(subscriptions.signalled(node(2), 0, None), [], "a number is the replica's own");
         assert_eq!((subscriptions.leave(first), subscriptions.leave(second)), (None, None));
         assert_eq!(subscriptions.leave(third), Some(Effect::Unsubscribe { peer: node(1), poll: 0 }));
-        assert_eq!(subscriptions.signalled(node(1), 0), []);
+        assert_eq!(subscriptions.signalled(node(1), 0, None), []);
     }
 
     #[test]

@@ -8,7 +8,8 @@
 //! position, or a newer one. The next poll relies on this and skips items that did not change there. It follows that:
 //!
 //! * **Items are read at every replica that the marker covers.** A quorum may lack a write that another replica has
-//!   committed and reported. Once all replicas hold that write, the marker would count it as seen.
+//!   committed and reported. Once all replicas hold that write, the marker would count it as seen. The hashes in a
+//!   replica's report stand for that read, if they are those of the merged items.
 //! * **Items are stored at a write quorum of every live layout version before they are emitted**, as if they had been
 //!   acknowledged. Otherwise a later poll could return an older state, while the pair of an absent replica covers the
 //!   newer one.
@@ -22,6 +23,8 @@ use crate::range_poll::marker::{
 };
 use crate::range_read::core::ItemEntry;
 use crate::range_read::cursor::Selection;
+use crate::range_read::merge::HashPage;
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::ids::{NodeId, ShardIndex, SortKey, WriterId};
 use troupe_base::mutation::{Mutation, is_on};
@@ -108,6 +111,7 @@ enum Phase {
     Listing,
     /// Waiting for the items.
     Reading {
+        keys: Vec<SortKey>,
         lists: Vec<ChangedKeys>,
         upto: Option<String>,
     },
@@ -144,6 +148,7 @@ impl ChangesRead {
         replicas: Vec<ReplicaChanges>,
         quorums: PollQuorums,
     ) -> ChangesRead {
+        debug_assert!(!replicas.is_empty() && replicas.len() >= quorums.read.read_quorum);
         ChangesRead { seen, rest: range, replicas, quorums, is_begun: false, phase: Phase::Idle }
     }
 
@@ -167,7 +172,7 @@ impl ChangesRead {
         if quorums.read != self.quorums.read {
             for &node in quorums.read.nodes.iter() {
                 if self.replicas.iter().all(|replica| replica.node != node) {
-                    self.replicas.push(ReplicaChanges { node, reach: None, since: RowsSince::Everything });
+                    self.replicas.push(ReplicaChanges::unreported(node, RowsSince::Everything));
                 }
             }
         }
@@ -217,7 +222,11 @@ impl ChangesRead {
         match (std::mem::replace(&mut self.phase, Phase::Idle), event) {
             (Phase::Listing, Event::Listed(answers)) => self.listed(answers),
             (Phase::Reading { .. }, Event::Read(Err(node))) => self.lost(node),
-            (Phase::Reading { lists, upto }, Event::Read(Ok(mut read))) => {
+            (Phase::Reading { keys, lists, upto }, Event::Read(Ok(mut read))) => {
+                if !self.add_reported_hashes(&mut read, &keys) {
+                    self.forget_reported_hashes();
+                    return self.read(keys, lists, upto);
+                }
                 read.upto = read.upto.or(upto);
                 if self.has_missed(&read, &lists) {
                     return vec![Effect::Expired];
@@ -282,12 +291,42 @@ impl ChangesRead {
         if keys.is_empty() {
             return vec![self.emit_upto(Vec::new(), upto)];
         }
-        let mut nodes = self.readers();
+        self.read(keys, lists, upto)
+    }
+
+    /// Reads `keys` at the first replica, and at the others unless they have reported the hashes.
+    fn read(&mut self, keys: Vec<SortKey>, lists: Vec<ChangedKeys>, upto: Option<String>) -> Vec<Effect> {
+        debug_assert!(keys.is_sorted() && lists.len() == self.replicas.len());
+        let (first, others) = self.replicas.split_at(1);
+        let others = others.iter().filter(|replica| !has_hashes(replica, &keys));
+        let mut nodes: Vec<NodeId> = first.iter().chain(others).map(|replica| replica.node).collect();
         if is_on(Mutation::MarkerOfReplicasNotRead) {
             nodes.truncate(self.quorums.read.read_quorum);
         }
-        self.phase = Phase::Reading { lists, upto };
+        self.phase = Phase::Reading { keys: keys.clone(), lists, upto };
         vec![Effect::Read(nodes, keys)]
+    }
+
+    /// Adds the hashes of the replicas that were not read. Returns `false` if one of them has reported another state.
+    fn add_reported_hashes(&self, read: &mut ItemsRead, keys: &[SortKey]) -> bool {
+        let rows = read.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
+        let merged =
+            LazyCell::new(|| HashPage { rows: rows.collect(), upto: read.upto.clone() }.hashes_of(keys));
+        for replica in self.replicas.iter().skip(1).filter(|replica| has_hashes(replica, keys)) {
+            if keys
+                .iter()
+                .zip(merged.iter())
+                .any(|(key, hash)| replica.hashes.get(key.as_str()) != Some(hash))
+            {
+                return false;
+            }
+            read.hashes.push((replica.node, replica.hashes.clone()));
+        }
+        true
+    }
+
+    fn forget_reported_hashes(&mut self) {
+        self.replicas.iter_mut().for_each(|replica| replica.hashes.clear());
     }
 
     /// A replica stopped answering. The read continues without it, unless the emitted marker covers it.
@@ -391,7 +430,10 @@ impl ChangesRead {
     }
 
     fn emit(&mut self, page: ChangedPage) -> Effect {
+        debug_assert!(page.items.is_sorted_by(|(a, _), (b, _)| a < b), "each item is emitted once, in order");
         self.is_begun = true;
+        // The client may take long to ask for the next page, and a replica may lose data meanwhile.
+        self.forget_reported_hashes();
         Effect::Emit(page)
     }
 
@@ -419,6 +461,10 @@ impl ChangesRead {
         let is_seen = |(key, item): &&ItemEntry<'_>| !is_unseen(key, item.state_hash(), &witnesses);
         read.items.iter().filter(is_seen).filter_map(|(key, _)| SortKey::new(key).ok()).collect()
     }
+}
+
+fn has_hashes(replica: &ReplicaChanges, keys: &[SortKey]) -> bool {
+    keys.iter().all(|key| replica.hashes.contains_key(key.as_str()))
 }
 
 fn knows_marker(replica: &ReplicaChanges) -> bool {

@@ -31,6 +31,8 @@ pub struct ReplicaChanges {
     pub reach: Option<(WriterId, u64)>,
     /// What changed there.
     pub since: RowsSince,
+    /// The state hashes of some keys of [`RowsSince::Recent`], from a snapshot that contains `reach`.
+    pub hashes: BTreeMap<String, u64>,
 }
 
 impl ReplicaChanges {
@@ -43,7 +45,21 @@ impl ReplicaChanges {
             }
             Since::Unseen => RowsSince::Unseen,
         };
-        ReplicaChanges { node, reach: changes.marker.seen.first().copied(), since }
+        ReplicaChanges { node, reach: changes.marker.seen.first().copied(), since, hashes: BTreeMap::new() }
+    }
+
+    /// A replica that gets no pair in the marker.
+    pub(crate) fn unreported(node: NodeId, since: RowsSince) -> ReplicaChanges {
+        ReplicaChanges { node, reach: None, since, hashes: BTreeMap::new() }
+    }
+
+    /// Adds the hashes of the first keys that changed.
+    #[must_use]
+    pub fn with_hashes(mut self, hashes: impl IntoIterator<Item = u64>) -> ReplicaChanges {
+        if let RowsSince::Recent(keys) = &self.since {
+            self.hashes = keys.iter().cloned().zip(hashes).collect();
+        }
+        self
     }
 }
 
@@ -146,6 +162,7 @@ mod tests {
             node: NodeId([number; 32]),
             reach,
             since: RowsSince::Everything,
+            hashes: BTreeMap::new(),
         };
         let pair = |writer, time| (WriterId(writer), time);
         let seen = SeenMarker { seen: vec![pair(1, 1), pair(2, 2), pair(3, 3)] };

@@ -129,8 +129,7 @@ impl RangeChanges {
                 return Err(ReadError::Unavailable);
             }
             let since = RowsSince::Recent(keys.iter().map(|key| key.as_str().to_owned()).collect());
-            let replicas =
-                nodes.into_iter().map(|node| ReplicaChanges { node, reach: None, since: since.clone() });
+            let replicas = nodes.into_iter().map(|node| ReplicaChanges::unreported(node, since.clone()));
             let quorums = PollQuorums::of(&layout, shard);
             State::Quorum(Box::new(ChangesRead::new(rest, seen, replicas.collect(), quorums)))
         };
@@ -221,18 +220,20 @@ async fn start(
     let mut pending: FuturesUnordered<_> =
         remote.map(|node| remote_changes(router, *node, partition, &range, &seen)).collect();
     let mut replicas = Vec::new();
-    if nodes.contains(&own) && router.shards().may_read(shard) {
-        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
-        replicas.push(ReplicaChanges::of(own, changes));
-    }
+    let has_own = || nodes.contains(&own) && router.shards().may_read(shard);
     let mut hedge_delay = std::pin::pin!(tokio::time::sleep(router.hedge_delay(&nodes)));
     let mut is_late = false;
-    while !pending.is_empty() && (!is_late || replicas.len() < wanted) {
+    while !pending.is_empty() && (!is_late || replicas.len() + usize::from(has_own()) < wanted) {
         tokio::select! {
             biased;
             answer = pending.next() => replicas.extend(answer.flatten().transpose()?),
             () = &mut hedge_delay, if !is_late => is_late = true,
         }
+    }
+    // This node's replica reports last, so that it has the writes that the others have reported.
+    if has_own() {
+        let changes = router.shards().changes(partition.hash, range.clone(), seen.clone()).await?;
+        replicas.insert(0, ReplicaChanges::of(own, changes));
     }
     if replicas.len() < needed {
         return Err(ReadError::Unavailable);
@@ -260,7 +261,8 @@ fn remote_changes(
             WireSince::Unseen => RowsSince::Unseen,
             WireSince::Expired => return Some(Err(PollError::MarkerExpired)),
         };
-        Some(Ok(ReplicaChanges { node, reach: answer.reach, since }))
+        let changes = ReplicaChanges { reach: answer.reach, ..ReplicaChanges::unreported(node, since) };
+        Some(Ok(changes.with_hashes(answer.hashes.into_iter().map(|hash| hash.0))))
     }
 }
 

@@ -41,6 +41,13 @@ impl HashPage {
         let rows = page.items.iter().map(|(key, item)| (key.to_string(), item.state_hash()));
         HashPage { rows: rows.collect(), upto: page.upto.as_deref().map(str::to_owned) }
     }
+
+    /// The hash of each of the ascending `keys` that the page was read for, as far as it goes. Zero for one that it lacks.
+    pub fn hashes_of(&self, keys: &[SortKey]) -> Vec<u64> {
+        let is_read = |key: &&SortKey| self.upto.as_deref().is_none_or(|upto| key.as_str() <= upto);
+        let row = |key: &SortKey| self.rows.binary_search_by(|(row, _)| row.as_str().cmp(key.as_str()));
+        keys.iter().take_while(is_read).map(|key| row(key).map_or(0, |at| self.rows[at].1)).collect()
+    }
 }
 
 /// The keys on which replicas differ.

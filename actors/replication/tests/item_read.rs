@@ -43,6 +43,17 @@ fn check(events: Vec<Event>, expected: &[&[Effect]]) {
 
 const START: fn() -> [Effect; 3] = || [Effect::AskState(node(1)), Effect::AskHash(node(2)), Effect::Hedge];
 
+/// A poll trusts the later states of such a replica, and a signal that is late must not vouch for an older one.
+#[test]
+fn a_replica_that_was_behind_has_not_returned_the_answer() {
+    let (mut read, _) = started();
+    assert!(!read.is_answer_of(node(1)));
+    read.step(Event::State(node(1), state(1)));
+    read.step(Event::State(node(2), state(2)));
+    assert_eq!(read.step(Event::Repaired(node(1), true)), [Effect::Answer(written(2))]);
+    assert_eq!([1, 2, 3].map(|number| read.is_answer_of(node(number))), [false, true, false]);
+}
+
 #[test]
 fn equal_replicas_answer_with_one_state_and_one_hash() {
     check(

@@ -23,6 +23,7 @@ fn read() -> ChangesRead {
             node: *node,
             reach: Some((WriterId(at as u64 + 1), 10)),
             since: RowsSince::Recent(keys),
+            hashes: BTreeMap::new(),
         }
     };
     let replicas = NODES.iter().enumerate().map(replica).collect();
@@ -70,6 +71,45 @@ fn items_are_read_at_every_replica_that_the_marker_covers() {
     assert_eq!(read.next_page(), [Effect::Read(NODES.to_vec(), vec![key()])]);
     assert_eq!(step_with_doubt(&mut read, returned(&NODES)), [page()]);
     assert_eq!(read.marker().seen, [(WriterId(1), 10), (WriterId(2), 10), (WriterId(3), 10)]);
+}
+
+/// Each replica that has a hash has reported the item with it.
+fn read_with_hashes(hashes: [Option<u64>; 3]) -> ChangesRead {
+    let replica = |(node, hash): (NodeId, Option<u64>)| {
+        let keys = hash.iter().map(|_| "k".to_owned()).collect();
+        ReplicaChanges::unreported(node, RowsSince::Recent(keys)).with_hashes(hash)
+    };
+    let replicas = NODES.into_iter().zip(hashes).map(replica).collect();
+    let quorums = PollQuorums { read: ReplicaSet::new(&NODES, Consistency::Consistent), others: Vec::new() };
+    ChangesRead::new(KeyRange::all(), SeenMarker::default(), replicas, quorums)
+}
+
+/// Like [`returned`] from the first replica alone.
+fn returned_by_the_first() -> Event {
+    let Event::Read(Ok(mut read)) = returned(&NODES) else { unreachable!() };
+    read.hashes.truncate(1);
+    Event::Read(Ok(read))
+}
+
+#[test]
+fn a_replica_that_has_reported_the_hash_of_the_merged_item_is_not_read_and_counts_as_its_holder() {
+    let hash = Some(written().state_hash());
+    let mut read = read_with_hashes([hash; 3]);
+    assert_eq!(read.next_page(), [Effect::Read(vec![NODES[0]], vec![key()])]);
+    assert_eq!(read.step(returned_by_the_first()), [page()]);
+    let lagging = read_with_hashes([hash, None, hash]).next_page();
+    assert_eq!(lagging, [Effect::Read(NODES[..2].to_vec(), vec![key()])]);
+}
+
+#[test]
+fn a_replica_that_has_reported_another_state_is_read() {
+    let hash = Some(written().state_hash());
+    for other in [0, 7] {
+        let mut read = read_with_hashes([hash, hash, Some(other)]);
+        read.next_page();
+        assert_eq!(read.step(returned_by_the_first()), [Effect::Read(NODES.to_vec(), vec![key()])]);
+        assert_eq!(read.step(returned(&NODES)), [page()]);
+    }
 }
 
 #[test]
@@ -179,8 +219,7 @@ fn a_change_is_emitted_only_when_a_quorum_of_the_next_version_holds_it_too() {
 fn a_replica_that_was_not_read_stands_in_only_if_a_write_quorum_was_read() {
     let four = [1, 2, 3, 4].map(|node| NodeId([node; 32]));
     let stand_ins = |set: &[NodeId], readers: usize| {
-        let replica =
-            |node: &NodeId| ReplicaChanges { node: *node, reach: None, since: RowsSince::Everything };
+        let replica = |node: &NodeId| ReplicaChanges::unreported(*node, RowsSince::Everything);
         let quorums = PollQuorums { read: ReplicaSet::new(set, Consistency::Consistent), others: Vec::new() };
         let replicas = set[..readers].iter().map(replica).collect();
         ChangesRead::new(KeyRange::all(), SeenMarker::default(), replicas, quorums).stand_ins()

@@ -12,6 +12,7 @@ use troupe_causality::Expiry;
 use troupe_control::Control;
 use troupe_replication::Replicas;
 use troupe_replication::feed::ReadSetSubscription;
+use troupe_replication::poll::QuorumSubscription;
 use troupe_replication::poll::core::{Effect, Event, PollCore};
 use troupe_shard::Watched;
 
@@ -65,7 +66,7 @@ pub(super) enum PollRead {
 /// before each read.
 pub(super) async fn wait_for_changes(
     terms: PollTerms,
-    mut read: impl AsyncFnMut() -> Result<PollRead, ApiError>,
+    mut read: impl AsyncFnMut(&mut QuorumSubscription) -> Result<PollRead, ApiError>,
 ) -> Result<HttpResponse, ApiError> {
     let mut deadline = std::pin::pin!(tokio::time::sleep(terms.grant.shorten(terms.timeout)));
     let (mut poll, mut effect) = PollCore::start();
@@ -75,7 +76,7 @@ pub(super) async fn wait_for_changes(
     let mut expiry = None;
     loop {
         let event = match (effect, &mut subscribed) {
-            (Effect::Subscribe, _) | (Effect::Wait, None) => {
+            (Effect::Subscribe, _) | (Effect::Read | Effect::Wait, None) => {
                 // The old subscriptions free their slots first.
                 drop(subscribed.take());
                 let layout_changes = terms.control.layout_changes();
@@ -83,9 +84,9 @@ pub(super) async fn wait_for_changes(
                     Some(ReadSetSubscription::new(&terms.replicas, layout_changes, &terms.watched).await?);
                 Event::Subscribed
             }
-            (Effect::Read, _) => {
+            (Effect::Read, Some(subscribed)) => {
                 terms.grant.check(&terms.control)?;
-                match read().await? {
+                match read(subscribed.signals()).await? {
                     PollRead::Changed(changes) => response = Some(changes),
                     PollRead::Unchanged { readers: read_at, expiry: next } => {
                         readers = read_at;

@@ -23,6 +23,7 @@ use troupe_base::clock::WallMs;
 use troupe_base::ids::{Partition, PartitionHash};
 use troupe_causality::{Expiry, SeenMarker, TokenKey};
 use troupe_replication::ReadError;
+use troupe_replication::poll::QuorumSubscription;
 use troupe_replication::range_poll::{PollVerdict, renewal_of};
 use troupe_replication::range_poll::{RangeChange, RangeChanges};
 use troupe_shard::Watched;
@@ -39,7 +40,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let memory = service.response_budget(request);
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
-        let read = async || {
+        let read = async |_: &mut QuorumSubscription| {
             let issued = replicas.time().now().hides_upto;
             let renewal = seen.as_ref().and_then(|seen| renewal_of(seen, issued, replicas.marker_renewal()));
             let changes =

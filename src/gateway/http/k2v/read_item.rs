@@ -7,6 +7,7 @@ use super::item_json::push_values;
 use super::item_version::ItemVersion;
 use super::poll::{PollRead, PollTerms, poll_timeout, wait_for_changes};
 use super::service::{Admitted, JSON, Outcome, Service};
+use crate::budget::limits::UNCOUNTED_BYTES_MAX;
 use crate::http::error::ApiError;
 use crate::http::preconditions::{Preconditions, ReadVerdict};
 use crate::http::query::Query;
@@ -17,6 +18,7 @@ use actix_web::{HttpResponse, HttpResponseBuilder};
 use troupe_base::ids::{ItemKey, Partition};
 use troupe_causality::{Item, TokenKey, Value};
 use troupe_replication::Replicas;
+use troupe_replication::poll::QuorumSubscription;
 use troupe_shard::Watched;
 
 const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
@@ -58,14 +60,21 @@ impl RequestedItem {
     }
 
     /// Reads the item, and makes its response if it `is_wanted`.
-    async fn read_if(&self, is_wanted: impl Fn(&Item<'_>) -> bool) -> Result<PollRead, ApiError> {
+    async fn read_if(
+        &self,
+        signals: &mut QuorumSubscription,
+        is_wanted: impl Fn(&Item<'_>) -> bool,
+    ) -> Result<PollRead, ApiError> {
         let render = |item: &Item<'_>| {
             let expiries = item.siblings().filter_map(|(_, value)| value.expiry());
             let next = expiries.min_by_key(|expiry| expiry.left_ms(self.replicas.time().now()));
             (is_wanted(item).then(|| answer(&self.key, item, self.accept, &self.tokens)), next)
         };
-        let (((response, expiry), readers), share) =
-            self.memory.read_item(&self.replicas, &self.partition, &self.key, render).await?;
+        let RequestedItem { replicas, partition, key, .. } = self;
+        let read = async |bytes_max| {
+            replicas.poll_item(signals, partition, key, bytes_max, &is_wanted, &render).await
+        };
+        let (((response, expiry), readers), share) = self.memory.read(UNCOUNTED_BYTES_MAX, read).await?;
         Ok(match response {
             Some(response) => PollRead::Changed(settle_any(response, share)),
             None => PollRead::Unchanged { readers, expiry },
@@ -145,7 +154,7 @@ pub(super) fn poll_item(service: &Service, request: &Admitted<'_>) -> Result<Out
     let terms = PollTerms::new(service, request, Watched::Item(item.key.clone()), timeout);
     Outcome::later(async move {
         let is_unseen = |item: &Item<'_>| seen.as_ref().is_none_or(|seen| seen.has_missed(item));
-        wait_for_changes(terms, async || item.read_if(is_unseen).await).await
+        wait_for_changes(terms, async |signals| item.read_if(signals, is_unseen).await).await
     })
 }
 

@@ -1,5 +1,6 @@
 //! Calls on nodes in memory. A test can hold a call between two of its steps, and the clock is virtual.
 
+use super::item_version::TOKEN_HEADER;
 use super::request::parse;
 use super::{
     Admitted, Outcome, Service, delete_batch, insert_batch, poll_range, read_batch, revoke, serve, take,
@@ -19,8 +20,9 @@ use crate::metrics::Top;
 use actix::Arbiter;
 use actix_web::HttpResponse;
 use actix_web::body::{BoxBody, MessageBody, to_bytes};
+use actix_web::http::Method;
 use actix_web::test::TestRequest;
-use futures_util::future::{LocalBoxFuture, poll_immediate};
+use futures_util::future::{LocalBoxFuture, join, poll_immediate};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::cell::OnceCell;
@@ -131,10 +133,14 @@ impl Scene {
 
     /// Admits a POST. The call goes on only while its answer is polled.
     async fn admit(&self, key: KeyId, uri: &str, body: &Value) -> Answer {
-        let head = TestRequest::post().uri(uri).to_http_request();
+        self.admit_as(Method::POST, key, uri, body).await
+    }
+
+    async fn admit_as(&self, method: Method, key: KeyId, uri: &str, body: &Value) -> Answer {
+        let head = TestRequest::default().method(method.clone()).uri(uri).to_http_request();
         let target = Target::parse(head.path()).unwrap();
         let query = Query::parse(head.query_string()).unwrap();
-        let call = route("POST", &target, &query).unwrap();
+        let call = route(method.as_str(), &target, &query).unwrap();
         let control = self.service.control.snapshot();
         let signed =
             Authenticated { key, session_token: None, url_expires_s: None, payload: PayloadCheck::Unsigned };
@@ -371,6 +377,49 @@ async fn partitions_that_are_read_side_by_side_stay_within_two_pages() {
         }
     }
     assert!(round_trips_since(began) <= 32.0, "{} round trips for eight pages", round_trips_since(began));
+}
+
+/// Lets `poll` settle, then has `writer` write the item `0` of `partition`. Returns the round trips from then to the answer.
+async fn woken(poll: Answer, writer: &Scene, partition: &str) -> (HttpResponse, f64) {
+    let began = Instant::now() + 10 * ROUND_TRIP;
+    let write = async {
+        tokio::time::sleep_until(began).await;
+        writer.fill(partition, 1, 3).await;
+    };
+    join(async { (poll.await.unwrap(), round_trips_since(began)) }, write).await.0
+}
+
+#[actix_rt::test]
+async fn a_poll_of_an_item_ends_at_most_one_round_trip_after_the_write_began() {
+    let (sites, _) = Scene::three_sites().await;
+    for (poller, writer) in (0..3).flat_map(|poller| (0..3).map(move |writer| (poller, writer))) {
+        let partition = format!("p{poller}{writer}");
+        sites[writer].fill(&partition, 1, 0).await;
+        let get = async |uri: &str| sites[poller].admit_as(Method::GET, OWNER, uri, &Value::Null).await;
+        let uri = format!("/app/{partition}?sort_key=0");
+        let item = get(&uri).await.await.unwrap();
+        let token = item.headers().get(TOKEN_HEADER).unwrap().to_str().unwrap();
+        let poll = get(&format!("{uri}&causality_token={token}")).await;
+        let (answer, trips) = woken(poll, &sites[writer], &partition).await;
+        assert_eq!(to_bytes(answer.into_body()).await.unwrap(), r#"["","AAAA"]"#);
+        assert!(trips <= 1.0, "{trips} round trips from site {writer} to {poller}");
+    }
+}
+
+#[actix_rt::test]
+async fn a_poll_of_a_range_ends_at_most_one_and_a_half_round_trips_after_the_write_began() {
+    let (sites, _) = Scene::three_sites().await;
+    for (poller, writer) in (0..3).flat_map(|poller| (0..3).map(move |writer| (poller, writer))) {
+        let partition = format!("p{poller}{writer}");
+        sites[writer].fill(&partition, 2, 0).await;
+        let uri = format!("/app/{partition}?poll_range");
+        let (seen, _) = sites[poller].timed(&uri, &json!({})).await;
+        let poll = sites[poller].admit(OWNER, &uri, &json!({ "seenMarker": seen["seenMarker"] })).await;
+        let (answer, trips) = woken(poll, &sites[writer], &partition).await;
+        let answer: Value = serde_json::from_slice(&to_bytes(answer.into_body()).await.unwrap()).unwrap();
+        assert_eq!(answer["items"][0]["v"], json!(["", "AAAA"]));
+        assert!(trips <= 1.5, "{trips} round trips from site {writer} to {poller}");
+    }
 }
 
 #[actix_rt::test]

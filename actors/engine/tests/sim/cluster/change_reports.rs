@@ -10,8 +10,8 @@ use troupe_replication::local_replica::items_page;
 use troupe_replication::range_poll::marker::{ChangedKeys, ReplicaChanges};
 use troupe_replication::range_read::core::{self as items, ItemEntry, SourcePage};
 use troupe_replication::range_read::cursor::{PageBudget, Selection};
-use troupe_replication::range_read::merge::ReplicaPage;
-use troupe_shard::Unseen;
+use troupe_replication::range_read::merge::{HashPage, ReplicaPage};
+use troupe_shard::{Since, Unseen};
 use troupe_store::range::KeyRange;
 
 /// A range poll's request to a replica.
@@ -82,7 +82,11 @@ impl Cluster {
             ChangesRequest::Since { range, marker, .. } => {
                 let changes = core.changes(self.wall(node), hash, range, marker);
                 changes.map_or(ChangesAnswer::Expired, |changes| {
-                    ChangesAnswer::ReplicaChanges(ReplicaChanges::of(machine.id, changes))
+                    let keys =
+                        if let Since::Recent(keys) = &changes.since { keys.clone() } else { Vec::new() };
+                    let page = page(&Selection::Keys(keys.clone()), None);
+                    let hashes = page.map(|page| HashPage::of(&page).hashes_of(&keys)).unwrap_or_default();
+                    ChangesAnswer::ReplicaChanges(ReplicaChanges::of(machine.id, changes).with_hashes(hashes))
                 })
             }
             ChangesRequest::Changed { selection, since, .. } => {

@@ -61,7 +61,7 @@ enum Body {
 #[derive(Clone)]
 pub(crate) enum Tell {
     /// A commit matched the other node's subscription. This message and the next are lost only with their link.
-    Signal { poll: u64 },
+    Signal { poll: u64, hash: Option<u64> },
     /// Ends a subscription.
     Unsubscribe { poll: u64 },
     /// An encoded membership or incarnation message.

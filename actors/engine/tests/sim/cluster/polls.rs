@@ -2,16 +2,18 @@
 //! time, as in the gateway.
 
 use super::client::{Reply, RequestNumber};
+use super::invariants::readable;
 use super::machine::Inside;
 use super::watch::Watch;
 use super::world::Cluster;
-use crate::invariants::{Violation, polls};
+use crate::invariants::{Violation, polls, tokens};
 use crate::keyspace::{ItemIndex, PARTITIONS, SHARDS, shard_of};
 use crate::oracle::Writes;
 use crate::token::Token;
 use troupe_base::coverage::{self, Situation};
 use troupe_causality::SeenMarker;
-use troupe_replication::poll::core::{Effect, Event, PollCore};
+use troupe_replication::item_read::core::ReplicaItem;
+use troupe_replication::poll::core::{Effect, Event, PollCore, is_proven};
 use troupe_shard::Watched;
 use troupe_store::range::KeyRange;
 
@@ -26,6 +28,8 @@ pub(crate) struct Poll {
     /// Whether the poll is idle, so that the next event resumes it.
     pub(super) waits: bool,
     is_out_of_time: bool,
+    /// The promised writes of its item when it began.
+    promised: Writes,
 }
 
 /// What a poll waits for.
@@ -65,7 +69,12 @@ impl Cluster {
     ) -> Result<(), Violation> {
         let (core, first) = PollCore::start();
         let watch = Watch::default();
-        let poll = Poll { client, wants, core, watch, unseen: None, waits: false, is_out_of_time: false };
+        let promised = match &wants {
+            PollTarget::Item { at, .. } => self.promises.of(*at),
+            PollTarget::Range { .. } => Writes::default(),
+        };
+        let poll =
+            Poll { client, wants, core, watch, unseen: None, waits: false, is_out_of_time: false, promised };
         if let Some(process) = &mut self.machines[node].process {
             process.polls.insert(request, poll);
         }
@@ -117,6 +126,7 @@ impl Cluster {
 
     /// Resumes a waiting poll if an event is pending for it.
     pub(super) fn wake_poll(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+        self.answer_if_proven(node, request)?;
         let shard = self.poll_of(node, request).map(|poll| poll.wants.shard());
         let layout = self.layout_of(node);
         let readers = shard.map(|shard| &layout.read_set(SHARDS[shard]).nodes);
@@ -141,6 +151,33 @@ impl Cluster {
         };
         poll.waits = false;
         self.poll_receives(node, request, event)
+    }
+
+    /// Ends the poll of an item if signals prove a change, whether or not it is reading.
+    fn answer_if_proven(&mut self, node: usize, request: RequestNumber) -> Result<(), Violation> {
+        let Some(poll) = self.poll_of(node, request) else { return Ok(()) };
+        let PollTarget::Item { at, token } = poll.wants.clone() else { return Ok(()) };
+        if !poll.watch.is_result_held_here || poll.watch.hashes.is_empty() {
+            return Ok(());
+        }
+        let signalled = poll.watch.hashes.clone();
+        let promised = poll.promised;
+        let Some((ReplicaItem { item, .. }, known)) = self.show(node, at)? else { return Ok(()) };
+        let layout = self.layout_of(node);
+        let mut sets = layout.other_sets(SHARDS[at.shard()]);
+        sets.push(layout.read_set(SHARDS[at.shard()]).clone());
+        if item.is_covered_by(&token.context)
+            || !is_proven(self.node_id(node), item.state_hash(), &signalled, &sets)
+        {
+            return Ok(());
+        }
+        let live = readable::returned(&self.oracle, at, &item)?;
+        readable::check(&self.oracle, at, &promised, &live)?;
+        polls::check_answer(at, &live, &token.seen)?;
+        let fresh = Token::of(&item, &self.oracle, &known.known);
+        tokens::check(&self.oracle, at, &fresh, &known.known, &live)?;
+        self.promises.keep_all(at, &live);
+        self.poll_ends(node, request, Reply::Item(at, fresh))
     }
 
     /// Wakes all polls after a layout change. The former read replicas will soon receive no writes, and then signal

@@ -271,7 +271,10 @@ impl Cluster {
                 Ok(())
             }
             Asker::Poll(poll) => {
+                let is_result_held_here = !self.is_alone() && core.is_answer_of(self.node_id(node));
                 if let Some(poll) = self.poll_of(node, poll) {
+                    poll.watch.is_result_held_here = is_result_held_here;
+                    poll.watch.hashes.clear();
                     poll.watch.last_read_at = core.readers();
                 }
                 let has_changes = |seen: &Token| !item.is_covered_by(&seen.context);

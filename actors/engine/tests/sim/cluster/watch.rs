@@ -5,8 +5,9 @@ use super::client::{Reply, RequestNumber};
 use super::frame::{Ask, CallNumber, PeerAnswer, Tell, Then};
 use super::machine::Inside;
 use super::world::Cluster;
+use crate::disk::stored_item;
 use crate::invariants::Violation;
-use crate::keyspace::SHARDS;
+use crate::keyspace::{ItemIndex, SHARDS};
 use crate::local_shards::number_of;
 use crate::shape::Part;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,6 +37,10 @@ pub(crate) struct Watch {
     is_extending: bool,
     is_refused_locally: bool,
     is_signalled: bool,
+    /// Whether this node's replica returned the result of the last read of an item.
+    pub(super) is_result_held_here: bool,
+    /// The hashes that replicas have signalled since that read.
+    pub(super) hashes: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -75,6 +80,8 @@ pub(crate) struct Watching {
 struct Listener {
     shard: usize,
     who: Who,
+    /// The item that it watches, unless it watches a range.
+    item: Option<ItemIndex>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -195,7 +202,8 @@ impl Cluster {
         let process = self.machines[node].process.as_mut()?;
         process.watching.listeners_made += 1;
         let poll = PollId(process.watching.listeners_made);
-        process.watching.listeners.insert(poll, Listener { shard, who });
+        let item = if let Watched::Item(key) = &watched { ItemIndex::of(key) } else { None };
+        process.watching.listeners.insert(poll, Listener { shard, who, item });
         process.shards[shard].step(Event::Subscribe { poll, watched });
         if self.may_vote(node, shard) {
             return Some(poll);
@@ -255,9 +263,9 @@ impl Cluster {
     /// Handles a shard's signal of a commit.
     pub(super) fn wakes(&mut self, node: usize, poll: PollId) {
         let process = self.machines[node].process.as_mut();
-        let who =
-            process.and_then(|process| process.watching.listeners.get(&poll)).map(|listener| listener.who);
-        match who {
+        let listener = process.and_then(|process| process.watching.listeners.get(&poll));
+        let item = listener.and_then(|listener| listener.item);
+        match listener.map(|listener| listener.who) {
             Some(Who::Own(request)) => {
                 if let Some(poll) = self.poll_of(node, request) {
                     poll.watch.is_signalled = true;
@@ -265,17 +273,21 @@ impl Cluster {
                 let delay_us = self.hop_us();
                 self.inside(node, delay_us, Inside::WakePoll { request });
             }
-            Some(Who::Node { from, poll }) => self.tell(node, from, Tell::Signal { poll }),
+            Some(Who::Node { from, poll }) => {
+                let voting = item.filter(|at| self.may_vote(node, at.shard()));
+                let state = voting.and_then(|at| stored_item(&self.machines[node].disk, at.key()));
+                self.tell(node, from, Tell::Signal { poll, hash: state.map(|item| item.state_hash()) });
+            }
             None => {}
         }
     }
 
     pub(super) fn tell_arrives(&mut self, node: usize, from: usize, tell: &Tell) -> Result<(), Violation> {
         match tell {
-            Tell::Signal { poll } => {
+            Tell::Signal { poll, hash } => {
                 let peer = self.node_id(from);
                 let Some(process) = &mut self.machines[node].process else { return Ok(()) };
-                let effects = process.watching.subscriptions.signalled(peer, *poll);
+                let effects = process.watching.subscriptions.signalled(peer, *poll, *hash);
                 self.run_subscription_effects(node, effects)
             }
             Tell::Unsubscribe { poll } => {
@@ -313,9 +325,10 @@ impl Cluster {
 
     fn run_subscription_effects(&mut self, node: usize, effects: Vec<Effect>) -> Result<(), Violation> {
         for effect in effects {
+            let hash = if let Effect::Wake(_, hash) = effect { hash } else { None };
             let (waiter, subscription) = match effect {
                 Effect::Subscribed(waiter) => (waiter, Some(ReplicaSubscription::Subscribed)),
-                Effect::Wake(waiter) => (waiter, None),
+                Effect::Wake(waiter, _) => (waiter, None),
                 Effect::Lost(waiter) => (waiter, Some(ReplicaSubscription::Lost)),
                 Effect::Unsubscribe { peer, poll } => {
                     let to = self.node_of(peer);
@@ -328,6 +341,10 @@ impl Cluster {
             let Some(process) = &mut self.machines[node].process else { return Ok(()) };
             let Some(request) = process.watching.waiters.get(&waiter).copied() else { continue };
             let Some(poll) = process.polls.get_mut(&request) else { continue };
+            if let Some(peer) = poll.watch.peers.get(&waiter) {
+                poll.watch.hashes.remove(peer);
+                poll.watch.hashes.extend(hash.map(|hash| (*peer, hash)));
+            }
             match subscription {
                 Some(subscription) => _ = poll.watch.subscriptions.insert(waiter, subscription),
                 None => poll.watch.is_signalled = true,
