@@ -8,13 +8,16 @@ use crate::bucket_watch::{BucketWatch, LoggedItems, WatchStep};
 use crate::index::IndexEntry;
 use crate::range_poll::{RangeChange, RangeChanges};
 use crate::{ReadError, Replicas};
+use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{CHANGE_BYTES_FIXED, WATCH_INDEX_BYTES_MAX};
+use troupe_base::limits::{CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
 use troupe_shard::{LogPosition, PollError};
 use troupe_store::range::KeyRange;
+
+const WATCH_PARTITIONS_AHEAD: usize = 32;
 
 /// What a client has received of a bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,8 +45,8 @@ pub struct BucketFeed {
 
 struct ChangedItems {
     keys: BTreeMap<Partition, LoggedItems>,
-    /// The read of the first partition, and how many items it has returned.
-    reading: Option<(RangeChanges, usize)>,
+    /// The reads of the first partitions, each with how many items it has returned.
+    reading: VecDeque<(RangeChanges, usize)>,
 }
 
 #[derive(Default)]
@@ -100,7 +103,7 @@ impl BucketFeed {
                 WatchStep::Changed(keys) => {
                     let keys =
                         keys.into_iter().filter_map(|(key, items)| Some((self.partition(key)?, items)));
-                    self.changed = Some(ChangedItems { keys: keys.collect(), reading: None });
+                    self.changed = Some(ChangedItems { keys: keys.collect(), reading: VecDeque::new() });
                     if is_on(Mutation::PositionSentBeforeItsItems) {
                         self.watch.delivered();
                         self.emit_position(emit);
@@ -127,11 +130,18 @@ impl BucketFeed {
         emit: EmitEvent<'_, BucketPosition>,
     ) -> Result<(), ReadError> {
         let Some(changed) = &mut self.changed else { return Ok(()) };
+        if changed.reading.is_empty() {
+            let next = changed.keys.iter().take(WATCH_PARTITIONS_AHEAD);
+            let reads =
+                next.map(|(partition, logged)| self.replicas.changed_items(partition, &logged.sort_keys));
+            // A later partition that cannot be read fails in its turn.
+            let mut reads: Vec<RangeChanges> = reads.map_while(Result::ok).collect();
+            let bytes_max = PAGE_BYTES_MAX / reads.len().max(1);
+            join_all(reads.iter_mut().map(|changes| changes.read_ahead(bytes_max))).await;
+            changed.reading.extend(reads.into_iter().map(|changes| (changes, 0)));
+        }
         if let Some((partition, logged)) = changed.keys.first_key_value() {
-            let (mut changes, mut found) = match changed.reading.take() {
-                Some(reading) => reading,
-                None => (self.replicas.changed_items(partition, &logged.sort_keys)?, 0),
-            };
+            let (mut changes, mut found) = changed.reading.pop_front().ok_or(ReadError::Unavailable)?;
             let mut on_change = |change: RangeChange<'_>| match change {
                 RangeChange::Item(sort_key, item) if item.sibling_count() > 0 => {
                     found += 1;
@@ -143,10 +153,13 @@ impl BucketFeed {
                 Ok(true) => found < logged.sort_keys.len(),
                 Err(ReadError::Poll(PollError::MarkerExpired)) => true,
                 unfinished @ (Ok(false) | Err(ReadError::TooLarge(_))) => {
-                    changed.reading = Some((changes, found));
+                    changed.reading.push_front((changes, found));
                     return unfinished.map(drop);
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    changed.reading.clear();
+                    return Err(error);
+                }
             };
             if !self.watch.confirm_readers(partition.shard(), logged, &changes.readers()) {
                 self.changed = None;
@@ -272,6 +285,11 @@ impl Feed for BucketFeed {
         });
         let listed =
             self.listing.iter().flat_map(|listing| &listing.next).map(|partition| partition.key.as_str());
-        changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).sum()
+        let ahead = self
+            .changed
+            .iter()
+            .flat_map(|changed| &changed.reading)
+            .map(|(changes, _)| changes.bytes_ahead());
+        changed.chain(listed).map(|key| CHANGE_BYTES_FIXED + key.len()).chain(ahead).sum()
     }
 }

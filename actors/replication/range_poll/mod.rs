@@ -8,7 +8,7 @@ use super::error::ReadError;
 use super::local_replica::{self, PageRequest};
 use super::message::{ChangedKeysAnswer, ChangesAnswer, Message, WireRange, WireSelection, WireSince};
 use super::range_read::core::{PageQuery, ReadProgress};
-use super::range_read::cursor::{PageBudget, PageLimits, Selection};
+use super::range_read::cursor::{PageBudget, PageLimits, Selection, weight};
 use super::range_read::merge::MergedPage;
 use super::range_read::pages::{MergedPages, PageFailure, merged_pages};
 use super::repair::read_repair;
@@ -70,6 +70,8 @@ pub struct RangeChanges {
     partition: Partition,
     state: State,
     has_emitted_marker: bool,
+    /// The next page, if it was read ahead.
+    ahead: Option<Box<Result<ChangedPage, ReadError>>>,
 }
 
 enum State {
@@ -106,7 +108,7 @@ impl RangeChanges {
             // Boxed, so that a waiting poll does not carry the memory for it.
             State::Quorum(Box::pin(start(&router, &layout, &partition, rest, seen)).await?)
         };
-        Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
+        Ok(RangeChanges { router, partition, state, has_emitted_marker: false, ahead: None })
     }
 
     /// A read as if every replica had reported `keys` as its changes.
@@ -133,7 +135,7 @@ impl RangeChanges {
             let quorums = PollQuorums::of(&layout, shard);
             State::Quorum(Box::new(ChangesRead::new(rest, seen, replicas.collect(), quorums)))
         };
-        Ok(RangeChanges { router, partition, state, has_emitted_marker: false })
+        Ok(RangeChanges { router, partition, state, has_emitted_marker: false, ahead: None })
     }
 
     /// The replicas that were read, for [`super::Replicas::subscribe_at_readers`].
@@ -142,6 +144,22 @@ impl RangeChanges {
             State::Sole { .. } => Vec::new(),
             State::Quorum(read) => read.readers(),
         }
+    }
+
+    /// Reads the next page from other nodes, within `bytes_max`, and keeps it for [`RangeChanges::next_page`].
+    pub(crate) async fn read_ahead(&mut self, bytes_max: usize) {
+        let State::Quorum(read) = &mut self.state else { return };
+        let layout = self.router.layout();
+        read.move_to(PollQuorums::of(&layout, self.partition.shard()));
+        let limits = PageLimits { bytes_max, item_bytes_max: bytes_max, ..PageLimits::default() };
+        let page = quorum_page(&self.router, &self.partition, read, limits).await;
+        self.ahead = (!matches!(page, Err(ReadError::TooLarge(_)))).then(|| Box::new(page));
+    }
+
+    /// The bytes of the page that was read ahead.
+    pub(crate) fn bytes_ahead(&self) -> usize {
+        let items = self.ahead.as_deref().into_iter().flatten().flat_map(|page| &page.items);
+        items.map(|(key, item)| weight(key, item)).sum()
     }
 
     /// Emits the next page, and returns whether it was the last one.
@@ -153,7 +171,7 @@ impl RangeChanges {
         item_bytes_max: usize,
         emit: &mut (dyn FnMut(RangeChange<'_>) + Send),
     ) -> Result<bool, ReadError> {
-        let RangeChanges { router, partition, state, has_emitted_marker } = self;
+        let RangeChanges { router, partition, state, has_emitted_marker, ahead } = self;
         // Held until the page is read.
         let layout = router.layout();
         loop {
@@ -186,8 +204,15 @@ impl RangeChanges {
                     *state = State::Quorum(read);
                 }
                 State::Quorum(read) => {
-                    read.move_to(PollQuorums::of(&layout, partition.shard()));
-                    let mut page = Box::pin(quorum_page(router, partition, read, item_bytes_max)).await?;
+                    // The readers of a page that was read ahead stay those that the caller is told of.
+                    if ahead.is_none() {
+                        read.move_to(PollQuorums::of(&layout, partition.shard()));
+                    }
+                    let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
+                    let mut page = match ahead.take() {
+                        Some(page) => (*page)?,
+                        None => Box::pin(quorum_page(router, partition, read, limits)).await?,
+                    };
                     let now = router.shards().time().now();
                     page.items.iter_mut().for_each(|(_, item)| _ = item.expire(now));
                     if !std::mem::replace(has_emitted_marker, true) {
@@ -270,7 +295,7 @@ async fn quorum_page(
     router: &Router,
     partition: &Partition,
     read: &mut ChangesRead,
-    item_bytes_max: usize,
+    limits: PageLimits,
 ) -> Result<ChangedPage, ReadError> {
     let mut effects = read.next_page();
     loop {
@@ -282,7 +307,7 @@ async fn quorum_page(
                     Event::Listed(join_all(since.into_iter().map(list)).await)
                 }
                 Effect::Read(nodes, keys) => {
-                    match read_items(router, &nodes, partition, keys, item_bytes_max).await {
+                    match read_items(router, &nodes, partition, keys, limits).await {
                         Ok(items) => Event::Read(Ok(items)),
                         Err(PageFailure::Replica(node)) => Event::Read(Err(node)),
                         Err(PageFailure::TooLarge(bytes)) => return Err(ReadError::TooLarge(bytes)),
@@ -327,9 +352,8 @@ async fn read_items(
     nodes: &[NodeId],
     partition: &Partition,
     keys: Vec<SortKey>,
-    item_bytes_max: usize,
+    limits: PageLimits,
 ) -> Result<ItemsRead, PageFailure> {
-    let limits = PageLimits { item_bytes_max, ..PageLimits::default() };
     let keys = Selection::Keys(keys);
     let queries = &[PageQuery::new(&keys, limits.items_max, true)];
     let request = PageRequest { partition: partition.hash, queries, limits };

@@ -423,6 +423,22 @@ async fn a_poll_of_a_range_ends_at_most_one_and_a_half_round_trips_after_the_wri
 }
 
 #[actix_rt::test]
+async fn the_watch_of_a_bucket_reads_the_changes_of_twenty_partitions_side_by_side() {
+    let ([site, ..], _) = Scene::three_sites().await;
+    let (mut stream, _) = site.watch(&json!({})).await;
+    for at in 0..20 {
+        // One item exceeds its part of the page.
+        site.fill(&format!("p{at}"), 1, if at == 7 { PAGE_BYTES_MAX / 2 } else { 10 }).await;
+    }
+    let began = Instant::now();
+    let mut events = String::new();
+    while !(0..20).all(|at| events.contains(&format!("\"p{at}\""))) {
+        events += &next_chunk(&mut stream).await.1;
+    }
+    assert!(round_trips_since(began) <= 10.0, "{} round trips", round_trips_since(began));
+}
+
+#[actix_rt::test]
 async fn an_idle_watch_sends_a_comment_and_checks_its_key_every_15_seconds() {
     tokio::time::pause();
     let scene = Scene::with_items(1).await;
