@@ -230,6 +230,7 @@ fn idle_replicas_compare_all_shards_with_one_hash_and_still_find_a_lost_write_in
         tokio::time::sleep(3 * INTERVAL).await;
         let messages = network.traffic().messages - before.messages;
         let bytes = network.traffic().bytes - before.bytes;
+        println!("{messages} messages of {bytes} bytes in three intervals");
         assert!(messages <= 3 * 12 && bytes <= 3 * 6 * 200, "{messages} messages of {bytes} bytes");
 
         let lost = write(ITEMS);
@@ -260,6 +261,7 @@ fn a_node_that_was_away_receives_what_it_missed_once() {
         tokio::time::sleep(INTERVAL).await;
         let bytes = network.traffic().bytes - before;
         let missed_bytes = (ITEMS * VALUE_BYTES) as u64;
+        println!("{bytes} bytes for {missed_bytes}");
         assert!(bytes <= missed_bytes * 13 / 10, "all nodes sent {bytes} bytes for {missed_bytes}");
     });
 }

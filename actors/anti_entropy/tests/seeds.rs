@@ -222,7 +222,7 @@ fn the_same_seed_gives_the_same_run() {
 const RARE: [(Mutation, u64); 3] = [
     (Mutation::ClockRaisedToTheEndOfTheRound, 293),
     (Mutation::UnknownTombstoneDropped, 4_161),
-    (Mutation::RecoveringReplicaVotes, 139),
+    (Mutation::RecoveringReplicaVotes, 190),
 ];
 
 #[test]

@@ -17,6 +17,7 @@ use troupe_causality::SeenMarker;
 use troupe_shard::{LogPosition, PollError};
 use troupe_store::range::KeyRange;
 
+/// Changed partitions that are read side by side. They share the bytes of one page. A larger item is read in its turn.
 const WATCH_PARTITIONS_AHEAD: usize = 32;
 
 /// What a client has received of a bucket.

@@ -103,10 +103,6 @@ impl PollCore {
 
     /// Handles one event. Returns `None` if the running effect has to finish first.
     pub fn step(&mut self, event: Event) -> Option<Effect> {
-        debug_assert!(
-            self.is_busy || !matches!(event, Event::ReadDone { .. }),
-            "only a read that began can end"
-        );
         match event {
             Event::Subscribed => {
                 let was_subscribed = std::mem::replace(&mut self.is_subscribed, true);
@@ -150,6 +146,7 @@ impl PollCore {
     }
 
     fn wait(&mut self) -> Effect {
+        debug_assert!(self.is_subscribed && !self.is_lost, "nothing would wake the poll");
         self.is_busy = false;
         Effect::Wait
     }

@@ -342,6 +342,9 @@ impl Cluster {
                     self.changes_ask(node, read_id, Phase::Listing, since.into_iter().map(ask).collect())?;
                 }
                 Effect::Read(replicas, keys) => {
+                    if changing.core.as_ref().is_some_and(|core| replicas.len() < core.readers().len()) {
+                        eprintln!("REACH ReportedHashesStandForRead");
+                    }
                     let question = ChangesRequest::Page { partition, selection: Selection::Keys(keys) };
                     let asks = replicas.into_iter().map(|replica| (replica, question.clone())).collect();
                     self.changes_ask(node, read_id, Phase::Reading, asks)?;

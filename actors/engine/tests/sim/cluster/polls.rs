@@ -171,6 +171,7 @@ impl Cluster {
         {
             return Ok(());
         }
+        eprintln!("REACH PollAnsweredBySignals");
         let live = readable::returned(&self.oracle, at, &item)?;
         readable::check(&self.oracle, at, &promised, &live)?;
         polls::check_answer(at, &live, &token.seen)?;
