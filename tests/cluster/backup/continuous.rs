@@ -74,10 +74,10 @@ fn a_copy_of_a_single_node_writes_no_backup_after_those_of_the_original() {
     let repository = Repository::folder();
     let mut cluster = Cluster::start_under(1, "", &repository.settings());
     let cli = cluster.members[0].cli.clone();
-    let meta = cluster.home(0).path().join("meta");
     let image = repository.home.path().join("image");
     repository.wait_until_shipped(&cli);
     cluster.stop(0);
+    let meta = cluster.home(0).path().join("meta");
     assert!(Command::new("cp").arg("-a").args([&meta, &image]).status().unwrap().success());
     cluster.start_node(0);
     cluster.wait_until_served(0);
