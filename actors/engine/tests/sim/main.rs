@@ -181,6 +181,20 @@ fn check_fixed_seeds(simulation: Simulation, [whole, part]: [u64; 2]) {
 }
 
 #[test]
+fn the_fixed_seeds_take_the_shortcuts_of_polls_and_comparisons() {
+    let mut missing =
+        vec!["signals prove a change", "reported hashes stand for a read", "one hash shows equal shards"];
+    for seed in 0..FIXED_SEEDS_OF_A_CLUSTER[0] {
+        let text = CLUSTER.run(seed, None, &Shape::whole(), true).trace.into_text();
+        missing.retain(|note| !text.contains(note));
+        if missing.is_empty() {
+            return println!("all are taken by seed {seed}");
+        }
+    }
+    panic!("no fixed seed has these notes: {missing:?}");
+}
+
+#[test]
 fn the_seeds_that_found_a_bug_keep_every_promise() {
     KEPT_SEEDS_OF_A_CLUSTER.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::of_kept_runs()));
     KEPT_SEEDS_OF_ANY_FACTOR.iter().for_each(|seed| _ = check(CLUSTER, *seed, &Shape::whole()));

@@ -343,7 +343,7 @@ impl Cluster {
                 }
                 Effect::Read(replicas, keys) => {
                     if changing.core.as_ref().is_some_and(|core| replicas.len() < core.readers().len()) {
-                        eprintln!("REACH ReportedHashesStandForRead");
+                        self.note("node {}: reported hashes stand for a read", &[node as u64]);
                     }
                     let question = ChangesRequest::Page { partition, selection: Selection::Keys(keys) };
                     let asks = replicas.into_iter().map(|replica| (replica, question.clone())).collect();

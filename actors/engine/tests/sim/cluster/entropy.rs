@@ -258,7 +258,7 @@ impl Cluster {
         let bytes = answer.as_ref().map_or(0, |body| body.len() as u64);
         let answer = answer.map(|body| AntiEntropyResponse::decode(&body).map_err(malformed)).transpose()?;
         if matches!(&answer, Some(AntiEntropyResponse::Compared(_, sides)) if sides.len() < asked.len()) {
-            eprintln!("REACH ShardsEqualByOneHash");
+            self.note("node {}: one hash shows equal shards", &[node as u64]);
         }
         self.entropy_steps(node, Event::Answered { ask, answer, bytes }, sender.as_ref(), Some(asked))
     }

@@ -171,7 +171,7 @@ impl Cluster {
         {
             return Ok(());
         }
-        eprintln!("REACH PollAnsweredBySignals");
+        self.note("node {}: signals prove a change", &[node as u64]);
         let live = readable::returned(&self.oracle, at, &item)?;
         readable::check(&self.oracle, at, &promised, &live)?;
         polls::check_answer(at, &live, &token.seen)?;
