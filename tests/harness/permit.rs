@@ -1,13 +1,22 @@
 //! Limits how many clusters run at a time, because a cluster takes more processor time than other tests.
 
 use std::num::NonZero;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ThreadId, available_parallelism};
+use std::time::Duration;
 
 /// One cluster a processor. A larger cluster counts as this many nodes too.
 const NODES_PER_PROCESSOR: usize = 3;
 
-static RUNNING: Mutex<Vec<(ThreadId, usize)>> = Mutex::new(Vec::new());
+/// Clusters mostly wait for their timers. While half a processor is idle, one more starts after each [`SAMPLE`], up to
+/// this many times the nodes.
+const IDLE_FACTOR: usize = 3;
+const SAMPLE: Duration = Duration::from_millis(500);
+
+/// The test and the nodes of each permit.
+type Running = Vec<(ThreadId, usize)>;
+
+static RUNNING: Mutex<Running> = Mutex::new(Vec::new());
 static ENDED: Condvar = Condvar::new();
 
 /// The permission to run one cluster. [`Cluster::start`](crate::Cluster::start) takes one by itself.
@@ -22,20 +31,43 @@ impl ClusterPermit {
     pub fn take(nodes: usize) -> ClusterPermit {
         let test = thread::current().id();
         let nodes = nodes.min(NODES_PER_PROCESSOR);
-        let nodes_max = NODES_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get);
-        let must_wait = |running: &mut Vec<(ThreadId, usize)>| {
-            let taken: usize = running.iter().map(|(_, nodes)| nodes).sum();
-            taken + nodes > nodes_max && running.iter().all(|(holder, _)| *holder != test)
-        };
-        let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-        ENDED.wait_while(running, must_wait).unwrap_or_else(PoisonError::into_inner).push((test, nodes));
+        let has_permit = running().iter().any(|(holder, _)| *holder == test);
+        let _turn = (!has_permit).then(|| wait_for_room(nodes));
+        running().push((test, nodes));
         ClusterPermit { test, nodes }
     }
 }
 
+fn running() -> MutexGuard<'static, Running> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// No other test gets past this until the result is dropped.
+fn wait_for_room(nodes: usize) -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let nodes_max = NODES_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get);
+    let wanted = |running: &Running| nodes + running.iter().map(|(_, nodes)| nodes).sum::<usize>();
+    loop {
+        let idle_before = idle_seconds();
+        let waited = ENDED.wait_timeout_while(running(), SAMPLE, |running| wanted(running) > nodes_max);
+        let (running, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let is_idle = idle_seconds() - idle_before >= SAMPLE.as_secs_f64() / 2.0;
+        if wanted(&running) <= if is_idle { IDLE_FACTOR * nodes_max } else { nodes_max } {
+            return turn;
+        }
+    }
+}
+
+/// The time for which the processors have been idle, summed over all of them.
+fn idle_seconds() -> f64 {
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    uptime.split_whitespace().nth(1).and_then(|idle| idle.parse().ok()).unwrap_or_default()
+}
+
 impl Drop for ClusterPermit {
     fn drop(&mut self) {
-        let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = running();
         if let Some(at) = running.iter().position(|permit| *permit == (self.test, self.nodes)) {
             running.swap_remove(at);
         }
