@@ -7,6 +7,9 @@ use troupe_harness::{Cli, Client, Config, Connection, Home, Node, Ran, Request, 
 
 const ADMIN_TOKEN: &str = "an-admin-token-that-nobody-may-see";
 
+/// The warning with which the log of a test build begins.
+const UNOPTIMISED: &str = "this build is not optimised";
+
 /// Exit code and message of a command that fails.
 #[track_caller]
 fn fail(cli: &Cli, arguments: &[&str]) -> (i32, String) {
@@ -55,9 +58,10 @@ fn a_node_that_never_ran_has_an_id_and_keeps_it() {
 #[test]
 fn a_second_process_is_turned_away_and_takes_nothing_from_the_first() {
     let node = Node::dev();
-    let (code, said) = fail(&node.cli, &["server", "--single-node"]);
+    let Ran { code, err, .. } = node.cli.fail(&["server", "--single-node"]);
     assert_eq!(code, 1);
-    assert!(said.lines().count() <= 2, "{said}");
+    let said: Vec<&str> = err.lines().filter(|line| !line.contains(UNOPTIMISED)).collect();
+    assert!(said[0].starts_with("error: ") && said.len() <= 2, "{err}");
     node.cli.run(&["status"]);
     node.client().put("pk", "sk", None, "x").expect(204);
 }
@@ -159,7 +163,12 @@ fn under_journald_a_line_carries_its_priority_and_no_time() {
     let status = std::fs::metadata(file).unwrap();
     let stream = format!("{}:{}", status.dev(), status.ino());
     let node = Node::dev_in(home, &[("JOURNAL_STREAM", &stream)]);
-    assert!(node.log().lines().all(|line| line.starts_with("<6>troupe")), "{}", node.log());
+    for line in node.log().lines() {
+        assert!(
+            line.starts_with(if line.contains(UNOPTIMISED) { "<4>troupe" } else { "<6>troupe" }),
+            "{line}"
+        );
+    }
     // The variable is inherited by processes whose output goes elsewhere.
     let node = Node::dev_in(node.kill(), &[("JOURNAL_STREAM", "1:1")]);
     assert!(node.log().lines().last().unwrap().starts_with('['), "{}", node.log());

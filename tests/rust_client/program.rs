@@ -162,15 +162,15 @@ fn built() -> PathBuf {
     let directory = Path::new(env!("CARGO_BIN_EXE_troupe")).parent().expect("a program is in a folder");
     let binary = directory.join("k2v-cli");
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("client");
-    let newest = ["src", "cli/src", "copy/src"].iter().map(|folder| newest_below(&client.join(folder))).max();
+    let newest =
+        ["rust/src", "cli/src", "copy/src"].iter().map(|folder| newest_below(&client.join(folder))).max();
     if fs::metadata(&binary).and_then(|found| found.modified()).is_ok_and(|built| Some(built) >= newest) {
         return binary;
     }
     let mut build = Command::new(env!("CARGO"));
     build.current_dir(&client).args(["build", "--workspace", "--bin", "k2v-cli"]);
-    if !directory.ends_with("debug") {
-        build.arg("--profile").arg(directory.file_name().expect("the folder has the profile's name"));
-    }
+    let folder = directory.file_name().expect("the folder has the profile's name");
+    build.arg("--profile").arg(if folder == "debug" { "test".as_ref() } else { folder });
     build.arg("--target-dir").arg(directory.parent().expect("profiles are in the target directory"));
     assert!(build.status().expect("cargo runs").success(), "k2v-cli builds");
     binary

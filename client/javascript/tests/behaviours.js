@@ -243,12 +243,14 @@ const behaviours = {
   },
 
   async lock_is_renewed_or_known_lost({ items }) {
+    /** @param {number} lease */
     const outlast = (lease) =>
       new Lock(items, `renewed ${lease}`, { lease }).hold(async (held) => {
         await sleep(lease * 1100)
         return [held.isHeld, (await items.get(`renewed ${lease}`)).exists]
       })
     // A busy machine may delay a renewal beyond the lease, so the lease grows until it is kept.
+    /** @type {(lease: number) => (error: unknown) => Promise<boolean[]>} */
     const again = (lease) => (error) => (error instanceof LockLost ? outlast(lease) : Promise.reject(error))
     const renewed = outlast(2).catch(again(8)).catch(again(32))
     const old = await new Lock(items, 'left', { lease: 2 }).acquire()
