@@ -48,7 +48,7 @@ fn clocks_that_are_an_hour_off_either_way_change_no_outcome() {
                 404 => None,
                 _ => return Err(current.to_string()),
             };
-            match writer.put("pk", "replaced", token.as_deref(), &round.to_string()) {
+            match writer.put("pk", "replaced", token.as_deref(), round.to_string()) {
                 put if put.status == 204 => Ok(()),
                 put => Err(put.to_string()),
             }
