@@ -140,7 +140,8 @@ async fn a_poll_leaves_a_server_that_hangs_and_not_one_that_waits() {
 #[tokio::test]
 async fn a_silent_server_costs_one_call_its_timeout() {
     let (_, servers) = cluster(2).await;
-    let brief = Duration::from_secs(3);
+    // Less than the second after which the client sends a probe, which this server would answer.
+    let brief = Duration::from_millis(500);
     let bucket = builder(&servers).request_timeout(brief).build().unwrap().bucket(BUCKET);
     bucket.insert_item("p", "s", "v", None).await.unwrap();
     servers[0].inject(&[Fault::Stall]);
