@@ -212,9 +212,10 @@ fn a_recreated_shard_is_not_fenced_by_its_predecessors_batches() {
     let mut core = LaneCore::default();
     for order in 1..4 {
         let grow = Batch { grows: true, ..under(old, order, "grow") };
-        core.step(0, Event::Arrived(grow.clone()));
-        core.step(0, Event::Flush);
-        core.step(0, failed(vec![grow]));
+        let now_ms = order * FULL_PROBE_INTERVAL_MS;
+        core.step(now_ms, Event::Arrived(grow.clone()));
+        check(&mut core, now_ms, Event::Flush, &[Effect::Commit(vec![grow.clone()])]);
+        core.step(now_ms, failed(vec![grow]));
         old = old.raised();
     }
     let fresh = under(Fence::first(2), 4, "fresh");
