@@ -268,6 +268,8 @@ impl Decision {
                 if matches!(self.phase, Phase::Prepare { .. } | Phase::Pause) && !self.has_yielded =>
             {
                 self.has_yielded = true;
+                // The ballots of the leader that takes over are no reason to pause once that one has gone again.
+                self.term.is_current = false;
                 self.fail(WriteError::NotHere, &mut effects);
             }
             Event::Settled(verdict) => self.settled(verdict, &mut effects),

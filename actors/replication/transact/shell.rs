@@ -86,6 +86,8 @@ struct LeaderQueue {
     /// The time of the newest finished proposal that they can have followed.
     finished_time: u64,
     pace: Pace,
+    /// How often this node has found itself to be the first leader within reach.
+    times_first: u64,
 }
 
 impl LeaderQueue {
@@ -95,7 +97,7 @@ impl LeaderQueue {
         self.refuse(cause, is_refused);
     }
 
-    fn refuse(&mut self, cause: &WriteError, is_refused: fn(&Client) -> bool) {
+    fn refuse(&mut self, cause: &WriteError, is_refused: impl Fn(&Client) -> bool) {
         for waiting in self.waiting.extract(is_refused) {
             let _ = waiting.client.answer.send(Err(cause.clone()));
         }
@@ -117,8 +119,9 @@ struct Client {
     ids: CorrelationIds,
     /// Whether it stays here if the disk stalls, because no other replica can lead.
     waits_for_disk: bool,
-    /// Whether this node was the first leader within reach when the request came. Otherwise a better one has refused it.
-    is_first_choice: bool,
+    /// [`LeaderQueue::times_first`] before the request came. While that is unchanged, a better leader has refused the request
+    /// and has not been away since, so it is not sent back.
+    times_first: u64,
     candidates: Option<Arc<SharedCandidates>>,
     answer: oneshot::Sender<RequestOutcome>,
 }
@@ -263,9 +266,10 @@ pub(super) fn enqueue(
     let request =
         QueuedTransaction { transaction: Arc::clone(transaction), candidates: None, quota, may_record };
     let (answer, answered) = oneshot::channel();
-    let is_first_choice = router.is_first_leader(transaction.partition.shard());
+    let is_first = router.is_first_leader(transaction.partition.shard());
     submit(router, queues, transaction.partition.shard(), |queue| {
-        let client = Client { ids, waits_for_disk, is_first_choice, candidates, answer };
+        let client = Client { ids, waits_for_disk, times_first: queue.times_first, candidates, answer };
+        queue.times_first += u64::from(is_first);
         if let Some(refused) = queue.waiting.push(Waiting { account, request, client }) {
             let _ = refused.client.answer.send(Err(WriteError::Contended));
         }
@@ -389,11 +393,21 @@ impl Leader {
             self.queues.of(self.shard).step_down(&WriteError::Overloaded, |client| !client.waits_for_disk);
             return Some(Event::Stalled);
         }
-        if self.router.is_first_leader(self.shard) {
+        let is_first = self.router.is_first_leader(self.shard);
+        let mut queue = self.queues.of(self.shard);
+        if is_first {
+            queue.times_first += 1;
             return None;
         }
-        self.queues.of(self.shard).refuse(&WriteError::NotHere, |client| client.is_first_choice);
+        let times_first = queue.times_first;
+        queue.refuse(&WriteError::NotHere, |client| client.times_first < times_first);
         Some(Event::Superseded)
+    }
+
+    /// Whether all of `group` may go back to a better leader.
+    fn may_yield(&self, group: &[Waiting]) -> bool {
+        let times_first = self.queues.of(self.shard).times_first;
+        !group.is_empty() && group.iter().all(|waiting| waiting.client.times_first < times_first)
     }
 
     /// Notes how long the decision has waited for an event, and what was read for its requests.
@@ -468,7 +482,6 @@ impl Leader {
         let mut stall_check = pin!(sleep(Duration::from_millis(STALL_CHECK_MS)));
         // A decision reports a stall once. If no other leader settles its proposal, the proposal waits for the disk.
         let mut may_stall = !group.iter().any(|waiting| waiting.client.waits_for_disk);
-        let may_yield = !group.is_empty() && group.iter().all(|waiting| waiting.client.is_first_choice);
         loop {
             for effect in std::mem::take(&mut effects) {
                 hedges = matches!(&effect, Effect::Ask { node, .. } if *node != router.node());
@@ -492,7 +505,7 @@ impl Leader {
                     stall_check.as_mut().reset(Instant::now() + Duration::from_millis(STALL_CHECK_MS));
                     match self.step_down_if_needed() {
                         Some(Event::Stalled) if std::mem::take(&mut may_stall) => Event::Stalled,
-                        Some(Event::Superseded) if may_yield => Event::Superseded,
+                        Some(Event::Superseded) if self.may_yield(group) => Event::Superseded,
                         Some(_) | None => continue,
                     }
                 }

@@ -342,6 +342,9 @@ fn a_leader_pauses_for_a_rival_at_work_but_not_for_ballots_that_it_has_missed() 
     assert_eq!(busy.next(create()).reply(1, OUTBID), "pause 8");
     let mut idle = Leader::of(Decision::start(busy.decision.term().after_idling(), plan(3), create()));
     assert_eq!(idle.reply(1, OUTBID), "prepare 1");
+    let mut superseded = busy.next(create());
+    assert_eq!(superseded.step(Event::Superseded), "NotHere");
+    assert_eq!(superseded.next(create()).reply(1, OUTBID), "prepare 1");
 }
 
 #[test]
