@@ -9,7 +9,7 @@ use crate::capture::{BackupOptions, CreatedBackup, Run, Shipper};
 use crate::cluster::Cluster;
 use crate::cluster::node::BackupService;
 use crate::error::BackupError;
-use crate::limits::{CLOCK_SKEW_MAX, HEARTBEAT, LATE_AGE, LATE_LAG, LEASE_RENEWAL, STANDBY_PAUSE};
+use crate::limits::{CLOCK_SKEW_MAX, LATE_AGE, LATE_LAG, STANDBY_LOOK, STANDBY_PAUSE};
 use crate::meter::Meter;
 use crate::record::{BackupTime, decode, encode};
 use crate::repository::Repository;
@@ -55,12 +55,12 @@ pub struct BackupStatus {
     pub started: BackupTime,
     /// The node that ships; `None` if none is known to.
     pub shipper: Option<NodeId>,
-    /// The time of the newest backup. A node that does not ship looks twice a minute, and an idle cluster is backed up
-    /// once a minute.
+    /// The time of the newest backup. A node that does not ship looks every two minutes, and an idle cluster is backed up
+    /// as often.
     pub newest: Option<BackupTime>,
     /// If this node ships: every write that was acknowledged before this time is in the repository.
     pub complete_until: Option<BackupTime>,
-    /// Why this node's last attempt failed, until it completes a backup or sees a new one.
+    /// Why this node's last attempt failed, until it completes a backup or finds that another node ships.
     pub failure: Option<String>,
 }
 
@@ -119,10 +119,10 @@ impl ContinuousBackup {
                 let mut status = self.status.lock();
                 *status = BackupStatus { shipper: None, complete_until: None, failure, ..*status };
                 if let Ok(Err(BackupError::Diverged(_))) = ended {
-                    return Some(HEARTBEAT / 2);
+                    return Some(STANDBY_LOOK / 4);
                 }
             }
-            Some(STANDBY_PAUSE.mul_f64(rand::random_range(0.5..1.0)))
+            Some(standby_pause())
         }))
     }
 
@@ -168,43 +168,26 @@ impl ContinuousBackup {
             };
             let outranked = async {
                 // Only a lease that is being renewed counts: a node that has restarted may have left one behind.
-                let mut seen = leases.list().await?;
-                loop {
-                    sleep(LEASE_RENEWAL).await;
-                    let listed = leases.list().await?;
-                    let renewed: Vec<Lease> =
-                        listed.iter().filter(|lease| !seen.contains(lease)).copied().collect();
-                    if is_outranked(&renewed) {
-                        return Ok(());
-                    }
-                    seen = listed;
+                while !is_outranked(&leases.active.take()) {
+                    sleep(STANDBY_PAUSE).await;
                 }
             };
             tokio::select! {
                 ended = run.capture(report) => ended.map(drop),
-                ended = outranked => ended,
+                () = outranked => Ok(()),
             }
         };
         leases.keep_during(ship).await
     }
 
-    /// Waits until no other node ships.
+    /// Waits until no other node ships. Between two looks into the repository, it watches only its link to that node.
     async fn stand_by(&self, repository: &Repository, witness: &RefCell<Witness>) -> Result<(), BackupError> {
         let ContinuousBackup { service, status, .. } = self;
         let leases = Leases::new(repository);
-        let mut next_look = Instant::now();
-        let mut seen = None;
+        let mut pause = STANDBY_PAUSE;
         loop {
-            if Instant::now() >= next_look {
-                next_look = Instant::now() + HEARTBEAT / 2;
-                let newest =
-                    repository.manifests(Some(service.now().plus(CLOCK_SKEW_MAX))).try_next().await?;
-                if let Some(newest) = newest {
-                    let mut status = status.lock();
-                    status.newest = Some(self.by_own_clock(newest.time));
-                    status.failure.take_if(|_| seen.replace(newest).is_some_and(|seen| seen < newest));
-                }
-            }
+            let newest = repository.manifests(Some(service.now().plus(CLOCK_SKEW_MAX))).try_next().await?;
+            newest.inspect(|newest| status.lock().newest = Some(self.by_own_clock(newest.time)));
             let listed = leases.list().await?;
             let own: Vec<_> =
                 listed.iter().filter(|lease| lease.purpose == Purpose::Ship(service.node)).copied().collect();
@@ -220,7 +203,12 @@ impl ContinuousBackup {
             }
             let Some(shipper) = shipper else { return Ok(()) };
             status.lock().shipper = Some(shipper);
-            sleep(STANDBY_PAUSE).await;
+            status.lock().failure = None;
+            let next_look = Instant::now() + pause;
+            pause = STANDBY_LOOK.min(2 * pause);
+            while Instant::now() < next_look && service.replicas.reaches(shipper) {
+                sleep(standby_pause()).await;
+            }
         }
     }
 
@@ -261,7 +249,8 @@ pub(crate) async fn check_history(
 ) -> Result<(), BackupError> {
     let Witness { run, time, .. } = *witness.borrow();
     let newest = repository.newest_shipped(now).await?;
-    let is_behind = newest.is_some_and(|(shipper, shipped)| shipper == node && shipped.0 > time);
+    let is_behind =
+        newest.is_some_and(|newest| newest.contents.shipper == Some(node) && newest.manifest.time.0 > time);
     let leased: Vec<RunId> =
         own.iter().filter(|lease| lease.is_in_force(now)).map(|lease| lease.run).collect();
     if is_alone && is_behind && !repository.has(Name::Fork).await? {
@@ -280,6 +269,11 @@ fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
+}
+
+/// Varied, so that the nodes do not take over at once.
+fn standby_pause() -> Duration {
+    STANDBY_PAUSE.mul_f64(rand::random_range(0.5..1.0))
 }
 
 #[cfg(test)]

@@ -71,8 +71,10 @@ pub enum BackupError {
          or by somebody else than this repository's cluster"
     )]
     NotAuthentic(String),
+    #[error("{source}. For --at, the nearest backups that do not need it are: {times}")]
+    Unrestorable { source: Box<BackupError>, times: String },
     #[error(
-        "the lease on the repository has lapsed, because this process or the repository stood still for a minute: try again"
+        "the lease on the repository has lapsed, because this process or the repository stood still for two minutes: try again"
     )]
     LeaseLapsed,
 
@@ -114,6 +116,18 @@ pub enum BackupError {
     TemporaryFile(#[source] io::Error),
     #[error("an object cannot be made: {0}")]
     Encoding(#[source] io::Error),
+}
+
+impl BackupError {
+    /// The object that cannot be used, if that is the failure.
+    pub(crate) fn object(&self) -> Option<&str> {
+        match self {
+            BackupError::Missing(name) | BackupError::Damaged(name) | BackupError::NotAuthentic(name) => {
+                Some(name)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The messages of HTTP clients leave out the reason, such as a refused connection.

@@ -35,12 +35,12 @@ mod verify;
 
 pub use capture::{BackupOptions, CreatedBackup, create};
 pub use cluster::node::BackupService;
-pub use cluster::request::{BackupRequest, RestoreCounts, RestoreMode};
+pub use cluster::request::{BackupRequest, ChangedItem, RestoreCounts, RestoreMode};
 pub use cluster::{Cluster, ClusterAccess};
 pub use continuous::{BackupStatus, ContinuousBackup};
 pub use error::BackupError;
 pub use meter::{Meter, MeterReading};
-pub use prune::{Pruned, prune};
+pub use prune::{Pruned, Retention, prune};
 pub use record::BackupTime;
 pub use repository::encryption::{PrivateKeys, Recipient};
 pub use repository::location::RepositoryLocation;

@@ -1,5 +1,6 @@
 //! The bounds of backups, with their reasons. Unit tests lower some, so that they are reached.
 
+use std::ops::Range;
 use std::time::Duration;
 
 /// The mean size of a chunk before compression. One changed item costs a scan about two chunks, and each chunk costs a
@@ -72,14 +73,17 @@ pub(crate) const SETBACKS_MAX: u32 = 8;
 /// A bucket is scanned again when its changes exceed its base and this size. That bounds what a restore must sort.
 pub(crate) const RESCAN_BYTES_MIN: u64 = if cfg!(test) { 4 << 10 } else { 256 << 20 };
 
-/// A bucket is scanned again at this age of its base, so that older changes can be pruned.
-pub(crate) const RESCAN_AGE: Duration = Duration::from_secs(24 * 3600);
+/// A bucket is scanned again when so many runs have added to its changes.
+pub(crate) const INHERITED_RUNS_MAX: usize = 1000;
+
+/// Objects of changes that a backup may need for one bucket: half a year at the shortest interval. More count as damage.
+pub(crate) const CHANGE_OBJECTS_MAX: u64 = 1 << 24;
 
 /// Backups among which a node looks for the newest continuous one.
 pub(crate) const PREDECESSORS_MAX: usize = 100;
 
 /// How often a continuous backup writes a manifest although nothing has changed.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(60);
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(110);
 
 /// A continuous backup that is later than its interval by this much begins a new span.
 pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
@@ -87,17 +91,20 @@ pub(crate) const SPAN_GAP: Duration = Duration::from_secs(15);
 /// A continuous backup that is later than its interval by this much goes on without the buckets that delay it.
 pub(crate) const OMIT_AFTER: Duration = Duration::from_secs(5);
 
-/// How often a node that does not ship looks whether it should.
+/// How often a node that does not ship checks that it reaches the one that does.
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(3);
 
-/// How often a lease is renewed.
-pub(crate) const LEASE_RENEWAL: Duration = Duration::from_secs(10);
+/// How often that node looks into the repository. With [`HEARTBEAT`] and an interval, it stays below [`LATE_AGE`].
+pub(crate) const STANDBY_LOOK: Duration = Duration::from_secs(120);
+
+/// The pause before a lease is first renewed, and the longest one. Two runs that begin together soon see each other.
+pub(crate) const LEASE_RENEWAL: Range<Duration> = Duration::from_secs(4)..Duration::from_secs(60);
 
 /// A process that has not renewed its lease for so long gives up.
-pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(55);
+pub(crate) const LEASE_VALIDITY: Duration = Duration::from_secs(115);
 
 /// Others ignore a lease of this age. It exceeds [`LEASE_VALIDITY`] by the longest request.
-pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(120);
+pub(crate) const LEASE_EXPIRY: Duration = Duration::from_secs(180);
 
 /// How far a node's clock may move a backup's two times apart from the cluster's time, which lags by a message's delay.
 pub(crate) const OWN_CLOCK_MS_MAX: u64 = 2000;
@@ -107,6 +114,9 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 
 /// Ids that a restore tries for a new bucket. Each earlier restore under the same name has used one.
 pub(crate) const BUCKET_IDS_MAX: u32 = 10_000;
+
+/// Items of each bucket that the plan of a restore names. It counts the others.
+pub const LISTED_ITEMS_MAX: usize = 1000;
 
 /// Objects that a prune deletes between two checks of its lease: one request to an S3 store.
 pub(crate) const DELETIONS_MAX: usize = 1000;

@@ -1,18 +1,27 @@
 //! Deletes old backups, and then the objects that no backup needs. An interruption leaves only objects too many.
 
 use crate::error::BackupError;
-use crate::limits::{DELETIONS_MAX, LOOKUPS_MAX, RETRY_PAUSE};
+use crate::limits::{DELETIONS_MAX, RETRY_PAUSE};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
 use crate::repository::lease::{Leases, Purpose};
-use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::repository::names::{Backup, Base, Manifest, Name, ObjectId, RunId};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::sleep;
+use troupe_base::ids::BucketId;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// How far back a restore must reach.
+    pub keep: Duration,
+    /// Of each UTC day that ended so long ago, only the first backup after its scans is kept.
+    pub thin: Option<Duration>,
+}
 
 /// What a prune has done.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -30,21 +39,23 @@ pub struct Pruned {
 #[derive(Default)]
 struct Needed {
     items: BTreeSet<ObjectId>,
-    /// For each run, the lowest numbers of its contents and of its changes. A run in progress adds higher ones.
-    runs: BTreeMap<RunId, (u64, u64)>,
+    /// The end of each range of changes, by its start.
+    changes: BTreeMap<(RunId, BucketId, u64), u64>,
     contents: BTreeSet<(RunId, u64)>,
+    /// The runs in progress, each with its newest backup of every bucket. They add objects with higher numbers.
+    running: BTreeMap<RunId, Option<Backup>>,
     /// The backups that remain although they are not newer than the cutoff.
     old_manifests: BTreeSet<Manifest>,
 }
 
-/// Deletes what no restore to a time within the last `keep` needs. So the newest backup stays, however old it is. It waits
+/// Deletes what no restore to a time within the `retention` needs. So the newest backup stays, however old it is. It waits
 /// for scans that are under way.
 ///
 /// # Errors
 /// [`BackupError`]. If it cannot tell what a remaining backup needs, or if the newest one lacks an object, it deletes nothing.
 pub fn prune<'a>(
     repository: &'a Repository,
-    keep: Duration,
+    retention: Retention,
     is_dry_run: bool,
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Pruned, BackupError>> {
@@ -56,8 +67,10 @@ pub fn prune<'a>(
             let (now, running) = exclude_scans(leases, meter).await?;
             meter.begin("Finding what is needed", 0);
             // One clock that is ahead must not make all backups old.
-            let cutoff = now.min(BackupTime::now()).minus(keep);
-            let (mut pruned, old, needed) = mark(repository, cutoff, &running).await?;
+            let now = now.min(BackupTime::now());
+            let cutoff = now.minus(retention.keep);
+            let thin_day = retention.thin.map_or(0, |thin| now.minus(thin).day());
+            let (mut pruned, old, needed) = mark(repository, cutoff, thin_day, running).await?;
             let mut receipts = Vec::new();
             let mut unneeded = Vec::new();
             let mut objects = stream::iter(runs)
@@ -65,7 +78,9 @@ pub fn prune<'a>(
                 .chain(repository.objects("items"))
                 .chain(repository.objects("receipts"));
             while let Some((name, bytes)) = objects.try_next().await? {
-                if !needed.includes(name, cutoff, &running) {
+                let is_of_old =
+                    matches!(name, Name::Receipt(of) if old.binary_search(&Name::Manifest(of)).is_ok());
+                if is_of_old || !needed.includes(name, cutoff) {
                     pruned.deleted_bytes += bytes;
                     if let Name::Receipt(_) = name { receipts.push(name) } else { unneeded.push(name) }
                 }
@@ -87,21 +102,10 @@ pub fn prune<'a>(
 /// Fails if the newest backup lacks an object: an older one may then be the last that can be restored.
 async fn check_newest(repository: &Repository) -> Result<(), BackupError> {
     let Some(newest) = repository.manifests(None).try_next().await? else { return Ok(()) };
-    repository.content(Name::Manifest(newest)).await?;
-    let mut needed = Needed::default();
-    needed.add(repository, newest).await?;
-    let changes =
-        (needed.runs[&newest.run].1..newest.changes).map(|number| Name::Changes(newest.run, number));
-    let names = needed
-        .items
-        .into_iter()
-        .map(Name::Items)
-        .chain(changes)
-        .chain([Name::Catalog(newest.run, newest.contents)]);
-    let check = async |name| {
-        if repository.has(name).await? { Ok(()) } else { Err(BackupError::Missing(name.to_string())) }
-    };
-    stream::iter(names).map(check).buffer_unordered(LOOKUPS_MAX).try_collect().await
+    for bucket in repository.backup(newest).await?.buckets() {
+        repository.check_present(repository.needed_by(bucket).await?).await?;
+    }
+    repository.check_present(vec![Name::Catalog(newest.run, newest.contents)]).await
 }
 
 /// Returns the store's time, and the runs that are in progress.
@@ -120,44 +124,54 @@ async fn exclude_scans(
         }) {
             leases.release(Purpose::Prune).await;
         }
-        meter.begin("Waiting for a backup or another prune; one that was killed counts for two minutes", 0);
+        meter.begin("Waiting for a backup or another prune; one that was killed counts for three minutes", 0);
         sleep(3 * RETRY_PAUSE).await;
     }
 }
 
-/// Returns the manifests to delete, the oldest first, and what the others need.
+/// Returns the manifests to delete, the oldest first, and what the others need. Days before `thin_day` are thinned.
 async fn mark(
     repository: &Repository,
     cutoff: BackupTime,
-    running: &BTreeSet<RunId>,
+    thin_day: u64,
+    running: BTreeSet<RunId>,
 ) -> Result<(Pruned, Vec<Name>, Needed), BackupError> {
     let mut pruned = Pruned::default();
     let mut old = Vec::new();
-    let mut needed = Needed::default();
+    let mut needed =
+        Needed { running: running.into_iter().map(|run| (run, None)).collect(), ..Needed::default() };
     // What a restore to the cutoff finds in the backups that were kept for it.
     let mut has_whole = false;
     let mut buckets = BTreeSet::new();
-    // A run in progress builds on all since its last backup of every bucket.
-    let mut manifests = repository.manifests(None);
-    let mut building = running.clone();
-    while let Some(manifest) = manifests.try_next().await? {
-        let mut is_kept = manifest.time > cutoff || building.contains(&manifest.run);
-        if manifest.time <= cutoff && !has_whole {
-            let contents = repository.contents(manifest).await?;
-            let known = buckets.len();
-            buckets.extend(contents.buckets.into_keys());
-            has_whole = contents.is_whole;
-            is_kept |= has_whole || buckets.len() > known || needed.runs.contains_key(&manifest.run);
-        }
-        if is_kept {
-            needed.old_manifests.extend((manifest.time <= cutoff).then_some(manifest));
-            if needed.add(repository, manifest).await?.is_some_and(|contents| contents.is_whole) {
-                building.remove(&manifest.run);
+    let mut kept_runs = BTreeSet::new();
+    let manifests: Vec<Manifest> = repository.manifests(None).try_collect().await?;
+    // The last day that has begun keeps the newest backup, whatever is dated later.
+    let today = BackupTime::now().day();
+    let last_day = manifests.iter().map(|manifest| manifest.time.day()).find(|day| *day <= today);
+    for of_day in manifests.chunk_by(|a, b| a.time.day() == b.time.day()) {
+        let is_thinned = !has_whole && of_day[0].time.day() < thin_day.min(last_day.unwrap_or(0));
+        let daily = if is_thinned { daily_backup(repository, of_day).await? } else { None };
+        for &manifest in of_day {
+            let is_wanted = daily.is_none_or(|daily| daily == manifest);
+            // A run in progress builds on all since its last backup of every bucket.
+            let is_built_on = needed.running.get(&manifest.run).is_some_and(Option::is_none);
+            let mut is_kept = is_built_on || (is_wanted && manifest.time > cutoff);
+            if is_wanted && manifest.time <= cutoff && !has_whole {
+                let contents = repository.contents(manifest).await?;
+                let known = buckets.len();
+                buckets.extend(contents.buckets.into_keys());
+                has_whole = contents.is_whole;
+                is_kept |= has_whole || buckets.len() > known || kept_runs.contains(&manifest.run);
             }
-            pruned.kept_backups += 1;
-            pruned.oldest = Some(manifest.time);
-        } else {
-            old.push(Name::Manifest(manifest));
+            if is_kept {
+                needed.old_manifests.extend((manifest.time <= cutoff).then_some(manifest));
+                needed.add(repository, manifest).await?;
+                kept_runs.insert(manifest.run);
+                pruned.kept_backups += 1;
+                pruned.oldest = Some(manifest.time);
+            } else {
+                old.push(Name::Manifest(manifest));
+            }
         }
     }
     // An interruption must leave no hole in a span.
@@ -165,36 +179,57 @@ async fn mark(
     Ok((Pruned { deleted_backups: old.len() as u64, ..pruned }, old, needed))
 }
 
-impl Needed {
-    /// Returns the contents, unless they were added before.
-    async fn add(
-        &mut self,
-        repository: &Repository,
-        manifest: Manifest,
-    ) -> Result<Option<Contents>, BackupError> {
-        if !self.contents.insert((manifest.run, manifest.contents)) {
-            return Ok(None);
+/// Among the backups of one day, the newest first: the earliest of all buckets whose scans are all of that day.
+async fn daily_backup(repository: &Repository, of_day: &[Manifest]) -> Result<Option<Manifest>, BackupError> {
+    let mut seen = BTreeSet::new();
+    for &manifest in of_day.iter().rev().filter(|manifest| seen.insert((manifest.run, manifest.contents))) {
+        let contents = repository.contents(manifest).await?;
+        if contents.is_whole && contents.buckets.values().all(|scan| scan.day == manifest.time.day()) {
+            return Ok(Some(manifest));
         }
-        let contents: Contents = repository.contents(manifest).await?;
-        let lowest = self.runs.entry(manifest.run).or_insert((u64::MAX, u64::MAX));
-        *lowest = (lowest.0.min(manifest.contents), lowest.1.min(manifest.changes_of(&contents).start));
-        for scan in contents.buckets.values() {
-            if self.items.insert(scan.base) {
-                let Base { chunks, lists } = repository.get(Name::Items(scan.base)).await?;
+    }
+    Ok(None)
+}
+
+impl Needed {
+    /// Backups are added from the newest to the oldest. Of those with the same contents, the newest needs the most.
+    async fn add(&mut self, repository: &Repository, manifest: Manifest) -> Result<(), BackupError> {
+        if !self.contents.insert((manifest.run, manifest.contents)) {
+            return Ok(());
+        }
+        let backup = repository.backup(manifest).await?;
+        for bucket in backup.buckets() {
+            for (run, numbers) in bucket.ranges() {
+                let end = self.changes.entry((run, bucket.id, numbers.start)).or_default();
+                *end = numbers.end.max(*end);
+            }
+            if self.items.insert(bucket.scan.base) {
+                let Base { chunks, lists } = repository.get(Name::Items(bucket.scan.base)).await?;
                 self.items.extend(chunks.into_iter().chain(lists));
             }
         }
-        Ok(Some(contents))
+        if let Some(newest) = self.running.get_mut(&manifest.run).filter(|_| backup.contents.is_whole) {
+            newest.get_or_insert(backup);
+        }
+        Ok(())
     }
 
-    fn includes(&self, name: Name, cutoff: BackupTime, running: &BTreeSet<RunId>) -> bool {
+    fn includes(&self, name: Name, cutoff: BackupTime) -> bool {
+        let is_ahead = |run, number, next: &dyn Fn(&Backup) -> u64| {
+            self.running.get(&run).is_some_and(|newest| number >= newest.as_ref().map_or(0, next))
+        };
         match name {
             Name::Items(id) => self.items.contains(&id),
             Name::Contents(run, number) | Name::Catalog(run, number) => {
-                self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.0)
+                self.contents.contains(&(run, number))
+                    || is_ahead(run, number, &|newest| newest.manifest.contents)
             }
-            Name::Changes(run, number) => {
-                self.runs.get(&run).map_or(running.contains(&run), |lowest| number >= lowest.1)
+            Name::Changes(run, bucket, number) => {
+                let next = |newest: &Backup| {
+                    newest.bucket(bucket).map_or(newest.manifest.changes, |bucket| bucket.followed.changes)
+                };
+                self.changes.range((run, bucket, 0)..=(run, bucket, number)).any(|(_, end)| number < *end)
+                    || is_ahead(run, number, &next)
             }
             Name::Receipt(manifest) => manifest.time > cutoff || self.old_manifests.contains(&manifest),
             Name::Repository | Name::Fork | Name::Manifest(_) => true,

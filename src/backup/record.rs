@@ -80,6 +80,11 @@ impl BackupTime {
         BackupTime(self.0.saturating_add(duration.as_millis().try_into().unwrap_or(u64::MAX)))
     }
 
+    /// The number of its day in UTC.
+    pub(crate) fn day(self) -> u64 {
+        self.0 / 86_400_000
+    }
+
     /// Its hour, such as `2030-01-31T12`.
     pub(crate) fn hour(self) -> String {
         self.timestamp().strftime("%Y-%m-%dT%H").to_string()

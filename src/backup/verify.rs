@@ -1,17 +1,17 @@
 //! Reads every object of a repository, and finds the backups that need a damaged or a missing one. It writes nothing.
 
 use crate::error::BackupError;
-use crate::limits::{DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
+use crate::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, FAULTS_MAX, LOOKUPS_MAX};
 use crate::meter::Meter;
 use crate::record::BackupTime;
 use crate::repository::Repository;
-use crate::repository::names::{Base, Contents, Manifest, Name, ObjectId, RunId};
+use crate::repository::names::{Backup, Base, Contents, Manifest, ManifestBody, Name, ObjectId, RunId};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
-use std::ops::Range;
+use troupe_base::ids::BucketId;
 
 /// The result of [`verify`].
 #[derive(Clone, Debug, Default, Serialize)]
@@ -20,6 +20,10 @@ pub struct Verification {
     pub backups: u64,
     /// The time of the newest backup that no fault affects.
     pub newest_intact: Option<BackupTime>,
+    /// For each bucket, a restore without `--at` takes a backup of this time or later.
+    pub all_as_of: Option<BackupTime>,
+    /// The id of a bucket for which it takes none that is later.
+    pub stalest_bucket: Option<String>,
     /// Whether a node has found that a copy of itself wrote backups here.
     pub forked: bool,
     /// Objects that were read.
@@ -53,20 +57,23 @@ struct Verifier<'r> {
     result: Verification,
     /// The objects of items and of changes that were listed. These are the many.
     items: BTreeSet<ObjectId>,
-    changes: BTreeSet<(RunId, u64)>,
+    changes: BTreeMap<(RunId, BucketId), BTreeSet<u64>>,
     faults: BTreeMap<Name, ObjectFault>,
     /// The faults of each base that was visited.
     bases: BTreeMap<ObjectId, Vec<Name>>,
-    runs: BTreeMap<RunId, VisitedBackup>,
+    /// How far each range of changes was looked for, by its start.
+    ranges: BTreeMap<(RunId, BucketId, u64), u64>,
+    /// The last contents that were visited of each run.
+    runs: BTreeMap<RunId, VisitedContents>,
+    /// The buckets of the newest backups, down to one of all buckets; `None` after that.
+    current: Option<BTreeSet<BucketId>>,
 }
 
-/// The last backup that was visited of a run.
-struct VisitedBackup {
-    manifest: Manifest,
-    /// Those of its contents, its catalog and its bases.
+struct VisitedContents {
+    number: u64,
+    contents: Option<Contents>,
+    /// Their own, and those of the catalog and the bases.
     faults: Vec<Name>,
-    /// The changes that were looked for.
-    changes: Range<u64>,
 }
 
 /// Checks a repository. If it was opened with private keys, it also authenticates and decrypts every object.
@@ -78,15 +85,18 @@ pub fn verify<'a>(
     meter: &'a Meter,
 ) -> LocalBoxFuture<'a, Result<Verification, BackupError>> {
     Box::pin(async move {
-        let (result, items, changes, faults, bases, runs) = Default::default();
-        let mut verifier = Verifier { repository, result, items, changes, faults, bases, runs };
+        let (result, items, changes, faults, bases, ranges, runs) = Default::default();
+        let current = Some(BTreeSet::new());
+        let mut verifier =
+            Verifier { repository, result, items, changes, faults, bases, ranges, runs, current };
         verifier.read_all(meter).await?;
         meter.begin("Looking for missing objects", 0);
         verifier.is_faulty(Name::Repository).await?;
         verifier.result.forked = repository.has(Name::Fork).await?;
-        let mut manifests = repository.manifests(None);
-        while let Some(manifest) = manifests.try_next().await? {
-            verifier.visit(manifest).await?;
+        let read = async |manifest| Ok((manifest, repository.get(Name::Manifest(manifest)).await));
+        let mut manifests = repository.manifests(None).map_ok(read).try_buffered(DOWNLOADS_MAX);
+        while let Some((manifest, body)) = manifests.try_next().await? {
+            verifier.visit(manifest, body).await?;
         }
         verifier.find_lost_manifests().await?;
         let Verifier { mut result, mut faults, .. } = verifier;
@@ -106,7 +116,11 @@ impl Verifier<'_> {
         };
         meter
             .begin("Reading objects", objects().try_fold(0, |sum, (_, bytes)| ready(Ok(sum + bytes))).await?);
-        let read = async |(name, bytes)| Ok((name, bytes, repository.content(name).await.map(drop)));
+        let read = async |(name, bytes)| match name {
+            // It is read when it is visited.
+            Name::Manifest(_) => Ok((name, bytes, Ok(()))),
+            _ => Ok((name, bytes, repository.content(name).await.map(drop))),
+        };
         let mut outcomes = objects().map_ok(read).try_buffer_unordered(DOWNLOADS_MAX);
         while let Some((name, bytes, outcome)) = outcomes.try_next().await? {
             meter.advance(bytes);
@@ -152,7 +166,9 @@ impl Verifier<'_> {
     fn note<T>(&mut self, name: Name, outcome: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
         match name {
             Name::Items(id) => _ = self.items.insert(id),
-            Name::Changes(run, number) => _ = self.changes.insert((run, number)),
+            Name::Changes(run, bucket, number) => {
+                _ = self.changes.entry((run, bucket)).or_default().insert(number)
+            }
             _ => {}
         }
         let fault = match outcome {
@@ -176,7 +192,9 @@ impl Verifier<'_> {
     async fn is_faulty(&mut self, name: Name) -> Result<bool, BackupError> {
         let is_read = match name {
             Name::Items(id) => self.items.contains(&id),
-            Name::Changes(run, number) => self.changes.contains(&(run, number)),
+            Name::Changes(run, bucket, number) => {
+                self.changes.get(&(run, bucket)).is_some_and(|read| read.contains(&number))
+            }
             _ => false,
         };
         if !is_read {
@@ -186,27 +204,16 @@ impl Verifier<'_> {
     }
 
     /// Backups are visited from the newest to the oldest.
-    async fn visit(&mut self, manifest: Manifest) -> Result<(), BackupError> {
-        let Manifest { run, time, .. } = manifest;
-        let visited = match self.runs.remove(&run) {
-            // Its numbers mean nothing. So the next backup shares nothing with it.
-            _ if self.faults.contains_key(&Name::Manifest(manifest)) => VisitedBackup {
-                manifest: Manifest { contents: u64::MAX, ..manifest },
-                faults: Vec::new(),
-                changes: u64::MAX..u64::MAX,
-            },
-            Some(later)
-                if later.manifest.contents == manifest.contents && manifest.changes <= later.changes.end =>
-            {
-                VisitedBackup { manifest, ..later }
-            }
-            _ => self.look_up(manifest).await?,
+    async fn visit(
+        &mut self,
+        manifest: Manifest,
+        body: Result<ManifestBody, BackupError>,
+    ) -> Result<(), BackupError> {
+        let time = manifest.time;
+        let faults = match self.note(Name::Manifest(manifest), body)? {
+            Some(body) => self.faults_of(manifest, body).await?,
+            None => vec![Name::Manifest(manifest)],
         };
-        let changes = Name::Changes(run, visited.changes.start.min(manifest.changes))
-            ..Name::Changes(run, manifest.changes);
-        let own = self.faults.range(changes).chain(self.faults.get_key_value(&Name::Manifest(manifest)));
-        let faults: Vec<Name> = own.map(|(name, _)| name).chain(&visited.faults).copied().collect();
-        self.runs.insert(run, visited);
         if faults.is_empty() {
             self.result.newest_intact.get_or_insert(time);
         } else if !self.repository.has(Name::Manifest(manifest)).await? {
@@ -224,27 +231,63 @@ impl Verifier<'_> {
     }
 
     /// Looks for all that a backup needs.
-    async fn look_up(&mut self, manifest: Manifest) -> Result<VisitedBackup, BackupError> {
+    async fn faults_of(&mut self, manifest: Manifest, body: ManifestBody) -> Result<Vec<Name>, BackupError> {
+        if self.runs.get(&manifest.run).is_none_or(|later| later.number != manifest.contents) {
+            let visited = self.visit_contents(manifest).await?;
+            self.runs.insert(manifest.run, visited);
+        }
+        let visited = &self.runs[&manifest.run];
+        let mut faults = visited.faults.clone();
+        let Some(contents) = visited.contents.clone() else { return Ok(faults) };
+        let name = Name::Manifest(manifest);
+        let backup =
+            Backup::new(manifest, body, contents).ok_or_else(|| BackupError::Damaged(name.to_string()));
+        let Some(backup) = self.note(name, backup)? else { return Ok(vec![name]) };
+        self.note_age(&backup);
+        for bucket in backup.buckets() {
+            for (run, numbers) in bucket.ranges() {
+                let name = |number| Name::Changes(run, bucket.id, number);
+                let looked = self.ranges.entry((run, bucket.id, numbers.start)).or_insert(numbers.start);
+                let unknown = *looked..numbers.end;
+                *looked = numbers.end.max(*looked);
+                for number in unknown {
+                    if self.is_faulty(name(number)).await? && self.faults.len() > FAULTS_MAX {
+                        break;
+                    }
+                }
+                faults
+                    .extend(self.faults.range(name(numbers.start)..name(numbers.end)).map(|(name, _)| *name));
+            }
+        }
+        Ok(faults)
+    }
+
+    /// A restore passes over backups from the future, and takes the newest one that has its bucket.
+    fn note_age(&mut self, Backup { manifest, contents, .. }: &Backup) {
+        let is_past = manifest.time <= BackupTime::now().plus(CLOCK_SKEW_MAX);
+        let Some(current) = self.current.as_mut().filter(|_| is_past) else { return };
+        self.result.all_as_of.get_or_insert(manifest.time);
+        for bucket in contents.buckets.keys().filter(|bucket| current.insert(**bucket)) {
+            self.result.all_as_of = Some(manifest.time);
+            self.result.stalest_bucket = Some(bucket.to_string());
+        }
+        self.current.take_if(|_| contents.is_whole);
+    }
+
+    async fn visit_contents(&mut self, manifest: Manifest) -> Result<VisitedContents, BackupError> {
         let catalog = Name::Catalog(manifest.run, manifest.contents);
         let name = Name::Contents(manifest.run, manifest.contents);
         let mut faults = Vec::from_iter(self.is_faulty(catalog).await?.then_some(catalog));
-        let Some(contents) = self.note::<Contents>(name, self.repository.get(name).await)? else {
-            faults.push(name);
-            return Ok(VisitedBackup { manifest, faults, changes: manifest.changes..manifest.changes });
-        };
-        for scan in contents.buckets.values() {
+        let contents = self.note::<Contents>(name, self.repository.get(name).await)?;
+        faults.extend(contents.is_none().then_some(name));
+        for scan in contents.iter().flat_map(|contents| contents.buckets.values()) {
             if !self.bases.contains_key(&scan.base) {
                 let found = self.faults_of_base(Name::Items(scan.base)).await?;
                 self.bases.insert(scan.base, found);
             }
             faults.extend(&self.bases[&scan.base]);
         }
-        for number in manifest.changes_of(&contents) {
-            if self.is_faulty(Name::Changes(manifest.run, number)).await? && self.faults.len() > FAULTS_MAX {
-                break;
-            }
-        }
-        Ok(VisitedBackup { manifest, faults, changes: manifest.changes_of(&contents) })
+        Ok(VisitedContents { number: manifest.contents, contents, faults })
     }
 
     async fn faults_of_base(&mut self, name: Name) -> Result<Vec<Name>, BackupError> {

@@ -19,7 +19,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     #[error("{0}")]
-    BadBackups(&'static str),
+    BadBackups(String),
     #[error(transparent)]
     Garage(#[from] GarageError),
     #[error("--garage-token-file: {0}")]

@@ -68,7 +68,10 @@ pub(crate) fn run() {
         })
     });
     arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
+    let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed);
     let recovered = arena.wait_until("the backups go on", |arena| {
+        // An idle cluster writes few manifests.
+        transfer(&mut caller);
         arena.command(0, &["backup", "verify", &repository, "--max-age", "3s"]).map(drop)
     });
     arena.findings.check("the repository", recovered);

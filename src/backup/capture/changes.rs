@@ -3,10 +3,11 @@
 use crate::cluster::Cluster;
 use crate::cluster::request::{Keys, Request};
 use crate::error::BackupError;
-use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, OBJECT_BYTES};
+use crate::limits::{CHANGE_PAGES_MAX, HELD_OBJECT_BYTES, HOLD_PATIENCE, LOOKUPS_MAX, OBJECT_BYTES};
 use crate::record::Record;
 use crate::repository::Repository;
 use crate::repository::names::{Name, RunId};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -18,42 +19,50 @@ use troupe_shard::LogPosition;
 /// After a hold, batches run this many times as long before the next one.
 const REST_FACTOR: u32 = 3;
 
-/// The changes of all buckets of a run.
+/// The changes of all buckets of a run. Each bucket has objects of its own, so that damage stays within it.
 pub(super) struct ChangeWriter<'a> {
     repository: &'a Repository,
     run: RunId,
-    pending: RefCell<Vec<(BucketId, Record)>>,
+    pending: RefCell<BTreeMap<BucketId, Vec<Record>>>,
     pending_bytes: Cell<usize>,
-    next_number: Cell<u64>,
+    next_numbers: RefCell<BTreeMap<BucketId, u64>>,
+    /// The objects of all buckets so far. A new bucket begins with this number.
+    pub(super) objects: Cell<u64>,
 }
 
 /// Where a run stands in the changes of one bucket.
 pub(super) struct Follower {
     bucket: BucketId,
-    positions: BTreeMap<NodeId, LogPosition>,
+    pub(super) positions: BTreeMap<NodeId, LogPosition>,
     /// Whether nothing has changed since a hold, so that no batch is stored in part.
     is_settled: bool,
     /// Until then, the batches must not be held again.
     pub(super) next_hold: Instant,
     /// Since when holds have failed without counting as a setback.
     failing_since: Option<Instant>,
-    /// How often changes may have been missed. A scan counts only if it began after the last gap. The start is a gap.
+    /// How often changes may have been missed. A scan counts only if it began after the last gap. So is a start without positions.
     pub(super) gaps: u64,
     /// Gaps, and times of [`HOLD_PATIENCE`] in which all holds failed. The run resets it.
     pub(super) setbacks: u32,
-    /// Bytes of all changes so far.
+    /// Bytes of the changes since the latest scan was ordered. The run resets it.
     pub(super) bytes: u64,
 }
 
 impl<'a> ChangeWriter<'a> {
     pub(super) fn new(repository: &'a Repository, run: RunId) -> ChangeWriter<'a> {
-        let (pending, pending_bytes, next_number) = Default::default();
-        ChangeWriter { repository, run, pending, pending_bytes, next_number }
+        let (pending, pending_bytes, next_numbers, objects) = Default::default();
+        ChangeWriter { repository, run, pending, pending_bytes, next_numbers, objects }
     }
 
-    /// The number of the object that takes the next change.
-    pub(super) fn next_number(&self) -> u64 {
-        self.next_number.get()
+    /// The number of the object that takes the bucket's next change.
+    pub(super) fn next_number(&self, bucket: BucketId) -> u64 {
+        *self.next_numbers.borrow_mut().entry(bucket).or_insert(self.objects.get())
+    }
+
+    /// Forgets a bucket that was deleted.
+    pub(super) fn forget(&self, bucket: BucketId) {
+        self.pending.borrow_mut().remove(&bucket);
+        self.next_numbers.borrow_mut().remove(&bucket);
     }
 
     /// Uploads the pending changes if they exceed `bytes`.
@@ -62,13 +71,21 @@ impl<'a> ChangeWriter<'a> {
             return Ok(());
         }
         self.pending_bytes.set(0);
-        let name = Name::Changes(self.run, self.next_number.replace(self.next_number() + 1));
-        self.repository.put_private(name, &self.pending.take()).await
+        // All get their numbers before the first upload, during which another flush may begin.
+        let mut objects = Vec::new();
+        for (bucket, records) in self.pending.take() {
+            let number = self.next_number(bucket);
+            self.next_numbers.borrow_mut().insert(bucket, number + 1);
+            self.objects.set(self.objects.get() + 1);
+            objects.push((Name::Changes(self.run, bucket, number), records));
+        }
+        let uploads = objects.iter().map(|(name, records)| self.repository.put_private(*name, records));
+        stream::iter(uploads).buffer_unordered(LOOKUPS_MAX).try_collect().await
     }
 
     fn push(&self, bucket: BucketId, record: Record) {
         self.pending_bytes.set(self.pending_bytes.get() + record.weight());
-        self.pending.borrow_mut().push((bucket, record));
+        self.pending.borrow_mut().entry(bucket).or_default().push(record);
     }
 }
 
@@ -141,7 +158,7 @@ impl Follower {
                 cluster.ask(Request::Changes { bucket, positions }).await?;
             if !is_continuous {
                 // They would override the next scan, and what has replaced them may be in the gap.
-                writer.pending.borrow_mut().retain(|(of, _)| *of != bucket);
+                writer.pending.borrow_mut().remove(&bucket);
                 self.positions = positions;
                 self.is_settled = false;
                 self.gaps += 1;

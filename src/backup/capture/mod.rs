@@ -3,7 +3,8 @@
 //! A scan of a large bucket takes long, so its *base* shows no single moment. A run therefore follows the bucket's change
 //! logs from before the scan, and stores the present state of each item that they name. It reads the last changes while the
 //! bucket's batches are held, and then writes a manifest. This is the pre-copy of Clark et al., "Live Migration of Virtual
-//! Machines", 2005. A single backup ends with its first manifest, and a continuous one goes on.
+//! Machines", 2005. A single backup ends with its first manifest, and a continuous one goes on. The next
+//! continuous run takes up the newest manifest, and scans only the buckets whose logs no longer reach back to it.
 
 mod changes;
 mod scan;
@@ -13,14 +14,16 @@ use super::cluster::Cluster;
 use super::cluster::request::{Description, Request};
 use super::error::BackupError;
 use super::limits::{
-    FOLLOW_PAUSE, HEARTBEAT, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX, RESCAN_AGE,
+    FOLLOW_PAUSE, HEARTBEAT, INHERITED_RUNS_MAX, ITEM_BYTES_FIXED, OBJECT_BYTES, OMIT_AFTER, REQUESTS_MAX,
     RESCAN_BYTES_MIN, RETRY_PAUSE, SETBACKS_MAX, SPAN_GAP,
 };
 use super::meter::Meter;
 use super::record::BackupTime;
-use super::repository::Repository;
 use super::repository::lease::{Leases, Purpose};
-use super::repository::names::{Contents, Manifest, Name, Scan};
+use super::repository::names::{
+    Backup, BucketBackup, Contents, Followed, Manifest, ManifestBody, Name, Scan,
+};
+use super::repository::{Repository, intact};
 use changes::{ChangeWriter, Follower};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -110,7 +113,9 @@ struct RunState<'a> {
     writer: ChangeWriter<'a>,
     buckets: BTreeMap<BucketId, BucketState>,
     /// The last manifest, and what it names.
-    written: Option<(Manifest, Contents, Catalog)>,
+    written: Option<(Backup, Catalog)>,
+    /// The [`BackupTime::day`] of the last round.
+    day: u64,
     /// When the last round began that completed a backup.
     settled: Option<Instant>,
     /// The same for a backup that omitted no bucket; at first, the start.
@@ -123,12 +128,11 @@ struct BucketState {
     scan: Option<Scan>,
     /// Dropping it cancels the scan.
     scanning: Option<oneshot::Receiver<Scan>>,
-    /// When the latest scan was ordered, with the follower's bytes at that time.
-    ordered: (Instant, u64),
 }
 
 struct ScanOrder {
     bucket: BucketId,
+    day: u64,
     first_changes: u64,
     /// Whether the bucket has no scan, so that no manifest can be written.
     is_urgent: bool,
@@ -141,17 +145,19 @@ impl<'a> Run<'a> {
         self,
         on_backup: &mut dyn FnMut(CreatedBackup) -> ControlFlow<CreatedBackup>,
     ) -> Result<CreatedBackup, BackupError> {
+        // A prune must see the run before its first object.
+        self.leases.take(Purpose::Scan).await?;
         let writer = ChangeWriter::new(self.leases.repository, self.leases.run);
+        let buckets = if self.shipper.is_some() { self.resume(&writer).await? } else { BTreeMap::new() };
         let mut state = RunState {
             run: self,
             writer,
-            buckets: BTreeMap::new(),
+            buckets,
             written: None,
+            day: 0,
             settled: None,
             all_settled: Instant::now(),
         };
-        // A prune must see the run before its first object.
-        self.leases.take(Purpose::Scan).await?;
         // A new bucket does not wait for the daily scan of a large one.
         let turns = [Semaphore::new(1), Semaphore::new(1)];
         let all_scanned = Notify::new();
@@ -187,25 +193,46 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// The buckets of the newest continuous backup, except for those that lack an object.
+    async fn resume(self, writer: &ChangeWriter<'_>) -> Result<BTreeMap<BucketId, BucketState>, BackupError> {
+        let repository = self.leases.repository;
+        self.exclude_prunes().await?;
+        let newest = repository.newest_shipped(BackupTime(self.cluster.ask(Request::Now).await?)).await?;
+        let newest = newest.filter(|newest| newest.contents.is_encrypted == repository.recipient.is_some());
+        let mut buckets = BTreeMap::new();
+        for bucket in newest.iter().flat_map(Backup::buckets) {
+            let check = async { repository.check_present(repository.needed_by(bucket).await?).await };
+            if intact(check.await)?.is_some() {
+                buckets.insert(bucket.id, BucketState::resumed(bucket, writer.next_number(bucket.id)));
+            }
+        }
+        Ok(buckets)
+    }
+
+    async fn exclude_prunes(self) -> Result<(), BackupError> {
+        while self.leases.take(Purpose::Scan).await?.1.iter().any(|lease| lease.purpose == Purpose::Prune) {
+            self.meter.begin("Waiting for a prune to end", 0);
+            sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
     fn has_secrets(self) -> bool {
         self.leases.repository.recipient.is_some() || self.options.has_plain_secrets
     }
 
     async fn scan_all(self, orders: Vec<ScanOrder>, turns: &[Semaphore; 2]) -> Result<(), BackupError> {
         let Run { cluster, leases, meter, .. } = self;
-        while leases.take(Purpose::Scan).await?.1.iter().any(|lease| lease.purpose == Purpose::Prune) {
-            meter.begin("Waiting for a prune to end", 0);
-            sleep(RETRY_PAUSE).await;
-        }
+        self.exclude_prunes().await?;
         let buckets = orders.iter().map(|order| order.bucket).collect();
         meter.begin("Reading items", cluster.ask(Request::Count(buckets)).await?);
-        for ScanOrder { bucket, first_changes, is_urgent, mut done } in orders {
+        for ScanOrder { bucket, day, first_changes, is_urgent, mut done } in orders {
             let _turn = turns[usize::from(is_urgent)].acquire().await;
             let scanner = Scanner { cluster, repository: leases.repository, meter, bucket };
             tokio::select! {
                 biased;
                 () = done.closed() => {}
-                scan = scanner.scan(first_changes) => { let _ = done.send(scan?); }
+                scan = scanner.scan(day, first_changes) => { let _ = done.send(scan?); }
             }
         }
         meter.begin("Reading the last changes", 0);
@@ -230,6 +257,8 @@ impl RunState<'_> {
         let mut known = std::mem::take(&mut self.buckets);
         self.buckets =
             ids.iter().map(|id| (*id, known.remove(id).unwrap_or_else(|| BucketState::new(*id)))).collect();
+        known.into_keys().for_each(|deleted| self.writer.forget(deleted));
+        self.day = BackupTime(now_ms).day();
         // A scan must have ended before the hold, or it may have read a part of a later batch.
         self.buckets.values_mut().for_each(BucketState::receive_scan);
         let is_ready = |bucket: &BucketState| bucket.scan.is_some() && began >= bucket.follower.next_hold;
@@ -291,80 +320,89 @@ impl RunState<'_> {
         began: Instant,
     ) -> Result<CreatedBackup, BackupError> {
         let Run { cluster, leases, options, interval, shipper, .. } = self.run;
+        let repository = leases.repository;
         // The clock was rounded down.
         let time = BackupTime(cluster.ask(Request::Now).await?).plus(Duration::from_millis(1));
-        let last = self.written.as_ref().map(|(last, ..)| *last);
+        let last = self.written.as_ref().map(|(last, _)| last);
         // The backups of a run ascend in time, which `list`, `verify` and `prune` rely on.
-        if time <= complete_until || last.is_some_and(|last| time <= last.time) {
+        if time <= complete_until || last.is_some_and(|last| time <= last.manifest.time) {
             return Err(BackupError::Refused("the cluster's time has gone back: try again".to_owned()));
         }
+        self.writer.flush_above(0).await?;
+        let scan = |bucket: &BucketEntry| Some((bucket.id, self.buckets[&bucket.id].scan.clone()?));
         let contents = Contents {
             is_whole: options.buckets.is_empty() && catalog.buckets.len() == self.buckets.len(),
-            is_encrypted: leases.repository.recipient.is_some(),
+            is_encrypted: repository.recipient.is_some(),
             has_secrets: self.run.has_secrets(),
             shipper: shipper.map(|shipper| shipper.node),
-            buckets: catalog
-                .buckets
-                .iter()
-                .filter_map(|bucket| Some((bucket.id, self.buckets[&bucket.id].scan?)))
-                .collect(),
+            buckets: catalog.buckets.iter().filter_map(scan).collect(),
         };
-        self.writer.flush_above(0).await?;
-        let is_in_span =
-            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP)
-                && self.written.as_ref().is_some_and(|written| written.1.is_whole == contents.is_whole);
+        let followed = contents.buckets.keys().map(|id| {
+            let Follower { bytes, positions, .. } = &self.buckets[id].follower;
+            Followed { changes: self.writer.next_number(*id), bytes: *bytes, positions: positions.clone() }
+        });
+        let body = ManifestBody { complete_until: complete_until.0, buckets: followed.collect() };
+        let is_in_time =
+            self.settled.replace(began).is_some_and(|settled| settled.elapsed() < interval + SPAN_GAP);
+        let in_span = last.filter(|last| is_in_time && last.contents.is_whole == contents.is_whole);
         let is_known =
-            self.written.as_ref().is_some_and(|written| (&written.1, &written.2) == (&contents, &catalog));
+            self.written.as_ref().is_some_and(|(last, known)| last.contents == contents && *known == catalog);
         let manifest = Manifest {
             time,
             run: leases.run,
-            position: last.filter(|_| is_in_span).map_or(0, |last| last.position + 1),
-            contents: last.map_or(0, |last| last.contents + u64::from(!is_known)),
-            changes: self.writer.next_number(),
+            position: in_span.map_or(0, |last| last.manifest.position + 1),
+            contents: last.map_or(0, |last| last.manifest.contents + u64::from(!is_known)),
+            changes: self.writer.objects.get(),
         };
-        let repository = leases.repository;
-        let buckets = contents.buckets.len();
-        let items = contents.buckets.values().map(|scan| scan.items).sum();
         if !is_known {
             repository.put_private(Name::Catalog(leases.run, manifest.contents), &catalog).await?;
             repository.put(Name::Contents(leases.run, manifest.contents), &contents).await?;
         }
-        let is_idle = |last: Manifest| last.changes == manifest.changes && time.since(last.time) < HEARTBEAT;
-        if !is_known || manifest.position == 0 || !last.is_some_and(is_idle) {
-            shipper.inspect(|shipper| (shipper.announce)(time));
-            leases.check()?;
-            repository.put(Name::Manifest(manifest), &complete_until.0).await?;
-            if let Err(lapsed) = leases.check() {
-                // A prune may have overlooked both the lease and the manifest.
-                return repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
-            }
-            repository.put(Name::Receipt(manifest), &()).await?;
-            self.written = Some((manifest, contents, catalog));
+        let buckets = contents.buckets.len();
+        let items = contents.buckets.values().map(|scan| scan.items).sum();
+        let Contents { is_encrypted: encrypted, has_secrets: secrets, .. } = contents;
+        let is_idle =
+            |last: &Backup| last.body.buckets == body.buckets && time.since(last.manifest.time) < HEARTBEAT;
+        if !is_known || !in_span.is_some_and(is_idle) {
+            self.publish(manifest, &body).await?;
+            self.written = Some((Backup { manifest, body, contents }, catalog));
         }
         let uploaded_bytes = repository.uploaded_bytes();
-        let encrypted = leases.repository.recipient.is_some();
-        let secrets = self.run.has_secrets();
         Ok(CreatedBackup { complete_until, time, buckets, items, uploaded_bytes, encrypted, secrets })
     }
 
-    /// The urgent ones come first.
+    async fn publish(&self, manifest: Manifest, body: &ManifestBody) -> Result<(), BackupError> {
+        let Run { leases, shipper, .. } = self.run;
+        shipper.inspect(|shipper| (shipper.announce)(manifest.time));
+        leases.check()?;
+        leases.repository.put(Name::Manifest(manifest), body).await?;
+        if let Err(lapsed) = leases.check() {
+            // A prune may have overlooked both the lease and the manifest.
+            return leases.repository.delete(&[Name::Manifest(manifest)]).await.and(Err(lapsed));
+        }
+        leases.repository.put(Name::Receipt(manifest), &()).await
+    }
+
+    /// The urgent ones come first. All buckets are scanned when a day begins, so that one backup a day needs few changes.
     fn order_scans(&mut self) -> Vec<ScanOrder> {
-        let first_changes = self.writer.next_number();
+        let day = self.day;
         let is_continuous = self.written.is_some();
         let due = self.buckets.iter_mut().filter(|(_, bucket)| {
-            let (ordered, bytes) = bucket.ordered;
-            let is_old = |scan: Scan| {
-                let base_bytes = scan.bytes + scan.items * ITEM_BYTES_FIXED as u64;
-                ordered.elapsed() > RESCAN_AGE
-                    || bucket.follower.bytes - bytes > base_bytes.max(RESCAN_BYTES_MIN)
+            let is_old = |scan: &Scan| {
+                let base_bytes =
+                    scan.bytes.saturating_add(scan.items.saturating_mul(ITEM_BYTES_FIXED as u64));
+                scan.day != day
+                    || scan.inherited.len() >= INHERITED_RUNS_MAX
+                    || bucket.follower.bytes > base_bytes.max(RESCAN_BYTES_MIN)
             };
-            bucket.scanning.is_none() && bucket.scan.is_none_or(|scan| is_continuous && is_old(scan))
+            bucket.scanning.is_none() && bucket.scan.as_ref().is_none_or(|scan| is_continuous && is_old(scan))
         });
         let order = |(id, bucket): (&BucketId, &mut BucketState)| {
             let (done, scanning) = oneshot::channel();
             bucket.scanning = Some(scanning);
-            bucket.ordered = (Instant::now(), bucket.follower.bytes);
-            ScanOrder { bucket: *id, first_changes, is_urgent: bucket.scan.is_none(), done }
+            bucket.follower.bytes = 0;
+            let first_changes = self.writer.next_number(*id);
+            ScanOrder { bucket: *id, day, first_changes, is_urgent: bucket.scan.is_none(), done }
         };
         let mut orders: Vec<ScanOrder> = due.map(order).collect();
         orders.sort_by_key(|order| !order.is_urgent);
@@ -374,7 +412,15 @@ impl RunState<'_> {
 
 impl BucketState {
     fn new(id: BucketId) -> BucketState {
-        BucketState { follower: Follower::new(id), scan: None, scanning: None, ordered: (Instant::now(), 0) }
+        BucketState { follower: Follower::new(id), scan: None, scanning: None }
+    }
+
+    fn resumed(bucket: BucketBackup<'_>, first_changes: u64) -> BucketState {
+        let mut follower = Follower::new(bucket.id);
+        follower.positions.clone_from(&bucket.followed.positions);
+        follower.bytes = bucket.followed.bytes.min(u64::MAX / 2);
+        let scan = Scan { inherited: bucket.ranges().collect(), first_changes, ..*bucket.scan };
+        BucketState { follower, scan: Some(scan), scanning: None }
     }
 
     fn receive_scan(&mut self) {

@@ -35,7 +35,7 @@ pub(super) struct Scanner<'a> {
 type Version = (PartitionKey, u64, u64);
 
 impl Scanner<'_> {
-    pub(super) async fn scan(&self, first_changes: u64) -> Result<Scan, BackupError> {
+    pub(super) async fn scan(&self, day: u64, first_changes: u64) -> Result<Scan, BackupError> {
         let reads = &Semaphore::new(REQUESTS_MAX);
         let mut items = 0;
         let mut bytes = 0;
@@ -58,7 +58,7 @@ impl Scanner<'_> {
             base.lists.extend(part.lists);
         }
         let base = self.put_ids(self.id("base", &base), &base).await?;
-        Ok(Scan { base, first_changes, items, bytes })
+        Ok(Scan { base, day, inherited: Vec::new(), first_changes, items, bytes })
     }
 
     fn groups(&self) -> impl Stream<Item = Result<Vec<ListedPartition>, BackupError>> {

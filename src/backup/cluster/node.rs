@@ -95,13 +95,15 @@ impl BackupService {
             Request::Write { bucket, mode, is_dry_run, records } => {
                 let is_open =
                     || control.snapshot().bucket(*bucket).is_some_and(|bucket| bucket.closed.is_none());
-                let (counts, writes) = write::plan(replicas, *bucket, is_open(), *mode, records).await?;
+                let (counts, mut changed, writes) =
+                    write::plan(replicas, *bucket, is_open(), *mode, records).await?;
                 match is_dry_run {
                     true => {}
                     false if is_open() => write::store(replicas, writes).await?,
                     false => return Err(BackupError::NoSuchBucket(bucket.to_string())),
                 }
-                encode(&counts)
+                changed.retain(|_| *is_dry_run);
+                encode(&(counts, changed))
             }
             Request::CreateBucket(id) => encode(&create_bucket(control, *id).await?),
             Request::CreateKey(key) => encode(&create_key(control, key).await?),

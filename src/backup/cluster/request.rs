@@ -36,7 +36,7 @@ pub(crate) enum Request {
     Hold { bucket: BucketId, hold: u64 },
     /// See [`troupe_replication::Replicas::release_batches`]. Answered by a `bool`.
     Release { bucket: BucketId, hold: u64 },
-    /// Restores records, which are sorted. Answered by [`RestoreCounts`].
+    /// Restores records, which are sorted. Answered by [`RestoreCounts`] and, in a dry run, the [`ChangedItem`]s.
     Write { bucket: BucketId, mode: RestoreMode, is_dry_run: bool, records: Vec<Record> },
     /// Creates a bucket without a name. Answered by `false` if a deleted bucket had the id.
     CreateBucket(BucketId),
@@ -112,6 +112,16 @@ pub struct RestoreCounts {
     pub kept: u64,
     /// Not restored, because they have expired since the backup.
     pub expired: u64,
+}
+
+/// An item that a restore writes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ChangedItem {
+    pub partition_key: String,
+    pub sort_key: String,
+    /// `add`, `change` or `delete`.
+    pub action: String,
 }
 
 impl RestoreCounts {

@@ -1,7 +1,7 @@
 //! Restores records as a client would: it reads each item, and overwrites exactly what it has read. So a write that races
 //! with a restore survives as a sibling.
 
-use super::request::{RestoreCounts, RestoreMode};
+use super::request::{ChangedItem, RestoreCounts, RestoreMode};
 use crate::error::BackupError;
 use crate::limits::PARTITION_READS_MAX;
 use crate::record::{Record, RecordValue};
@@ -24,14 +24,14 @@ pub(super) async fn plan(
     does_exist: bool,
     mode: RestoreMode,
     records: &[Record],
-) -> Result<(RestoreCounts, Vec<ItemWrite>), BackupError> {
+) -> Result<(RestoreCounts, Vec<ChangedItem>, Vec<ItemWrite>), BackupError> {
     if records.len() > PAGE_ITEMS_MAX || !records.is_sorted_by(|a, b| a.key() < b.key()) {
         return Err(BackupError::Protocol);
     }
     let plans = records.chunk_by(|a, b| a.partition == b.partition).map(async |mut records| {
         let partition = &Partition::new(bucket, records[0].partition.clone());
-        let (counts, writes) = Default::default();
-        let mut plan = PartitionPlan { partition, mode, now: replicas.time().now(), counts, writes };
+        let (counts, changed, writes) = Default::default();
+        let mut plan = PartitionPlan { partition, mode, now: replicas.time().now(), counts, changed, writes };
         let mut reader =
             reader_of(Selection::Keys(records.iter().map(|record| record.sort_key.clone()).collect()))?;
         let emit = &mut |key: &str, item: &Item<'_>| {
@@ -47,16 +47,18 @@ pub(super) async fn plan(
                 == ReadProgress::More
         {}
         records.iter().for_each(|record| plan.add(record, &Item::empty()));
-        Ok::<_, BackupError>((plan.counts, plan.writes))
+        Ok::<_, BackupError>((plan.counts, plan.changed, plan.writes))
     });
-    let mut plans = stream::iter(plans).buffer_unordered(PARTITION_READS_MAX);
+    let mut plans = stream::iter(plans).buffered(PARTITION_READS_MAX);
     let mut counts = RestoreCounts::default();
+    let mut changed = Vec::new();
     let mut writes = Vec::new();
     while let Some(plan) = plans.try_next().await? {
         counts += plan.0;
-        writes.extend(plan.1);
+        changed.extend(plan.1);
+        writes.extend(plan.2);
     }
-    Ok((counts, writes))
+    Ok((counts, changed, writes))
 }
 
 /// The siblings of an item share a shard, so they are stored in one transaction.
@@ -113,6 +115,7 @@ struct PartitionPlan<'p> {
     mode: RestoreMode,
     now: ExpiryTime,
     counts: RestoreCounts,
+    changed: Vec<ChangedItem>,
     writes: Vec<ItemWrite>,
 }
 
@@ -137,6 +140,16 @@ impl PartitionPlan<'_> {
             }
             (false, ..) => return counts.expired += u64::from(!record.is_deleted()),
         }
+        let action = match (is_wanted, is_present) {
+            (true, false) => "add",
+            (true, true) => "change",
+            (false, _) => "delete",
+        };
+        self.changed.push(ChangedItem {
+            partition_key: record.partition.as_str().to_owned(),
+            sort_key: record.sort_key.as_str().to_owned(),
+            action: action.to_owned(),
+        });
         self.writes.extend(wanted.into_iter().map(|value| ItemWrite {
             partition: self.partition.clone(),
             sort_key: record.sort_key.clone(),

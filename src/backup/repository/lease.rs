@@ -13,7 +13,7 @@ use crate::limits::{LEASE_EXPIRY, LEASE_RENEWAL, LEASE_VALIDITY};
 use crate::record::BackupTime;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use tokio::sync::Mutex;
@@ -44,12 +44,20 @@ pub(crate) struct Leases<'r> {
     held: Mutex<BTreeSet<Purpose>>,
     /// When the last renewal began, by both clocks: the monotone one stands still while a machine is suspended.
     renewed: Cell<(Instant, BackupTime)>,
+    /// The leases that the last renewal has found new or renewed, since the listing before it.
+    pub(crate) active: RefCell<Vec<Lease>>,
 }
 
 impl<'r> Leases<'r> {
     pub(crate) fn new(repository: &'r Repository) -> Leases<'r> {
         let renewed = Cell::new((Instant::now(), BackupTime::now()));
-        Leases { repository, run: RunId(rand::random()), held: Mutex::default(), renewed }
+        Leases {
+            repository,
+            run: RunId(rand::random()),
+            held: Mutex::default(),
+            renewed,
+            active: RefCell::default(),
+        }
     }
 
     /// Renews the leases that `work` takes, and ends it if they lapse. Releases them afterwards.
@@ -132,8 +140,11 @@ impl<'r> Leases<'r> {
     }
 
     async fn keep_renewing(&self) -> Result<Infallible, BackupError> {
+        let mut pause = LEASE_RENEWAL.start;
+        let mut before: Option<Vec<Lease>> = None;
         loop {
-            sleep(LEASE_RENEWAL).await;
+            sleep(pause).await;
+            pause = LEASE_RENEWAL.end.min(2 * pause);
             let began = (Instant::now(), BackupTime::now());
             let held = self.held.lock().await;
             // If a lease is gone, the repository was replaced, and the run's earlier objects may be gone too.
@@ -146,6 +157,9 @@ impl<'r> Leases<'r> {
             }
             self.check()?;
             self.renewed.set(began);
+            if let Some(before) = before.replace(listed.clone()) {
+                self.active.replace(listed.into_iter().filter(|lease| !before.contains(lease)).collect());
+            }
         }
     }
 

@@ -6,13 +6,15 @@ pub(crate) mod location;
 pub(crate) mod names;
 
 use super::error::BackupError;
-use super::limits::{CLOCK_SKEW_MAX, DELETIONS_MAX, EXPANSION_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX};
+use super::limits::{
+    CLOCK_SKEW_MAX, DELETIONS_MAX, EXPANSION_MAX, LOOKUPS_MAX, OBJECT_BYTES_MAX, PREDECESSORS_MAX,
+};
 use super::record::{BackupTime, decode, encode};
 use encryption::{PrivateKeys, Recipient};
 use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use location::RepositoryLocation;
-use names::{Contents, Manifest, Name, RunId};
+use names::{Backup, Base, BucketBackup, Contents, Manifest, Name, RunId};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use serde::Serialize;
@@ -22,7 +24,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::io::{self, Read};
-use troupe_base::ids::{ClusterId, NodeId};
+use troupe_base::ids::ClusterId;
 
 /// The backups of one cluster.
 pub struct Repository {
@@ -210,21 +212,36 @@ impl Repository {
         self.get(Name::Contents(manifest.run, manifest.contents)).await
     }
 
-    /// The node and the time of the newest intact backup of a continuous run, by the cluster's time `now`.
-    pub(crate) async fn newest_shipped(
-        &self,
-        now: BackupTime,
-    ) -> Result<Option<(NodeId, BackupTime)>, BackupError> {
+    pub(crate) async fn backup(&self, manifest: Manifest) -> Result<Backup, BackupError> {
+        let name = Name::Manifest(manifest);
+        Backup::new(manifest, self.get(name).await?, self.contents(manifest).await?)
+            .ok_or_else(|| BackupError::Damaged(name.to_string()))
+    }
+
+    /// The newest intact backup of a continuous run, by the cluster's time `now`.
+    pub(crate) async fn newest_shipped(&self, now: BackupTime) -> Result<Option<Backup>, BackupError> {
         let mut manifests = self.manifests(Some(now.plus(CLOCK_SKEW_MAX))).take(PREDECESSORS_MAX);
         while let Some(manifest) = manifests.try_next().await? {
-            if self.get_if_intact::<u64>(Name::Manifest(manifest)).await?.is_some()
-                && let Some(node) =
-                    intact(self.contents(manifest).await)?.and_then(|contents| contents.shipper)
-            {
-                return Ok(Some((node, manifest.time)));
+            let backup = intact(self.backup(manifest).await)?;
+            if backup.as_ref().is_some_and(|backup| backup.contents.shipper.is_some()) {
+                return Ok(backup);
             }
         }
         Ok(None)
+    }
+
+    /// The objects that hold a bucket's items.
+    pub(crate) async fn needed_by(&self, bucket: BucketBackup<'_>) -> Result<Vec<Name>, BackupError> {
+        let Base { chunks, lists } = self.get(Name::Items(bucket.scan.base)).await?;
+        Ok(chunks.into_iter().chain(lists).map(Name::Items).chain(bucket.changes()).collect())
+    }
+
+    /// Fails if one of them is missing.
+    pub(crate) async fn check_present(&self, names: Vec<Name>) -> Result<(), BackupError> {
+        let check = async |name| {
+            if self.has(name).await? { Ok(()) } else { Err(BackupError::Missing(name.to_string())) }
+        };
+        stream::iter(names).map(check).buffer_unordered(LOOKUPS_MAX).try_collect().await
     }
 
     pub(crate) async fn has(&self, name: Name) -> Result<bool, BackupError> {
@@ -302,7 +319,7 @@ fn path(name: Name) -> Path {
 /// `None` if an object is missing, damaged or not authentic.
 pub(crate) fn intact<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
-        Err(BackupError::Missing(_) | BackupError::Damaged(_) | BackupError::NotAuthentic(_)) => Ok(None),
+        Err(error) if error.object().is_some() => Ok(None),
         read => read.map(Some),
     }
 }

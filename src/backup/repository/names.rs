@@ -4,9 +4,9 @@
 //! repository                                            nothing: like every object, it names the cluster
 //! fork                                                  nothing: a node has found the backups of a copy of itself
 //! items/3f/3f…                                          a chunk: [Record]; a list: [ObjectId]; or a Base
-//! runs/RUN/changes-N                                    [(BucketId, Record)], in the order in which they were read
+//! runs/RUN/BUCKET/changes-N                             [Record], in the order in which they were read
 //! runs/RUN/catalog-N, runs/RUN/contents-N               a Catalog, and the Contents that belong to it
-//! manifests/HOUR/TIME-RUN-POSITION-CONTENTS-CHANGES     the time at which the backup began
+//! manifests/HOUR/TIME-RUN-POSITION-CONTENTS-CHANGES     a ManifestBody
 //! receipts/…                                            nothing: the manifest of the same name was written
 //! ```
 //!
@@ -15,6 +15,7 @@
 //!
 //! No name is ever given to two different contents. So an authentic object cannot be replaced by an older one.
 
+use crate::limits::CHANGE_OBJECTS_MAX;
 use crate::record::{BackupTime, encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -22,13 +23,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use troupe_base::ids::{BucketId, NodeId};
+use troupe_shard::LogPosition;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Name {
     Repository,
     Fork,
     Items(ObjectId),
-    Changes(RunId, u64),
+    Changes(RunId, BucketId, u64),
     Catalog(RunId, u64),
     Contents(RunId, u64),
     Manifest(Manifest),
@@ -44,7 +46,7 @@ pub(crate) struct ObjectId([u8; 16]);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunId(pub(crate) u64);
 
-/// One backup. All of it is in the name, so that a listing tells what half a million of them need.
+/// The name of one backup. A listing tells which of half a million share their [`Contents`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Manifest {
     /// The backup holds no write that began later.
@@ -54,8 +56,43 @@ pub(crate) struct Manifest {
     pub(crate) position: u64,
     /// The number of its [`Contents`] and its catalog.
     pub(crate) contents: u64,
-    /// How many objects of changes the run had written.
+    /// How many objects of changes the run had written. The numbers of a bucket that it learns of later are not lower.
     pub(crate) changes: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ManifestBody {
+    /// The backup holds every write that was acknowledged before this Unix millisecond.
+    pub(crate) complete_until: u64,
+    /// In the order of [`Contents::buckets`].
+    pub(crate) buckets: Vec<Followed>,
+}
+
+/// How far the changes of a bucket were stored.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Followed {
+    /// The number of the next object.
+    pub(crate) changes: u64,
+    /// Their bytes since the latest scan.
+    pub(crate) bytes: u64,
+    /// Where a later run continues.
+    pub(crate) positions: BTreeMap<NodeId, LogPosition>,
+}
+
+/// A manifest with what it says.
+pub(crate) struct Backup {
+    pub(crate) manifest: Manifest,
+    pub(crate) body: ManifestBody,
+    pub(crate) contents: Contents,
+}
+
+/// One bucket of a [`Backup`].
+#[derive(Clone, Copy)]
+pub(crate) struct BucketBackup<'b> {
+    run: RunId,
+    pub(crate) id: BucketId,
+    pub(crate) scan: &'b Scan,
+    pub(crate) followed: &'b Followed,
 }
 
 /// The buckets of a backup.
@@ -70,10 +107,14 @@ pub(crate) struct Contents {
     pub(crate) buckets: BTreeMap<BucketId, Scan>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Scan {
     pub(crate) base: ObjectId,
-    /// The changes from this number on override the base.
+    /// The [`BackupTime::day`] on which it was ordered.
+    pub(crate) day: u64,
+    /// The changes of earlier runs that override the base, the oldest first.
+    pub(crate) inherited: Vec<(RunId, Range<u64>)>,
+    /// The changes of this run from this number on override those.
     pub(crate) first_changes: u64,
     pub(crate) items: u64,
     /// Bytes of values.
@@ -96,10 +137,40 @@ impl ObjectId {
     }
 }
 
-impl Manifest {
-    /// The numbers of the changes that it needs.
-    pub(crate) fn changes_of(&self, contents: &Contents) -> Range<u64> {
-        contents.buckets.values().map(|scan| scan.first_changes).fold(self.changes, u64::min)..self.changes
+impl Backup {
+    /// `None` if the parts do not fit together.
+    pub(crate) fn new(manifest: Manifest, body: ManifestBody, contents: Contents) -> Option<Backup> {
+        let backup = Backup { manifest, body, contents };
+        let is_sound = backup.body.buckets.len() == backup.contents.buckets.len()
+            && backup.buckets().all(|bucket| bucket.change_count() <= CHANGE_OBJECTS_MAX);
+        is_sound.then_some(backup)
+    }
+
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = BucketBackup<'_>> {
+        let buckets = self.contents.buckets.iter().zip(&self.body.buckets);
+        buckets.map(|((id, scan), followed)| BucketBackup { run: self.manifest.run, id: *id, scan, followed })
+    }
+
+    pub(crate) fn bucket(&self, id: BucketId) -> Option<BucketBackup<'_>> {
+        self.buckets().find(|bucket| bucket.id == id)
+    }
+}
+
+impl BucketBackup<'_> {
+    /// The numbers of the changes that it needs, the oldest first.
+    pub(crate) fn ranges(self) -> impl Iterator<Item = (RunId, Range<u64>)> {
+        let own = (self.run, self.scan.first_changes..self.followed.changes);
+        self.scan.inherited.iter().cloned().chain([own]).filter(|(_, numbers)| !numbers.is_empty())
+    }
+
+    pub(crate) fn changes(self) -> impl Iterator<Item = Name> {
+        let id = self.id;
+        self.ranges()
+            .flat_map(move |(run, numbers)| numbers.map(move |number| Name::Changes(run, id, number)))
+    }
+
+    pub(crate) fn change_count(self) -> u64 {
+        self.ranges().map(|(_, numbers)| numbers.end - numbers.start).fold(0, u64::saturating_add)
     }
 }
 
@@ -109,9 +180,11 @@ impl Name {
         let run = |digits| u64::from_str_radix(digits, 16).ok().map(RunId);
         let name = match path.split(['/', '-']).collect::<Vec<_>>()[..] {
             ["repository"] => Name::Repository,
-            ["fork"] => Name::Fork,
             ["items", _, id] => Name::Items(ObjectId(u128::from_str_radix(id, 16).ok()?.to_be_bytes())),
-            ["runs", id, "changes", number] => Name::Changes(run(id)?, number.parse().ok()?),
+            ["fork"] => Name::Fork,
+            ["runs", id, bucket, "changes", number] => {
+                Name::Changes(run(id)?, bucket.parse().ok()?, number.parse().ok()?)
+            }
             ["runs", id, "catalog", number] => Name::Catalog(run(id)?, number.parse().ok()?),
             ["runs", id, "contents", number] => Name::Contents(run(id)?, number.parse().ok()?),
             [folder, .., time, id, position, contents, changes] => {
@@ -134,9 +207,9 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Repository => f.write_str("repository"),
-            Name::Fork => f.write_str("fork"),
             Name::Items(ObjectId(id)) => write!(f, "items/{:02x}/{:032x}", id[0], u128::from_be_bytes(*id)),
-            Name::Changes(run, number) => write!(f, "runs/{run}/changes-{number}"),
+            Name::Fork => f.write_str("fork"),
+            Name::Changes(run, bucket, number) => write!(f, "runs/{run}/{bucket}/changes-{number}"),
             Name::Catalog(run, number) => write!(f, "runs/{run}/catalog-{number}"),
             Name::Contents(run, number) => write!(f, "runs/{run}/contents-{number}"),
             Name::Manifest(manifest) => write!(f, "manifests/{manifest}"),

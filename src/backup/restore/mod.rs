@@ -11,12 +11,12 @@ pub use source::PartitionFilter;
 
 use super::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use super::cluster::Cluster;
-use super::cluster::request::{Description, Keys, Request, RestoreCounts, RestoreMode};
+use super::cluster::request::{ChangedItem, Description, Keys, Request, RestoreCounts, RestoreMode};
 use super::error::BackupError;
-use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
+use super::limits::{CLOCK_SKEW_MAX, DOWNLOADS_MAX, LISTED_ITEMS_MAX, MESSAGE_BYTES, REQUESTS_MAX};
 use super::meter::Meter;
 use super::record::{BackupTime, Record, decode};
-use super::repository::names::{Contents, Manifest, Name, ObjectId};
+use super::repository::names::{Backup, Manifest, Name, ObjectId};
 use super::repository::{Repository, intact};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -87,6 +87,8 @@ pub struct RestoredBucket {
     pub new: bool,
     #[serde(flatten)]
     pub items: RestoreCounts,
+    /// The first [`LISTED_ITEMS_MAX`] items that the plan would write.
+    pub listed: Vec<ChangedItem>,
 }
 
 /// A restore that is planned.
@@ -129,37 +131,46 @@ impl<'a> Restore<'a> {
                 RestoreTime::At(time) => time,
                 RestoreTime::Ago(span) => now.minus(span),
             });
-            let (manifest, contents, catalog) =
-                choose(repository, options.bucket.as_deref(), at, &present, now).await?;
-            let report = RestoreReport {
-                complete_until: BackupTime(repository.get(Name::Manifest(manifest)).await?),
-                time: manifest.time,
-                asked: at.unwrap_or(now),
-                buckets: Vec::new(),
-                keys: Vec::new(),
-                grants: Vec::new(),
-                warnings: Vec::new(),
+            let asked = at.unwrap_or(now);
+            let planned = async {
+                let (backup, catalog) =
+                    choose(repository, options.bucket.as_deref(), at, &present, now).await?;
+                let report = RestoreReport {
+                    complete_until: BackupTime(backup.body.complete_until),
+                    time: backup.manifest.time,
+                    asked,
+                    buckets: Vec::new(),
+                    keys: Vec::new(),
+                    grants: Vec::new(),
+                    warnings: Vec::new(),
+                };
+                let (parts, keys, restricted_keys, sorter) = Default::default();
+                let mut restore = Restore {
+                    cluster,
+                    repository,
+                    options,
+                    meter,
+                    present,
+                    parts,
+                    keys,
+                    restricted_keys,
+                    sorter,
+                    report,
+                };
+                let is_origin = repository.cluster.get() == Some(id);
+                restore.prepare(&backup, catalog, is_origin, now).await?;
+                if options.bucket.is_none()
+                    && repository.manifests(at).try_next().await? != Some(backup.manifest)
+                {
+                    restore.report.warnings.push(NEWER_BUCKETS.to_owned());
+                }
+                restore.warn_of_source(is_origin).await?;
+                Ok(restore)
             };
-            let (parts, keys, restricted_keys, sorter) = Default::default();
-            let mut restore = Restore {
-                cluster,
-                repository,
-                options,
-                meter,
-                present,
-                parts,
-                keys,
-                restricted_keys,
-                sorter,
-                report,
-            };
-            let is_origin = repository.cluster.get() == Some(id);
-            restore.prepare(manifest, contents, catalog, is_origin, now).await?;
-            if options.bucket.is_none() && repository.manifests(at).try_next().await? != Some(manifest) {
-                restore.report.warnings.push(NEWER_BUCKETS.to_owned());
+            match planned.await {
+                Err(error) => Err(with_nearest_times(repository, asked, error).await),
+                planned => planned,
             }
-            restore.warn_of_source(is_origin).await?;
-            Ok(restore)
         })
     }
 
@@ -187,7 +198,7 @@ impl<'a> Restore<'a> {
             }
             for (at, part) in self.parts.iter().enumerate() {
                 let id = part.target.open(self.cluster, &self.present).await?;
-                self.report.buckets[at].items = self.write(part, id, false).await?;
+                self.report.buckets[at].items = self.write(part, id, false).await?.0;
                 // A bucket that is in use keeps its permissions: one that was revoked must not return with the items.
                 if part.target.is_new() || self.options.bucket.is_none() {
                     let original = part.target.settings.clone();
@@ -209,8 +220,7 @@ impl<'a> Restore<'a> {
 
     async fn prepare(
         &mut self,
-        manifest: Manifest,
-        contents: Contents,
+        backup: &Backup,
         mut catalog: Catalog,
         is_origin: bool,
         now: BackupTime,
@@ -218,8 +228,8 @@ impl<'a> Restore<'a> {
         let Restore { repository, options, meter, .. } = *self;
         let mut records = 0_u64;
         for source in &catalog.buckets {
-            let damaged = || BackupError::Damaged(Name::Manifest(manifest).to_string());
-            let scan = contents.buckets.get(&source.id).ok_or_else(damaged)?;
+            let damaged = || BackupError::Damaged(Name::Manifest(backup.manifest).to_string());
+            let scan = backup.contents.buckets.get(&source.id).ok_or_else(damaged)?;
             let target = Target::find(&self.present, source, options.into.as_ref().map(Alias::as_str))?;
             // The interrupted restore may have been of another time.
             let is_private = matches!(target.state, TargetState::Unfinished { is_private: true, .. });
@@ -237,22 +247,23 @@ impl<'a> Restore<'a> {
         let is_recreated = options.into.is_none() && self.parts.iter().any(|part| part.target.is_new());
         if options.bucket.is_none() || is_recreated {
             if !options.revives_access {
-                self.keep_revoked(&mut catalog, manifest, now).await?;
+                self.keep_revoked(&mut catalog, backup.manifest, now).await?;
             }
             self.plan_keys(catalog.keys, is_origin);
             self.plan_grants();
         }
         self.warn_of_side_effects();
         self.sort_present_keys().await?;
-        self.sort_changes(manifest, &contents).await?;
+        self.sort_changes(backup).await?;
         meter.begin("Comparing items", records);
         for part in &self.parts {
             // No bucket has the id zero.
-            let items = self.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
+            let (items, listed) =
+                self.write(part, part.target.id().unwrap_or(BucketId([0; 32])), true).await?;
             let existing =
                 part.target.id().and_then(|id| self.present.bucket(id)).filter(|_| !part.target.is_new());
             let name = existing.unwrap_or(&part.target.settings).name();
-            self.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items });
+            self.report.buckets.push(RestoredBucket { name, new: part.target.is_new(), items, listed });
         }
         Ok(())
     }
@@ -440,24 +451,24 @@ impl<'a> Restore<'a> {
         Ok(())
     }
 
-    async fn sort_changes(&mut self, manifest: Manifest, contents: &Contents) -> Result<(), BackupError> {
-        let numbers = manifest.changes_of(contents);
+    async fn sort_changes(&mut self, backup: &Backup) -> Result<(), BackupError> {
+        let buckets: Vec<_> =
+            self.parts.iter().filter_map(|part| backup.bucket(part.target.settings.id)).collect();
         let repository = self.repository;
-        self.meter.begin("Reading changes", numbers.end - numbers.start);
-        let name = |number| Name::Changes(manifest.run, number);
-        let download = async |number| repository.content(name(number)).await.map(|content| (number, content));
-        let mut objects = stream::iter(numbers).map(download).buffered(DOWNLOADS_MAX);
-        while let Some((number, content)) = objects.try_next().await? {
-            let changes: Vec<(BucketId, Record)> =
-                decode(&content).ok_or_else(|| BackupError::Damaged(name(number).to_string()))?;
-            for (bucket, record) in changes {
-                if contents.buckets.get(&bucket).is_some_and(|scan| scan.first_changes <= number)
-                    && self.options.partitions.admits(&record.partition)
-                {
-                    self.sorter
-                        .push(bucket, Entry { record, overrides_base: true })
-                        .map_err(BackupError::TemporaryFile)?;
-                }
+        self.meter.begin("Reading changes", buckets.iter().map(|bucket| bucket.change_count()).sum());
+        let names = buckets.iter().flat_map(|bucket| bucket.changes().map(|name| (bucket.id, name)));
+        let download =
+            async |(bucket, name)| repository.content(name).await.map(|content| (bucket, name, content));
+        let mut objects = stream::iter(names).map(download).buffered(DOWNLOADS_MAX);
+        while let Some((bucket, name, content)) = objects.try_next().await? {
+            let changes: Vec<Record> =
+                decode(&content).ok_or_else(|| BackupError::Damaged(name.to_string()))?;
+            for record in
+                changes.into_iter().filter(|record| self.options.partitions.admits(&record.partition))
+            {
+                self.sorter
+                    .push(bucket, Entry { record, overrides_base: true })
+                    .map_err(BackupError::TemporaryFile)?;
             }
             self.meter.advance(1);
         }
@@ -469,7 +480,7 @@ impl<'a> Restore<'a> {
         part: &Part,
         bucket: BucketId,
         is_dry_run: bool,
-    ) -> Result<RestoreCounts, BackupError> {
+    ) -> Result<(RestoreCounts, Vec<ChangedItem>), BackupError> {
         let source = Records::new(
             self.repository,
             &self.options.partitions,
@@ -493,13 +504,54 @@ impl<'a> Restore<'a> {
             Ok((!records.is_empty())
                 .then_some((Request::Write { bucket, mode: part.mode, is_dry_run, records }, source)))
         });
-        let mut answers =
-            pin!(requests.map_ok(|request| self.cluster.ask(request)).try_buffer_unordered(REQUESTS_MAX));
+        let answers =
+            requests.map_ok(|request| self.cluster.ask::<(RestoreCounts, Vec<ChangedItem>)>(request));
+        let mut answers = pin!(answers.try_buffered(REQUESTS_MAX));
         let mut counts = RestoreCounts::default();
-        while let Some(answer) = answers.try_next().await? {
-            counts += answer;
+        let mut listed = Vec::new();
+        while let Some((counted, changed)) = answers.try_next().await? {
+            counts += counted;
+            listed.extend(changed.into_iter().take(LISTED_ITEMS_MAX - listed.len()));
         }
-        Ok(counts)
+        Ok((counts, listed))
+    }
+}
+
+/// If `error` is about an object, adds the backups before and after `asked` that do not need it. Those that need it are
+/// consecutive, except for the backups of other runs among them.
+async fn with_nearest_times(repository: &Repository, asked: BackupTime, error: BackupError) -> BackupError {
+    let Some(lost) = error.object().and_then(Name::parse) else { return error };
+    let Ok(manifests) = repository.manifests(None).try_collect::<Vec<_>>().await else { return error };
+    let is_usable = async |manifest: Manifest| {
+        let Ok(backup) = repository.backup(manifest).await else { return false };
+        for bucket in backup.buckets() {
+            if repository.needed_by(bucket).await.is_ok_and(|names| names.contains(&lost)) {
+                return false;
+            }
+        }
+        let is_named = backup.buckets().any(|bucket| lost == Name::Items(bucket.scan.base));
+        !is_named && lost != Name::Catalog(manifest.run, manifest.contents)
+    };
+    let (mut later, earlier): (Vec<_>, Vec<_>) =
+        manifests.into_iter().partition(|manifest| manifest.time > asked);
+    later.reverse();
+    let mut times = Vec::new();
+    for mut side in [&earlier[..], &later[..]] {
+        let mut nearest = None;
+        while let Some(&middle) = side.get(side.len() / 2) {
+            if is_usable(middle).await {
+                nearest = Some(middle.time.to_string());
+                side = &side[..side.len() / 2];
+            } else {
+                side = &side[side.len() / 2 + 1..];
+            }
+        }
+        times.extend(nearest);
+    }
+    if times.is_empty() {
+        error
+    } else {
+        BackupError::Unrestorable { source: Box::new(error), times: times.join(" and ") }
     }
 }
 
@@ -511,7 +563,7 @@ async fn choose(
     at: Option<BackupTime>,
     present: &Catalog,
     now: BackupTime,
-) -> Result<(Manifest, Contents, Catalog), BackupError> {
+) -> Result<(Backup, Catalog), BackupError> {
     let latest = now.plus(CLOCK_SKEW_MAX);
     let mut manifests = repository.manifests(at.or(Some(latest)));
     if let Some(at) = at.filter(|at| *at > latest)
@@ -524,7 +576,7 @@ async fn choose(
         if passed.replace((manifest.run, manifest.contents)) == Some((manifest.run, manifest.contents)) {
             continue;
         }
-        let mut contents = repository.contents(manifest).await?;
+        let contents = repository.contents(manifest).await?;
         let mut catalog: Catalog = repository.get(Name::Catalog(manifest.run, manifest.contents)).await?;
         let find = |name: &str| catalog.named(name).or_else(|| catalog.bucket(present.named(name)?.id));
         match bucket.map(|name| (name, find(name).map(|bucket| bucket.id))) {
@@ -537,7 +589,6 @@ async fn choose(
                     catalog.buckets[0].aliases.clone_from(&same.aliases);
                 }
                 catalog.buckets[0].aliases.sort_by_key(|alias| alias != name);
-                contents.buckets.retain(|bucket, _| *bucket == id);
             }
             _ if !contents.is_whole => continue,
             Some((name, None)) => {
@@ -547,7 +598,7 @@ async fn choose(
             }
             None => {}
         }
-        return Ok((manifest, contents, catalog));
+        return Ok((repository.backup(manifest).await?, catalog));
     }
     let what = bucket.map_or("of the whole cluster".to_owned(), |name| format!("of the bucket `{name}`"));
     Err(BackupError::NoBackup { what, at: at.unwrap_or(now) })

@@ -2,13 +2,14 @@ use super::model::{BUCKET, key};
 use super::world::{IDENTITY, private_keys, recipient};
 use crate::catalog::{BucketEntry, Catalog, GrantEntry, KeyEntry};
 use crate::record::{Record, RecordValue, encode};
-use crate::repository::names::{Contents, Manifest, Name, ObjectId, RunId, Scan};
+use crate::repository::names::{Contents, Followed, Manifest, ManifestBody, Name, ObjectId, RunId, Scan};
 use crate::{BackupError, BackupTime, PrivateKeys, Recipient, Repository, RepositoryLocation};
 use object_store::memory::InMemory;
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
-use troupe_base::ids::{ClusterId, PartitionKey};
+use troupe_base::ids::{ClusterId, NodeId, PartitionKey};
 use troupe_control::{CorsRule, Limits, Permissions, Quotas, Revocation};
+use troupe_shard::{LogId, LogPosition};
 
 fn repository(keys: Option<PrivateKeys>, recipient: Option<Recipient>) -> Repository {
     let repository = Repository::new(Box::new(InMemory::new()), "memory".parse().unwrap(), keys, recipient);
@@ -26,7 +27,14 @@ fn what_is_stored_has_fixed_bytes() {
         "047030303105733030303202000101070109"
     );
 
-    let scan = Scan { base: ObjectId::of(&()), first_changes: 1, items: 2, bytes: 3 };
+    let scan = Scan {
+        base: ObjectId::of(&()),
+        day: 4,
+        inherited: vec![(RunId(5), 6..7)],
+        first_changes: 1,
+        items: 2,
+        bytes: 3,
+    };
     let contents = Contents {
         is_whole: true,
         is_encrypted: false,
@@ -36,8 +44,12 @@ fn what_is_stored_has_fixed_bytes() {
     };
     assert_eq!(
         hex::encode(encode(&contents)),
-        format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb924010203")
+        format!("0100010001{bucket}e3b0c44298fc1c149afbf4c8996fb9240401050607010203")
     );
+    let positions = [(NodeId([1; 32]), LogPosition { log: LogId(4), offset: 5 })].into();
+    let body =
+        ManifestBody { complete_until: 9, buckets: vec![Followed { changes: 2, bytes: 3, positions }] };
+    assert_eq!(hex::encode(encode(&body)), format!("0901020301{bucket}0405"));
 
     let permissions = Permissions { read: true, write: false, owner: false };
     let buckets = vec![BucketEntry {
@@ -173,7 +185,7 @@ proptest! {
         let manifest = Name::Manifest(manifest);
         let items = Name::Items(ObjectId::of(&content));
         let repository = repository(None, None);
-        for name in [manifest, receipt, items, Name::Changes(run, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
+        for name in [manifest, receipt, items, Name::Changes(run, BUCKET, changes), Name::Catalog(run, contents), Name::Contents(run, contents)] {
             prop_assert_eq!(Name::parse(&name.to_string()), Some(name));
             prop_assert_eq!(&repository.unpack(name, &repository.pack(name, &content, None).unwrap()).unwrap(), &content);
         }

@@ -3,7 +3,7 @@
 use crate::catalog::{BucketEntry, Catalog};
 use crate::cluster::request::{Description, ItemsPage, Keys, ListedPartition, Request};
 use crate::record::{Record, RecordValue, encode};
-use crate::{BackupError, BackupRequest, BackupTime, ClusterAccess, RestoreCounts};
+use crate::{BackupError, BackupRequest, BackupTime, ChangedItem, ClusterAccess, RestoreCounts};
 use futures_util::future::LocalBoxFuture;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -20,6 +20,9 @@ pub(super) const BUCKET: BucketId = BucketId([1; 32]);
 /// Its log always has a gap.
 const FLOODED: BucketId = BucketId([2; 32]);
 
+/// It has the same items as [`BUCKET`].
+pub(super) const TWIN: BucketId = BucketId([3; 32]);
+
 pub(super) type Key = (PartitionKey, SortKey);
 pub(super) type Items = BTreeMap<Key, Vec<u8>>;
 
@@ -35,6 +38,7 @@ pub(super) enum Flaw {
 pub(super) struct Model {
     pub(super) id: ClusterId,
     pub(super) has_flooded_bucket: Cell<bool>,
+    pub(super) has_twin: Cell<bool>,
     pub(super) flaw: Option<Flaw>,
     /// How many of a hundred requests meet each kind of fault.
     pub(super) faults: Cell<u32>,
@@ -61,6 +65,7 @@ impl Model {
         Model {
             id: ClusterId(rng.random()),
             has_flooded_bucket: Cell::new(false),
+            has_twin: Cell::new(false),
             flaw: None,
             faults,
             items_read,
@@ -126,6 +131,9 @@ impl Model {
                 catalog.buckets.extend(
                     self.has_flooded_bucket.get().then(|| BucketEntry::new(FLOODED, "flooded".to_owned())),
                 );
+                catalog
+                    .buckets
+                    .extend(self.has_twin.get().then(|| BucketEntry::new(TWIN, "twin".to_owned())));
                 encode(&Description { cluster: self.id, now_ms: BackupTime::now().0, catalog })
             }
             Request::Now => encode(&BackupTime::now().0),
@@ -155,7 +163,7 @@ impl Model {
                 {
                     self.set((partition, sort_key), values.pop().flatten().map(|value| value.bytes));
                 }
-                encode(&RestoreCounts::default())
+                encode(&(RestoreCounts::default(), Vec::<ChangedItem>::new()))
             }
             Request::CreateBucket(_)
             | Request::CreateKey(_)

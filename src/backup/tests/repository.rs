@@ -1,9 +1,9 @@
-use super::model::{Model, key};
+use super::model::{BUCKET, Model, TWIN, key};
 use super::world::{IDENTITY, NODE, World, private_keys, recipient};
 use crate::continuous::{Witness, check_history};
 use crate::repository::lease::{Lease, Leases, Purpose};
 use crate::repository::names::{Name, RunId};
-use crate::{BackupError, BackupTime, PartitionFilter};
+use crate::{BackupError, BackupTime, PartitionFilter, Retention};
 use age::secrecy::ExposeSecret;
 use object_store::ObjectStoreExt;
 use std::cell::RefCell;
@@ -198,7 +198,7 @@ async fn a_backup_that_was_suspended_beyond_its_lease_fails() {
     let world = filled(8);
     let mut backup = std::pin::pin!(world.create());
     assert!(timeout(Duration::from_millis(300), &mut backup).await.is_err());
-    sleep(Duration::from_secs(60)).await;
+    sleep(Duration::from_secs(120)).await;
     assert!(matches!(backup.await, Err(BackupError::LeaseLapsed)));
     assert!(world.times().await.is_empty());
 }
@@ -335,4 +335,88 @@ async fn a_bucket_that_cannot_be_followed_fails_a_single_backup_and_is_omitted_f
     assert_eq!(spans.iter().map(|span| span.whole).collect::<Vec<_>>(), [true, false, true]);
     world.prune(12).await.unwrap();
     assert!(world.verify().await.faults.is_empty() && world.repository.spans().await.unwrap()[0].whole);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_age_of_backups_is_that_of_the_stalest_bucket_and_the_future_does_not_count() {
+    let mut world = filled(1);
+    world.cluster.has_twin.set(true);
+    let whole = world.create().await.unwrap().time;
+    world.options.buckets.push("mail".to_owned());
+    let partial = world.create().await.unwrap().time;
+    world.options.buckets.clear();
+    simulate_clocks(WallMs(partial.0 + 365 * 86_400_000));
+    world.create().await.unwrap();
+    simulate_clocks(WallMs(partial.0));
+    let found = world.verify().await;
+    assert_eq!((found.all_as_of, found.stalest_bucket), (Some(whole), Some(TWIN.to_string())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_continues_the_one_before_it_unless_that_lacks_an_object() {
+    let world = filled(100);
+    world.ship(1).await.unwrap();
+    let all = world.cluster.items_read.take();
+    for round in 0..3 {
+        (0..100).step_by(10).for_each(|partition| world.cluster.set(key(partition, round), Some(vec![1])));
+        sleep(Duration::from_secs(600)).await;
+        world.ship(1).await.unwrap();
+        assert_eq!(world.cluster.items_read.take(), 10, "of {all}");
+        world.prune(0).await.unwrap();
+        assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+    }
+    let paths = world.paths().await;
+    world.store.delete(paths.iter().find(|path| path.as_ref().contains("changes")).unwrap()).await.unwrap();
+    world.ship(1).await.unwrap();
+    assert_eq!(world.restored(None).await.unwrap(), world.cluster.items());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_changes_cost_only_their_bucket_and_the_error_names_the_nearest_backups() {
+    let world = filled(2);
+    world.cluster.has_twin.set(true);
+    ship_changes(&world, 6).await;
+    let last = world.times().await[0];
+    let later = world.create().await.unwrap().time;
+    let paths = world.paths().await;
+    let changes_of = |bucket: String| paths.iter().filter(move |path| path.as_ref().contains(&bucket));
+    for path in changes_of(TWIN.to_string()) {
+        world.store.delete(path).await.unwrap();
+    }
+    world.restored(Some(last)).await.unwrap();
+    world.store.delete(changes_of(BUCKET.to_string()).next_back().unwrap()).await.unwrap();
+    let mut earlier = world.times().await;
+    earlier.retain(|time| *time < last);
+    while world.restored(Some(earlier[0])).await.is_err() {
+        earlier.remove(0);
+    }
+    let error = world.restored(Some(last)).await.unwrap_err().to_string();
+    assert!(error.ends_with(&format!("{} and {later}", earlier[0])), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thinned_day_keeps_one_backup_and_few_changes_and_the_last_day_keeps_all() {
+    let world = filled(2);
+    for _ in 0..4 {
+        ship_changes(&world, 10).await;
+        sleep(Duration::from_secs(86_400)).await;
+    }
+    let before = world.times().await;
+    let mut states = std::collections::BTreeMap::new();
+    for time in &before {
+        states.insert(*time, world.restored(Some(*time)).await.unwrap());
+    }
+    let changes =
+        async || world.paths().await.iter().filter(|path| path.as_ref().contains("changes")).count();
+    let all_changes = changes().await;
+    let retention = Retention { keep: Duration::from_secs(35 * 86_400), thin: Some(Duration::from_secs(1)) };
+    crate::prune(&world.repository, retention, false, &world.meter).await.unwrap();
+    let after = world.times().await;
+    let per_day =
+        |times: &[BackupTime]| times.chunk_by(|a, b| a.day() == b.day()).map(<[_]>::len).collect::<Vec<_>>();
+    assert_eq!(per_day(&after), [per_day(&before)[0], 1, 1, 1]);
+    assert!(changes().await < all_changes * 2 / 3 && world.verify().await.faults.is_empty());
+    for time in after {
+        assert_eq!(world.restored(Some(time)).await.unwrap(), states[&time]);
+    }
 }

@@ -5,7 +5,8 @@ use crate::capture::{Run, Shipper};
 use crate::repository::lease::{Leases, Purpose};
 use crate::{
     BackupError, BackupOptions, BackupTime, Cluster, CreatedBackup, Meter, PartitionFilter, PrivateKeys,
-    Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime, Verification,
+    Recipient, Repository, Restore, RestoreMode, RestoreOptions, RestoreReport, RestoreTime, Retention,
+    Verification,
 };
 use futures_util::TryStreamExt;
 use object_store::memory::InMemory;
@@ -103,7 +104,13 @@ impl World {
     }
 
     pub(super) async fn prune(&self, keep_s: u64) -> Result<crate::Pruned, BackupError> {
-        crate::prune(&self.repository, Duration::from_secs(keep_s), false, &self.meter).await
+        crate::prune(
+            &self.repository,
+            Retention { keep: Duration::from_secs(keep_s), thin: None },
+            false,
+            &self.meter,
+        )
+        .await
     }
 
     /// The newest first.

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use troupe_backup::{
     BackupError, BackupOptions, BackupRequest, BackupTime, Cluster, ClusterAccess, Meter, PartitionFilter,
     PrivateKeys, Recipient, Repository, RepositoryLocation, Restore, RestoreCounts, RestoreMode,
-    RestoreOptions, RestoreTime,
+    RestoreOptions, RestoreTime, Retention, Verification,
 };
 use troupe_base::ids::PartitionKey;
 use troupe_config::{Secret, duration};
@@ -52,27 +52,19 @@ pub(super) async fn run(
             let spans = Repository::open(&repository.repository, None).await?.spans().await?;
             Ok(Report::new(&spans, text::spans(&spans)))
         }
-        BackupCommand::Verify { repository, identity, max_age } => {
+        BackupCommand::Verify { repository, identity, max_age, since } => {
             let repository = open(&repository, &identity).await?;
             let found = display.during(troupe_backup::verify(&repository, &display.meter)).await?;
-            let failure = match found.newest_intact {
-                _ if !found.faults.is_empty() => Some("some objects of the repository cannot be used"),
-                _ if found.forked => Some(
-                    "two copies of the cluster have used the repository: when only the original does, delete its object `fork`",
-                ),
-                None => Some("the repository has no complete backup"),
-                Some(newest) => max_age
-                    .filter(|age| BackupTime::now().since(newest) > *age)
-                    .map(|_| "the newest backup is older than --max-age"),
-            };
+            let failure = judge(&found, max_age, since);
             Ok(Report::new(&found, text::verified(&found, identity.identity.is_some()))
                 .failing(failure.map(CliError::BadBackups)))
         }
         BackupCommand::Restore(args) => restore(client()?, &args, &display).await,
-        BackupCommand::Prune { repository, keep, dry_run } => {
+        BackupCommand::Prune { repository, keep, thin, dry_run } => {
             let repository = Repository::open(&repository.repository, None).await?;
-            let pruned =
-                display.during(troupe_backup::prune(&repository, keep, dry_run, &display.meter)).await?;
+            let pruned = display
+                .during(troupe_backup::prune(&repository, Retention { keep, thin }, dry_run, &display.meter))
+                .await?;
             Ok(Report::new(&pruned, text::pruned(&pruned, dry_run)))
         }
     }
@@ -83,6 +75,23 @@ pub(super) fn holds_private_key(text: &str) -> bool {
     text.split_once("AGE-SECRET-KEY-").is_some_and(|(_, rest)| rest.len() > 32)
 }
 
+/// Why a verification fails.
+fn judge(found: &Verification, max_age: Option<Duration>, since: Option<BackupTime>) -> Option<String> {
+    let is_old = |age| found.all_as_of.is_none_or(|as_of| BackupTime::now().since(as_of) > age);
+    let reason = if found.faults.iter().any(|fault| fault.to >= since) {
+        "some objects of the repository cannot be used"
+    } else if found.forked {
+        "two copies of the cluster have used the repository: when only the original does, delete its object `fork`"
+    } else if found.newest_intact.is_none() || found.newest_intact < since {
+        "the repository has no complete backup"
+    } else if max_age.is_some_and(is_old) {
+        "some bucket has no backup within --max-age"
+    } else {
+        return None;
+    };
+    Some(reason.to_owned())
+}
+
 async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Result<Report, CliError> {
     let node = NodeAccess::connect(client, "RestoreBackup").await?;
     let repository = open(&args.repository, &args.identity).await?;
@@ -90,14 +99,14 @@ async fn restore(client: Client, args: &RestoreArgs, display: &Display) -> Resul
     let restore =
         display.during(Restore::plan(Cluster(&node), &repository, &options, &display.meter)).await?;
     let plan = restore.report();
-    let text = text::planned(plan, &options);
+    let text = text::planned(plan, &options, args.dry_run);
     let has_work = options.bucket.is_none()
         || plan.buckets.iter().any(|bucket| bucket.new || bucket.items.written() > 0);
     if options.partitions != PartitionFilter::All
         && plan.buckets.iter().all(|bucket| bucket.items == RestoreCounts::default())
     {
         let reason = "the backup has no item in these partitions: check the key, or choose an earlier backup with --at";
-        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason))));
+        return Ok(Report::new(plan, text).failing(Some(CliError::BadBackups(reason.to_owned()))));
     }
     if args.dry_run || !has_work {
         return Ok(Report::new(plan, format!("{text}\nNothing was changed.")));
@@ -151,9 +160,12 @@ pub(crate) enum BackupCommand {
         repository: RepositoryArg,
         #[command(flatten)]
         identity: IdentityArg,
-        /// Also fail if the newest backup is older than this, such as 26h
+        /// Also fail if the newest backup of some bucket is older than this, such as 26h
         #[arg(long, value_name = "TIME", value_parser = parse_span)]
         max_age: Option<Duration>,
+        /// Accept faults that affect only backups before this time, such as 2030-01-31T12:00:00Z
+        #[arg(long, value_name = "TIME", value_parser = timestamp)]
+        since: Option<BackupTime>,
     },
     /// Write a backup into the running cluster; it first shows what would change
     Restore(RestoreArgs),
@@ -164,6 +176,9 @@ pub(crate) enum BackupCommand {
         /// How far back a restore must reach, such as 35d or 6mo
         #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
         keep: Duration,
+        /// Keep only one backup of each day that ended at least so long ago, such as 2d
+        #[arg(long, value_name = "TIME", value_parser = retention, allow_hyphen_values = true)]
+        thin: Option<Duration>,
         /// Only show what would be deleted
         #[arg(long)]
         dry_run: bool,
@@ -211,7 +226,7 @@ pub(crate) struct RestoreArgs {
     revive_access: bool,
     #[command(flatten)]
     pub(super) identity: IdentityArg,
-    /// Only read and check the backup, and show what would change
+    /// Only read and check the backup, and list the items that would change
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Do not ask for confirmation

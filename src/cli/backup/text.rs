@@ -44,7 +44,7 @@ pub(super) fn spans(spans: &[BackupSpan]) -> String {
         row
     });
     format!(
-        "{}\n\nThe newest backup is {} old. While nothing changes, a continuous backup adds one a minute.",
+        "{}\n\nThe newest backup is {} old. While nothing changes, a continuous backup adds one every two minutes.",
         table(&["From", "To", "Backups", "Buckets", "Encrypted", "Secrets"], rows),
         age(newest)
     )
@@ -74,12 +74,17 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
         if found.faults.len() > FAULTS_SHOWN_MAX {
             text += &format!("These are the first of {} faults.\n", found.faults.len());
         }
-        text += "Move the damaged objects out of the repository, and run `troupe backup create`. It uploads again what the \
-                 cluster still holds. Restart the node that ships a continuous backup, so that it does the same. \
-                 A backup that still lacks an object then is lost in part, and is reported until it is pruned.\n";
+        text += "Move the damaged objects out of the repository. Then restart the node that ships the continuous backup, \
+                 or run `troupe backup create`: either uploads again what the cluster still holds. A backup that still \
+                 lacks an object then is lost in part. --since with a time after the last such backup accepts that.\n";
     }
     if let Some(newest) = found.newest_intact {
-        text += &format!("The newest intact backup is of {newest}, {} ago.\n", age(newest));
+        text += &format!("The newest intact backup is of {newest}, {}.\n", ago(newest));
+    }
+    if let Some((time, bucket)) = found.all_as_of.zip(found.stalest_bucket.as_ref())
+        && found.all_as_of != found.newest_intact
+    {
+        text += &format!("A restore of the bucket {bucket} would take that of {time}, {}.\n", ago(time));
     }
     if !has_identity {
         text +=
@@ -96,7 +101,7 @@ pub(super) fn pruned(pruned: &Pruned, is_dry_run: bool) -> String {
     format!("{verb} {deleted} and {} of objects. That leaves {kept}{oldest}.", Bytes(pruned.deleted_bytes))
 }
 
-pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String {
+pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions, lists_items: bool) -> String {
     let distance = duration(plan.asked.since(plan.time).as_secs());
     let distance = match options.at {
         Some(_) => format!("{distance} before the time that you gave"),
@@ -112,6 +117,14 @@ pub(super) fn planned(plan: &RestoreReport, options: &RestoreOptions) -> String 
     });
     let head = ["Bucket", "Add", "Change", "Delete", "Equal", "Keep", "Expired"];
     let mut text = format!("The backup of {} ({distance}):\n\n{}\n\n", plan.time, table(&head, rows));
+    for bucket in plan.buckets.iter().filter(|bucket| lists_items && !bucket.listed.is_empty()) {
+        let rows = bucket.listed.iter().map(|item| {
+            vec![item.action.clone(), format!("{:?}", item.partition_key), format!("{:?}", item.sort_key)]
+        });
+        let items = table(&["Action", "Partition", "Sort key"], rows);
+        let written = counted(bucket.items.written(), "item");
+        text += &format!("{} of {written} in `{}`:\n\n{items}\n\n", bucket.listed.len(), bucket.name);
+    }
     if plan.buckets.iter().any(|bucket| bucket.items.kept > 0) {
         text += "Items to keep differ from the backup. `--mode replace` would overwrite them.\n";
     }
@@ -140,6 +153,13 @@ pub(super) fn restored(done: &RestoreReport, options: &RestoreOptions) -> String
 
 fn age(time: BackupTime) -> String {
     duration(BackupTime::now().since(time).as_secs())
+}
+
+fn ago(time: BackupTime) -> String {
+    match time.since(BackupTime::now()).as_secs() {
+        0..5 => format!("{} ago", age(time)),
+        ahead => format!("{} ahead of this machine's clock", duration(ahead)),
+    }
 }
 
 fn counted(count: u64, noun: &str) -> String {

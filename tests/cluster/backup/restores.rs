@@ -86,6 +86,11 @@ fn each_mode_changes_what_it_announces_and_followers_see_it() {
     let restore =
         |options: &str| written(&repository.run(cli, &format!("restore --bucket {} {options}", node.bucket)));
     assert_eq!(restore("--mode exact --dry-run --yes"), [2, 2, 2]);
+    let plan = repository
+        .run(cli, &format!("restore --bucket {} --partition p1 --mode exact --dry-run", node.bucket));
+    let listed = [("0", "add"), ("1", "change"), ("3", "delete")]
+        .map(|(sk, action)| json!({ "partitionKey": "p1", "sortKey": sk, "action": action }));
+    assert_eq!(plan["buckets"][0]["listed"], json!(listed));
     repository.refuses(cli, &format!("restore --bucket {}", node.bucket), "--yes");
     repository.refuses(cli, &format!("restore --bucket {0} --into {0} --yes", node.bucket), "is taken");
     repository.refuses(cli, "restore --bucket typo --yes", "has no bucket");
