@@ -30,7 +30,7 @@
 //! 81                                 cluster id[32] or zeros ‖ u64 BE: the cluster, and the last decree that this node holds
 //! ```
 //!
-//! `key_id.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
+//! `names.rs` has the form of a key id. A row whose value is empty was dropped: it counts as missing.
 
 use super::decree::Acceptor;
 use super::entities::{ClusterFormat, ClusterSecret, Secrets};

@@ -10,7 +10,7 @@
 //! If it returns in the middle of a batch, it does not acknowledge that batch.
 
 use super::message::{Message, decode};
-use super::transact::route::TransactionRouter;
+use super::router::Router;
 use super::transact::{ItemOperation, RequestOutcome, Transaction, TransactionBody};
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -111,13 +111,15 @@ impl BatchGate {
     }
 
     /// Returns whether all transactions of unknown outcome are decided now.
-    async fn await_undecided(&self, transactions: TransactionRouter<'_>) -> bool {
+    async fn await_undecided<F: Future<Output = RequestOutcome>>(
+        &self,
+        transact: &impl Fn(Transaction) -> F,
+    ) -> bool {
         let deadline = now() + BATCH_HOLD;
         let mut undecided = self.state().undecided.clone();
         undecided.retain(|_, (_, ended, _)| now() < *ended + UNDECIDED_WAIT);
         let reads = undecided.into_iter().map(|(shard, (number, _, partition))| async move {
-            let read = Arc::new(any_read(partition));
-            let is_decided = matches!(timeout_at(deadline, transactions.run(&read)).await, Ok(Ok(_)));
+            let is_decided = matches!(timeout_at(deadline, transact(any_read(partition))).await, Ok(Ok(_)));
             let mut state = self.state();
             if is_decided && state.undecided.get(&shard).is_some_and(|(last, ..)| *last == number) {
                 state.undecided.remove(&shard);
@@ -128,20 +130,20 @@ impl BatchGate {
     }
 
     /// [`BatchGate::set`] at those of `nodes` that can be reached, also through each other. Returns whether it succeeded at all of them.
-    pub(crate) async fn set_at(
+    pub(crate) async fn set_at<F: Future<Output = RequestOutcome>>(
         &self,
-        transactions: TransactionRouter<'_>,
+        router: &Router,
+        transact: impl Fn(Transaction) -> F,
         nodes: &[NodeId],
         bucket: BucketId,
         hold: u64,
         is_held: bool,
     ) -> bool {
-        let router = transactions.router;
         let reached = router.nearest(nodes);
         let set = reached.iter().map(async |&node| {
             if node == router.node() {
                 return self.set(bucket, hold, is_held).await
-                    && (!is_held || self.await_undecided(transactions).await);
+                    && (!is_held || self.await_undecided(&transact).await);
             }
             let nodes =
                 nodes.iter().copied().filter(|other| *other == node || !reached.contains(other)).collect();

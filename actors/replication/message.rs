@@ -18,7 +18,7 @@ mod tests;
 
 pub use answer::{
     ChangedKeysAnswer, ChangesAnswer, DigestAnswer, PageAnswer, PageRows, PartitionRow, PartitionsAnswer,
-    StateAnswer, SubscribeAnswer, WireClock, WireHash, WireItem, WireSince, WireState,
+    StateAnswer, SubscribeAnswer, WireClock, WireItem, WireSince, WireState,
 };
 
 use super::range_read::core::PageQuery;
@@ -654,6 +654,10 @@ impl<'a> WireWrite<'a> {
         if is_one_shard { Ok((shard, writes)) } else { Err(MessageError::Malformed) }
     }
 }
+
+/// 64 bits of a hash: a varint would only be longer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
 /// The coordinator's answer. Success means that the writes are durable at a write quorum. For a dry run it means that
 /// they would be accepted.

@@ -388,12 +388,12 @@ impl Replicas {
     /// Holds back a bucket's new batches at those of `nodes` that can be reached, and returns whether the running ones have
     /// ended. `hold` is a random number. Release it also after a failure.
     pub async fn hold_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.batch_gate.set_at(self.operations.transactions(), nodes, bucket, hold, true).await
+        self.operations.transactions().set_hold(nodes, bucket, hold, true).await
     }
 
     /// Ends a hold, and returns whether it has lasted at all of `nodes` that can be reached.
     pub async fn release_batches(&self, nodes: &[NodeId], bucket: BucketId, hold: u64) -> bool {
-        self.operations.batch_gate.set_at(self.operations.transactions(), nodes, bucket, hold, false).await
+        self.operations.transactions().set_hold(nodes, bucket, hold, false).await
     }
 
     /// Whether requests are sent to this node at present.

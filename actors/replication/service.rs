@@ -201,13 +201,9 @@ impl Inner {
                 let page = totals::own_page(&self.router, bucket, range, &shards, rows_max as usize).await;
                 page.map(|page| encode(&page)).ok_or(Refusal::Failed)
             }
-            Message::HoldBatches { bucket, hold, is_held, nodes } => Ok(encode(
-                &self
-                    .operations
-                    .batch_gate
-                    .set_at(self.operations.transactions(), &nodes, bucket, hold, is_held)
-                    .await,
-            )),
+            Message::HoldBatches { bucket, hold, is_held, nodes } => {
+                Ok(encode(&self.operations.transactions().set_hold(&nodes, bucket, hold, is_held).await))
+            }
             Message::Transact { version, call, waits_for_disk, relay_to, transaction } => {
                 let transaction = Arc::new(transaction.open().map_err(malformed)?);
                 let layout = self.router.layout();

@@ -3,7 +3,7 @@
 //! ```text
 //! body    = postcard(Message)+                          the subsystem's byte precedes it
 //! Merge   = 0 ‖ shard varint ‖ clock ‖ states varint ‖ state* ‖ outcomes
-//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state* ‖ outcomes    see `short_clock.rs`
+//! Short   = 1 ‖ shard varint ‖ clock ‖ omitted[16] ‖ states varint ‖ state* ‖ outcomes    see below
 //! clock   = pairs varint ‖ (writer varint ‖ time varint)*   ascending by writer, once for all states
 //! state   = bucket[32] ‖ len ‖ partition key ‖ len ‖ sort key ‖ len ‖ Item::encode, stripped by the clock
 //! outcomes = [(time varint ‖ hash[16] ‖ len ‖ outcome)] ‖ [(first varint ‖ last varint)]    the latter are forgotten

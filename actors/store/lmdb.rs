@@ -5,7 +5,7 @@
 //! up and are never used.
 //!
 //! Next to `data.mdb` and LMDB's `lock.mdb`, the folder holds `in-use` (locked by the process that has it open),
-//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `integrity/witness.rs`).
+//! `reserve` (space for deletions on a full disk) and, while it is closed, `closed-cleanly` (see `integrity/lost_files.rs`).
 
 mod compact;
 mod copy;

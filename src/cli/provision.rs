@@ -87,7 +87,7 @@ pub(crate) async fn single_node_layout(
         let holds_all = current.roles.get(&node).is_some_and(|role| role.capacity_bytes.is_some());
         return if holds_all { Ok(()) } else { Err(ProvisionError::OtherNodes) };
     }
-    // If an existing layout differs from the configuration, that is only a warning: see `node/first_layout.rs`.
+    // If an existing layout differs from the configuration, that is only a warning: see `src/node/admin.rs`.
     if replication_factor != 1 {
         return Err(ProvisionError::ReplicationFactor);
     }

@@ -12,7 +12,7 @@
 //! change log     no vote ‖ continuous bool ‖ [(partition key, sort key)] ‖ log ‖ offset ‖ end bool
 //! ```
 
-use super::{MessageError, RegisterAnswer, WriteAnswer, decode, encode};
+use super::{MessageError, RegisterAnswer, WireHash, WriteAnswer, decode, encode};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use troupe_base::ids::WriterId;
@@ -178,10 +178,6 @@ pub enum WireSince<'a> {
     /// A tombstone that the client has not seen was collected.
     Expired,
 }
-
-/// 64 bits of a hash: a varint would only be longer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct WireHash(#[serde(with = "postcard::fixint::le")] pub u64);
 
 /// A shard clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use crate::write::core::{Coordination, Effect, WriteAttempt, write_plan};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use troupe_base::ids::NodeId;
+use troupe_base::ids::{BucketId, NodeId};
 use troupe_base::limits::{
     COORDINATE_TIMEOUT_S, LATE_COMMIT_MS, LEADER_RESTARTS_MAX, STALL_WAIT_S, STALLED_AFTER_MS,
     TRANSACTION_ADMISSION_MS, WRITE_TIMEOUT_S,
@@ -34,6 +34,12 @@ pub(crate) struct TransactionRouter<'r> {
 }
 
 impl TransactionRouter<'_> {
+    /// [`BatchGate::set_at`], which reads through this router to settle transactions of unknown outcome.
+    pub(crate) async fn set_hold(self, nodes: &[NodeId], bucket: BucketId, hold: u64, is_held: bool) -> bool {
+        let transact = move |read| async move { self.run(&Arc::new(read)).await };
+        self.batch_gate.set_at(self.router, transact, nodes, bucket, hold, is_held).await
+    }
+
     /// See [`crate::Replicas::transact`].
     pub(crate) async fn run(self, transaction: &Arc<Transaction>) -> RequestOutcome {
         let layout = self.router.layout();
