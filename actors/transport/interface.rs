@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use troupe_base::ids::NodeId;
 use troupe_base::request_context::TimedPeerRequest;
 
@@ -121,14 +121,15 @@ pub async fn wait_for_peers<T>(
     limit: Duration,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let began = Instant::now();
     let mut work = std::pin::pin!(work);
+    let mut waited = Duration::ZERO;
     let mut left = limit;
     while !left.is_zero() {
         if let Ok(outcome) = timeout(left, &mut work).await {
             return Some(outcome);
         }
-        left = peers.time_left(began.elapsed(), limit);
+        waited += left;
+        left = peers.time_left(waited, limit);
     }
     None
 }

@@ -42,7 +42,7 @@ pub(crate) use in_process::{CallFailure, InProcessClient};
 pub use job_report::{Finding, FindingKind, JobReport};
 pub use model::{BucketUsage, LocalAnswer, LocalCall, LocalServing};
 pub use running_node::{
-    NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, Query, RunningNode, ShardAvailability,
+    BucketRead, NodeIdentity, NodeStatus, PeerInfo, PeerLiveness, Program, RunningNode, ShardAvailability,
     StoredData, VariableError, hostname,
 };
 pub use state::{Admin, ConsoleEntrance, GuessQueues};

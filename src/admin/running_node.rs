@@ -70,19 +70,23 @@ pub trait RunningNode: Send + Sync + 'static {
 /// Queries of the whole cluster's items.
 pub trait StoredData: Send + Sync + 'static {
     /// From one replica of each shard. It is exact once the replicas are equal.
-    fn usage(&self, bucket: BucketId) -> Query<'_, BucketUsage>;
+    fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage>;
 
     /// The usage of many buckets, without retries. Buckets are omitted if some shard has no replica that responds.
     fn usage_by_bucket(&self, buckets: Vec<BucketId>) -> LocalBoxFuture<'_, BTreeMap<BucketId, BucketUsage>>;
 
     /// Whether a bucket is empty at a quorum of the replicas of each shard.
-    fn is_empty(&self, bucket: BucketId) -> Query<'_, bool>;
+    fn is_empty(&self, bucket: BucketId) -> BucketRead<'_, bool>;
 
     /// The partitions of a bucket that have concurrent values, in order, starting after the given one.
-    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> Query<'_, Vec<PartitionConflicts>>;
+    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>>;
 
     /// The largest of the first `scan` partitions of a bucket, by one replica of each shard.
-    fn largest_partitions(&self, bucket: BucketId, scan: u64) -> Query<'_, ListLargestPartitionsResponse>;
+    fn largest_partitions(
+        &self,
+        bucket: BucketId,
+        scan: u64,
+    ) -> BucketRead<'_, ListLargestPartitionsResponse>;
 
     /// The bytes that count towards a key's limit. If counting takes long, an earlier count is returned.
     fn stored_bytes_of_key(&self, key: &AccessKey) -> LocalBoxFuture<'_, u64>;
@@ -95,7 +99,7 @@ pub trait StoredData: Send + Sync + 'static {
 }
 
 /// Fails if too few replicas answer.
-pub type Query<'a, T> = LocalBoxFuture<'a, Result<T, ReadError>>;
+pub type BucketRead<'a, T> = LocalBoxFuture<'a, Result<T, ReadError>>;
 
 /// What a node knows about its own ability to serve.
 #[derive(Clone, Debug)]

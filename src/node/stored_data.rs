@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::interval;
 use troupe_admin::limits::BUCKETS_PER_REQUEST_MAX;
 use troupe_admin::model::{ListLargestPartitionsResponse, PartitionConflicts, PartitionSize};
-use troupe_admin::{BucketUsage, Query, StoredData};
+use troupe_admin::{BucketRead, BucketUsage, StoredData};
 use troupe_backup::{BackupError, BackupRequest, BackupService, ClusterAccess};
 use troupe_base::ids::BucketId;
 use troupe_base::limits::SHARD_COUNT;
@@ -32,7 +32,7 @@ pub(super) struct ClusterData {
 }
 
 impl StoredData for ClusterData {
-    fn usage(&self, bucket: BucketId) -> Query<'_, BucketUsage> {
+    fn usage(&self, bucket: BucketId) -> BucketRead<'_, BucketUsage> {
         // Calls that change a bucket or a permission also return its usage, and their change is already applied.
         Box::pin(retried(move || async move {
             let mut found = self.replicas.bucket_totals(&[bucket]).await;
@@ -54,7 +54,7 @@ impl StoredData for ClusterData {
         })
     }
 
-    fn is_empty(&self, bucket: BucketId) -> Query<'_, bool> {
+    fn is_empty(&self, bucket: BucketId) -> BucketRead<'_, bool> {
         Box::pin(retried(move || async move {
             // Without a layout, nothing can have been written.
             if !self.control.snapshot().layout.is_assigned() {
@@ -70,7 +70,7 @@ impl StoredData for ClusterData {
         }))
     }
 
-    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> Query<'_, Vec<PartitionConflicts>> {
+    fn conflicts(&self, bucket: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>> {
         Box::pin(async move {
             let mut found = Vec::new();
             let mut range = KeyRange::all();
@@ -92,7 +92,11 @@ impl StoredData for ClusterData {
         })
     }
 
-    fn largest_partitions(&self, bucket: BucketId, scan: u64) -> Query<'_, ListLargestPartitionsResponse> {
+    fn largest_partitions(
+        &self,
+        bucket: BucketId,
+        scan: u64,
+    ) -> BucketRead<'_, ListLargestPartitionsResponse> {
         Box::pin(async move {
             let found = self.replicas.largest_partitions(bucket, scan).await;
             if found.shards.len() < SHARD_COUNT {

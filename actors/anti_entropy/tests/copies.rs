@@ -27,7 +27,10 @@ fn emptied(seed: u64) -> World {
     }
     until(&mut world, |world| world.nodes.iter().all(|node| node.replica.disk.rows.len() == ITEMS));
     world.pass(3_000);
-    world.nodes.iter_mut().for_each(|node| (node.copied, node.merged) = (0, 0));
+    for node in &mut world.nodes {
+        node.copied = 0;
+        node.merged = 0;
+    }
     world.crash(2, Some(Disk::default()), 0);
     world
 }

@@ -602,7 +602,11 @@ impl Decision {
                 }
                 // A proposal that outranks the doubted one makes it void only once it is chosen.
                 Some(_) | None if newest.open.is_some() => {}
-                Some(_) => (self.evaluation, self.doubted, self.verdict) = (None, None, Some(Verdict::Void)),
+                Some(_) => {
+                    self.evaluation = None;
+                    self.doubted = None;
+                    self.verdict = Some(Verdict::Void);
+                }
                 None if self.evaluation.is_some() => return self.give_up(WriteError::Contended, effects),
                 None => self.doubted = None,
             }

@@ -136,7 +136,10 @@ impl HeldLock {
         // A 429 that outlasts the lease is returned, so that the holder learns why it loses the lock.
         let patience = self.is_held().then(|| self.time_left() / 4 * 3);
         match touch.patience(patience).if_match(&self.etag).unless_refused().await? {
-            Some(renewed) => (self.etag, self.since) = (renewed.etag, Some(since)),
+            Some(renewed) => {
+                self.etag = renewed.etag;
+                self.since = Some(since);
+            }
             None => self.since = None,
         }
         Ok(self.since.is_some())

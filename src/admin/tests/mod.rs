@@ -58,7 +58,7 @@ pub(super) struct FixedNode {
 }
 
 impl StoredData for FixedNode {
-    fn usage(&self, _: BucketId) -> Query<'_, BucketUsage> {
+    fn usage(&self, _: BucketId) -> BucketRead<'_, BucketUsage> {
         Box::pin(async { Ok(*self.usage.lock().unwrap()) })
     }
 
@@ -66,16 +66,16 @@ impl StoredData for FixedNode {
         Box::pin(async { BTreeMap::new() })
     }
 
-    fn is_empty(&self, _: BucketId) -> Query<'_, bool> {
+    fn is_empty(&self, _: BucketId) -> BucketRead<'_, bool> {
         Box::pin(async { Ok(self.usage.lock().unwrap().entries == 0) })
     }
 
-    fn conflicts(&self, _: BucketId, after: Option<String>) -> Query<'_, Vec<PartitionConflicts>> {
+    fn conflicts(&self, _: BucketId, after: Option<String>) -> BucketRead<'_, Vec<PartitionConflicts>> {
         let first = PartitionConflicts { partition_key: "pk".to_owned(), conflicts: 2 };
         Box::pin(async move { Ok(if after.is_none() { vec![first] } else { Vec::new() }) })
     }
 
-    fn largest_partitions(&self, _: BucketId, _: u64) -> Query<'_, ListLargestPartitionsResponse> {
+    fn largest_partitions(&self, _: BucketId, _: u64) -> BucketRead<'_, ListLargestPartitionsResponse> {
         Box::pin(async { Ok(ListLargestPartitionsResponse::default()) })
     }
 

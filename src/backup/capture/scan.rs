@@ -125,7 +125,10 @@ impl Scanner<'_> {
         let add = async |record: Record, digest: u64| {
             let items = u64::from(!record.is_deleted());
             match versions.last_mut().filter(|last| last.0 == record.partition) {
-                Some(last) => (last.1, last.2) = (last.1 ^ digest, last.2 + items),
+                Some(last) => {
+                    last.1 ^= digest;
+                    last.2 += items;
+                }
                 None => versions.push((record.partition.clone(), digest, items)),
             }
             if record.is_deleted() {

@@ -133,7 +133,10 @@ pub(super) fn check(history: &[&Operation<JobStep>], has_true_clocks: bool) -> R
     for Operation { began_us, ended_us, step, .. } in history {
         match *step {
             _ if is_done => return Err("is there after it was acknowledged".to_owned()),
-            JobStep::Enqueued { delay_ms } => (next_attempt, due_us) = (1, began_us + delay_ms * 1000),
+            JobStep::Enqueued { delay_ms } => {
+                next_attempt = 1;
+                due_us = began_us + delay_ms * 1000;
+            }
             JobStep::Leased { attempt } if attempt != next_attempt => {
                 return Err(format!("has attempt {attempt} in the place of {next_attempt}"));
             }

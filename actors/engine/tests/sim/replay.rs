@@ -54,7 +54,10 @@ fn replay_one_run() {
     }
     if options.wants_minimal {
         match minimise(simulation, seed, options.mutation, shape.clone()) {
-            Some(Failing { seed: found, shape: smaller, .. }) => (seed, shape) = (found, smaller),
+            Some(Failing { seed: found, shape: smaller, .. }) => {
+                seed = found;
+                shape = smaller;
+            }
             None => println!("seed {seed} breaks no invariant: there is nothing to shrink"),
         }
     }
