@@ -432,6 +432,10 @@ pub const WATCH_CHECK_MS: u64 = 500;
 /// Bytes of partition keys that a watch takes from the index at a time.
 pub const WATCH_INDEX_BYTES_MAX: usize = 16 << 10;
 
+/// Changed partitions that a watch of a bucket reads side by side. They share the bytes of one page. A larger item is read in
+/// its turn.
+pub const WATCH_PARTITIONS_AHEAD: usize = 32;
+
 /// The shortest and the longest time after which a watch renews the seen markers of quiet partitions, in seconds. Between
 /// the two, it renews them when a range poll would.
 pub const WATCH_MARKER_RENEWAL_S: [u64; 2] = [15, 900];
@@ -492,8 +496,8 @@ pub const REPLICATION_FACTOR_MAX: usize = 7;
 pub const CONTROL_QUEUE_MAX: usize = 256;
 
 /// How long a control plane change waits for a majority of the storage nodes, in seconds. It follows the patience of callers,
-/// and includes the wait behind other changes. Each takes three round trips and four commits, so a slow cluster completes
-/// about five that arrive together. Beyond it: 503, with what is known about the outcome.
+/// and includes the wait behind other changes. Each takes three round trips and four commits, so on a slow cluster a few
+/// that arrive together can exceed it. Beyond it: 503, with what is known about the outcome.
 pub const CONTROL_CONFIRM_S: u64 = 10;
 
 /// Milliseconds between two ticks of the control plane. A tick resends small unanswered messages. Their copies
@@ -791,8 +795,8 @@ pub const LARGEST_PARTITIONS_MAX: usize = 20;
 
 // ---- Anti-entropy and tombstone collection ----
 
-/// How often replicas compare a shard, in milliseconds. Comparing equal replicas costs about 60 bytes per shard.
-/// Lasting differences come from lost messages and stopped nodes.
+/// How often replicas compare a shard, in milliseconds. Comparing equal replicas costs about 60 bytes for each
+/// shard that has changed, and one hash for all others. Lasting differences come from lost messages and stopped nodes.
 pub const ANTI_ENTROPY_INTERVAL_MS: u64 = 20_000;
 
 /// Milliseconds until a comparison is repeated that failed, or that a shard needs to become complete.

@@ -11,14 +11,13 @@ use crate::{ReadError, Replicas};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, VecDeque};
 use troupe_base::ids::{BucketId, Partition, PartitionKey, SortKey};
-use troupe_base::limits::{CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX};
+use troupe_base::limits::{
+    CHANGE_BYTES_FIXED, PAGE_BYTES_MAX, WATCH_INDEX_BYTES_MAX, WATCH_PARTITIONS_AHEAD,
+};
 use troupe_base::mutation::{Mutation, is_on};
 use troupe_causality::SeenMarker;
 use troupe_shard::{LogPosition, PollError};
 use troupe_store::range::KeyRange;
-
-/// Changed partitions that are read side by side. They share the bytes of one page. A larger item is read in its turn.
-const WATCH_PARTITIONS_AHEAD: usize = 32;
 
 /// What a client has received of a bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
