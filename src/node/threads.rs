@@ -136,7 +136,7 @@ mod tests {
 
     /// Reruns the test below in a child process, where it panics on `thread`.
     fn panic_on(thread: &str) -> ExitStatus {
-        let test = "vital::tests::a_panic_ends_the_process_if_the_thread_is_vital_and_only_then";
+        let test = "threads::tests::a_panic_ends_the_process_if_the_thread_is_vital_and_only_then";
         let mut process = Command::new(std::env::current_exe().unwrap());
         process.args(["--exact", test]).env(ROLE, thread).stdout(Stdio::null()).stderr(Stdio::null());
         process.status().unwrap()
