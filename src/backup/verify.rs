@@ -167,7 +167,7 @@ impl Verifier<'_> {
         match name {
             Name::Items(id) => _ = self.items.insert(id),
             Name::Changes(run, bucket, number) => {
-                _ = self.changes.entry((run, bucket)).or_default().insert(number)
+                _ = self.changes.entry((run, bucket)).or_default().insert(number);
             }
             _ => {}
         }

@@ -21,10 +21,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::io::{self, Read};
 use troupe_base::ids::ClusterId;
+
+type ManifestStream<'r> = LocalBoxStream<'r, Result<Manifest, BackupError>>;
 
 /// The backups of one cluster.
 pub struct Repository {
@@ -283,25 +285,38 @@ impl Repository {
     }
 
     /// The backups from `latest` or before, the newest first. It lists one hour at a time.
-    pub(crate) fn manifests(
-        &self,
-        latest: Option<BackupTime>,
-    ) -> LocalBoxStream<'_, Result<Manifest, BackupError>> {
+    pub(crate) fn manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
+        self.named_in(&["manifests"], latest)
+    }
+
+    /// Like [`Repository::manifests`], with those of which only the receipt is left. A restore must not pass over them silently.
+    pub(crate) fn written_manifests(&self, latest: Option<BackupTime>) -> ManifestStream<'_> {
+        self.named_in(&["manifests", "receipts"], latest)
+    }
+
+    fn named_in(&self, folders: &'static [&'static str], latest: Option<BackupTime>) -> ManifestStream<'_> {
         let latest = latest.unwrap_or(BackupTime(u64::MAX));
-        let hours = stream::once(self.folders("manifests")).map_ok(move |mut hours| {
-            hours.retain(|hour| *hour <= latest.hour());
-            hours.sort_unstable();
-            stream::iter(hours.into_iter().rev().map(Ok::<_, BackupError>))
-        });
-        let of_hour = move |hour: String| async move {
-            let mut names: Vec<_> = self.objects(&format!("manifests/{hour}")).try_collect().await?;
-            names.sort_unstable();
-            Ok(stream::iter(names.into_iter().rev().filter_map(move |(name, _)| match name {
-                Name::Manifest(manifest) if manifest.time <= latest => Some(Ok(manifest)),
-                _ => None,
-            })))
+        let hours = async move {
+            let mut hours = BTreeSet::new();
+            for folder in folders {
+                hours.extend(self.folders(folder).await?.into_iter().filter(|hour| *hour <= latest.hour()));
+            }
+            Ok::<_, BackupError>(stream::iter(hours.into_iter().rev().map(Ok::<_, BackupError>)))
         };
-        hours.try_flatten().and_then(of_hour).try_flatten().boxed_local()
+        let of_hour = move |hour: String| async move {
+            let mut manifests = BTreeSet::new();
+            for folder in folders {
+                let mut names = self.objects(&format!("{folder}/{hour}"));
+                while let Some((name, _)) = names.try_next().await? {
+                    if let Name::Manifest(manifest) | Name::Receipt(manifest) = name {
+                        manifests.insert(manifest);
+                    }
+                }
+            }
+            manifests.retain(|manifest| manifest.time <= latest);
+            Ok(stream::iter(manifests.into_iter().rev().map(Ok)))
+        };
+        stream::once(hours).try_flatten().and_then(of_hour).try_flatten().boxed_local()
     }
 
     /// The names of the folders within a folder.

@@ -283,7 +283,7 @@ impl<'a> Restore<'a> {
             self.parts.iter_mut().map(|part| &mut part.target.settings).collect();
         let mut seen = BTreeSet::from([(chosen.run, chosen.contents)]);
         let mut unread = None;
-        let mut manifests = repository.manifests(Some(now.plus(CLOCK_SKEW_MAX)));
+        let mut manifests = repository.written_manifests(Some(now.plus(CLOCK_SKEW_MAX)));
         while !(has_whole && pending.is_empty())
             && let Some(manifest) = manifests.try_next().await?.filter(|manifest| *manifest > chosen)
         {
@@ -565,7 +565,7 @@ async fn choose(
     now: BackupTime,
 ) -> Result<(Backup, Catalog), BackupError> {
     let latest = now.plus(CLOCK_SKEW_MAX);
-    let mut manifests = repository.manifests(at.or(Some(latest)));
+    let mut manifests = repository.written_manifests(at.or(Some(latest)));
     if let Some(at) = at.filter(|at| *at > latest)
         && repository.manifests(Some(at)).try_next().await?.is_none_or(|manifest| manifest.time != at)
     {

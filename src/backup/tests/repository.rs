@@ -93,6 +93,24 @@ async fn a_backup_that_is_lost_as_a_whole_is_reported_until_it_is_old_enough_to_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restore_names_the_backup_before_a_lost_one_instead_of_taking_it() {
+    let world = filled(2);
+    let older = world.create().await.unwrap().time;
+    let kept = world.paths().await;
+    world.cluster.set(key(5, 20), None);
+    world.create().await.unwrap();
+    for path in world.paths().await {
+        if path.as_ref().starts_with("manifests") && !kept.contains(&path) {
+            world.store.delete(&path).await.unwrap();
+        }
+    }
+    let error = world.restored(None).await.unwrap_err();
+    let BackupError::Unrestorable { times, .. } = &error else { panic!("{error}") };
+    assert_eq!(*times, older.to_string());
+    assert_ne!(world.restored(Some(older)).await.unwrap(), world.cluster.items());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_backup_replaces_lost_chunks_and_so_repairs_the_old_one() {
     let world = filled(8);
     world.create().await.unwrap();

@@ -84,7 +84,10 @@ pub(super) fn verified(found: &Verification, has_identity: bool) -> String {
     if let Some((time, bucket)) = found.all_as_of.zip(found.stalest_bucket.as_ref())
         && found.all_as_of != found.newest_intact
     {
-        text += &format!("A restore of the bucket {bucket} would take that of {time}, {}.\n", ago(time));
+        text += &format!(
+            "The bucket {bucket} is the most out of date: its newest intact backup is of {time}, {}.\n",
+            ago(time)
+        );
     }
     if !has_identity {
         text +=
