@@ -25,8 +25,10 @@ advisories() {
     cargo deny --workspace --locked check advisories
 }
 
+# `--all-targets` leaves out the programs that run only by name.
 lints() {
     cargo clippy --workspace --all-targets --all-features -- -D warnings
+    cargo clippy --workspace --test torture --test long_tail --all-features -- -D warnings
 }
 
 docs() {

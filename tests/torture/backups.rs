@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use troupe_harness::{BUCKET, Client, Home, Request};
@@ -68,10 +69,10 @@ pub(crate) fn run() {
         })
     });
     arena.wait_until_whole().unwrap_or_else(|error| arena.findings.add(error));
-    let mut caller = Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed);
+    let caller = RefCell::new(Caller::new(arena.addrs(), &arena.credentials, &arena.findings, options.seed));
     let recovered = arena.wait_until("the backups go on", |arena| {
         // An idle cluster writes few manifests.
-        transfer(&mut caller);
+        transfer(&mut caller.borrow_mut());
         arena.command(0, &["backup", "verify", &repository, "--max-age", "3s"]).map(drop)
     });
     arena.findings.check("the repository", recovered);
