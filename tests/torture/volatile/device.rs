@@ -67,7 +67,7 @@ impl Device {
                 Arc::make_mut(current)[start..][..part.len()].copy_from_slice(part);
                 self.cache.push(CachedWrite { block, before, after: Arc::clone(current) });
             }
-            offset = offset + part.len();
+            offset += part.len();
             data = rest;
         }
         Ok(())

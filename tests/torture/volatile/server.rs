@@ -77,7 +77,7 @@ pub(crate) fn run() {
     for line in BufReader::new(&socket).lines() {
         match line {
             Ok(line) => {
-                _ = (&socket).write_all(&obey(serde_json::from_str(&line).expect("an order")).to_ne_bytes())
+                _ = (&socket).write_all(&obey(serde_json::from_str(&line).expect("an order")).to_ne_bytes());
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => _ = obey(Order::Resume),
             Err(_) => break,
