@@ -77,14 +77,14 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
 
 /// Mutations that take hundreds of runs of a cluster to catch, each with a seed that catches it.
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
-    (Mutation::AckOfAnEarlierIncarnationCounted, 4_679),
-    (Mutation::RecoveringReplicaVotes, 456),
+    (Mutation::AckOfAnEarlierIncarnationCounted, 4_827),
+    (Mutation::RecoveringReplicaVotes, 505),
     (Mutation::ChangesReturnedBeforeTheRepair, 224),
     (Mutation::FewerReplicasReadWithoutComparing, 336),
-    (Mutation::FilterBeforeMerge, 393),
+    (Mutation::FilterBeforeMerge, 430),
     (Mutation::LaterCommitIgnored, 545),
     (Mutation::LostNodeVotes, 376),
-    (Mutation::StrippedByAClockNotStored, 425),
+    (Mutation::StrippedByAClockNotStored, 466),
     (Mutation::UndecidedNodeVotes, 1_870),
     (Mutation::UnknownTombstoneDropped, 430),
 ];
