@@ -79,13 +79,13 @@ pub(crate) const SLOW_IN_A_NODE: &[(Mutation, u64)] = &[
 pub(crate) const RARE_IN_A_CLUSTER: &[(Mutation, u64)] = &[
     (Mutation::AckOfAnEarlierIncarnationCounted, 4_827),
     (Mutation::RecoveringReplicaVotes, 505),
-    (Mutation::ChangesReturnedBeforeTheRepair, 224),
+    (Mutation::ChangesReturnedBeforeTheRepair, 388),
     (Mutation::FewerReplicasReadWithoutComparing, 336),
     (Mutation::FilterBeforeMerge, 430),
     (Mutation::LaterCommitIgnored, 545),
     (Mutation::LostNodeVotes, 376),
     (Mutation::StrippedByAClockNotStored, 466),
-    (Mutation::UndecidedNodeVotes, 1_870),
+    (Mutation::UndecidedNodeVotes, 2_004),
     (Mutation::UnknownTombstoneDropped, 430),
 ];
 
