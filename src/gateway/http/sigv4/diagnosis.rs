@@ -6,11 +6,10 @@
 use super::canonical::CanonicalParts;
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{BodyHash, HeaderSource, Headers, RequestHead, UNSIGNED_PAYLOAD};
+use super::head::{BodyHash, HeaderSource, Headers, RequestHead, UNSIGNED_PAYLOAD, hashing};
 use super::query::CanonicalQuery;
 use super::signing_key::{Proof, SigningKey, signing_key};
 use super::verifier::{SignerKey, VerifierConfig, session_token, signer};
-use sha2::{Digest, Sha256};
 
 /// Headers that may hold the host that was signed for: most proxies add the first, and `k2v-client` sends the second.
 const ORIGINAL_HOST_HEADERS: [&str; 2] = ["x-forwarded-host", "x-signed-host"];
@@ -76,7 +75,7 @@ pub fn diagnose<H: HeaderSource + ?Sized, K: SignerKey>(
     let session_token = session_token(&headers, &query)?;
     let key_for = |session_token| signing_key(&signer(key.as_ref(), key_id, &claim, region, session_token));
     let holds_with = |signing_key: &SigningKey, canonical: &[u8], payload_hashes: &[&[u8]]| {
-        let canonical = Sha256::new_with_prefix(canonical);
+        let canonical = hashing(canonical);
         let Claim { date, signature, .. } = &claim;
         let proof = Proof { canonical, date: *date, region, key: signing_key.clone(), signature: *signature };
         payload_hashes.iter().any(|hash| proof.holds_for(hash, &mut Vec::new())) && key.is_some()

@@ -2,7 +2,7 @@
 
 use super::encode::hex_32;
 use super::error::SigV4Error;
-use sha2::{Digest, Sha256};
+use ring::digest;
 use smallvec::SmallVec;
 use std::sync::LazyLock;
 
@@ -104,7 +104,7 @@ impl<'a> Headers<'a> {
 pub(super) const UNSIGNED_PAYLOAD: &[u8] = b"UNSIGNED-PAYLOAD";
 
 /// The hash that every request without a body states.
-static EMPTY_SHA256: LazyLock<[u8; 32]> = LazyLock::new(|| Sha256::digest([]).into());
+static EMPTY_SHA256: LazyLock<[u8; 32]> = LazyLock::new(|| bytes_of(hashing(&[]).finish()));
 
 /// The SHA-256 of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,8 +113,20 @@ pub struct BodyHash(pub(super) [u8; 32]);
 impl BodyHash {
     /// Hashes the whole body.
     pub fn of(body: &[u8]) -> BodyHash {
-        BodyHash(if body.is_empty() { *EMPTY_SHA256 } else { Sha256::digest(body).into() })
+        BodyHash(if body.is_empty() { *EMPTY_SHA256 } else { bytes_of(hashing(body).finish()) })
     }
+}
+
+/// The state of SHA-256 after `prefix`. Signatures use `ring` and not `sha2`, because it has assembly also for processors
+/// without SHA instructions.
+pub(super) fn hashing(prefix: &[u8]) -> digest::Context {
+    let mut context = digest::Context::new(&digest::SHA256);
+    context.update(prefix);
+    context
+}
+
+pub(super) fn bytes_of(sha256: impl AsRef<[u8]>) -> [u8; 32] {
+    sha256.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 /// The check that remains once the body has arrived. The body must not be parsed before it passes.

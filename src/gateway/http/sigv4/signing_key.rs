@@ -7,15 +7,14 @@ use super::SIGNING_KEY_SLOTS;
 use super::credentials::{ALGORITHM, AmzDate, SERVICE, TERMINATOR};
 use super::encode::push_hex;
 use super::error::SigV4Error;
-use super::head::{BodyHash, PayloadCheck};
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::{Digest, Sha256};
+use super::head::{BodyHash, PayloadCheck, bytes_of};
+use ring::{digest, hmac};
 use std::cell::RefCell;
 use subtle::ConstantTimeEq;
 
 /// A keyed HMAC-SHA256 state, so that a signature needs no key schedule.
 #[derive(Clone)]
-pub(super) struct SigningKey(Hmac<Sha256>);
+pub(super) struct SigningKey(hmac::Key);
 
 impl SigningKey {
     /// The key of AWS Signature Version 4: the secret, then day, region, service and terminator.
@@ -25,17 +24,14 @@ impl SigningKey {
         prefixed.extend_from_slice(secret.as_bytes());
         let mut key = keyed(&prefixed);
         for part in [&day[..], region.as_bytes(), service.as_bytes(), TERMINATOR.as_bytes()] {
-            key.update(part);
-            key = keyed(&key.finalize().into_bytes());
+            key = keyed(hmac::sign(&key, part).as_ref());
         }
         Self(key)
     }
 
     /// The signature of a string to sign.
-    pub(super) fn sign(self, string_to_sign: &[u8]) -> [u8; 32] {
-        let mut mac = self.0;
-        mac.update(string_to_sign);
-        mac.finalize().into_bytes().into()
+    pub(super) fn sign(&self, string_to_sign: &[u8]) -> [u8; 32] {
+        bytes_of(hmac::sign(&self.0, string_to_sign))
     }
 }
 
@@ -46,12 +42,14 @@ const SESSION_CONTEXT: &str = "troupe-delegation-v1\n";
 ///
 /// It is a MAC of the token under the parent key's secret, so a valid signature also proves the token.
 pub fn session_secret(parent_secret: &str, session_token: &str) -> String {
-    let mac = keyed(parent_secret.as_bytes()).chain_update(SESSION_CONTEXT).chain_update(session_token);
-    hex::encode(mac.finalize().into_bytes())
+    let mut mac = hmac::Context::with_key(&keyed(parent_secret.as_bytes()));
+    mac.update(SESSION_CONTEXT.as_bytes());
+    mac.update(session_token.as_bytes());
+    hex::encode(mac.sign())
 }
 
-fn keyed(key: &[u8]) -> Hmac<Sha256> {
-    Hmac::new_from_slice(key).expect("HMAC takes keys of any length")
+fn keyed(key: &[u8]) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, key)
 }
 
 /// Secret, day, region and service: what a signing key is derived from.
@@ -136,7 +134,7 @@ pub(super) fn signing_key(signer: &Signer<'_>) -> SigningKey {
 #[derive(Clone)]
 pub(super) struct Proof<'a> {
     /// The hash state after the canonical request up to the payload hash.
-    pub(super) canonical: Sha256,
+    pub(super) canonical: digest::Context,
     pub(super) date: AmzDate,
     pub(super) region: &'a str,
     pub(super) key: SigningKey,
@@ -146,11 +144,12 @@ pub(super) struct Proof<'a> {
 impl Proof<'_> {
     /// Whether the signature is right for this payload hash. Compares in constant time; `buffer` is overwritten.
     pub(super) fn holds_for(&self, payload_hash: &[u8], buffer: &mut Vec<u8>) -> bool {
-        let canonical = self.canonical.clone().chain_update(payload_hash).finalize().into();
-        write_string_to_sign(buffer, &self.date, self.region, SERVICE, &canonical);
+        let mut canonical = self.canonical.clone();
+        canonical.update(payload_hash);
+        write_string_to_sign(buffer, &self.date, self.region, SERVICE, &bytes_of(canonical.finish()));
         // Words, because the comparison of each element passes an optimisation barrier.
         let words = |bytes: [u8; 32]| [0, 1, 2, 3].map(|at| u64::from_ne_bytes(bytes.as_chunks().0[at]));
-        bool::from(words(self.key.clone().sign(buffer)).ct_eq(&words(self.signature)))
+        bool::from(words(self.key.sign(buffer)).ct_eq(&words(self.signature)))
     }
 }
 

@@ -3,11 +3,10 @@
 use super::canonical::{CanonicalParts, check_all_signed};
 use super::credentials::Claim;
 use super::error::SigV4Error;
-use super::head::{HeaderSource, Headers, PayloadCheck, RequestHead, UNSIGNED_PAYLOAD};
+use super::head::{HeaderSource, Headers, PayloadCheck, RequestHead, UNSIGNED_PAYLOAD, hashing};
 use super::query::{CanonicalQuery, parameter};
 use super::signing_key::{Authenticated, Proof, Signer, Unproven, signing_key};
 use super::{SCRATCH_BYTES_KEPT_MAX, SESSION_TOKEN_BYTES_MAX};
-use sha2::{Digest, Sha256};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ fn verify<'a, H: HeaderSource + ?Sized, K: SignerKey>(
 
     let key = lookup(key_id);
     let proof = Proof {
-        canonical: Sha256::new_with_prefix(&scratch.canonical),
+        canonical: hashing(&scratch.canonical),
         date: claim.date,
         region: &config.region,
         key: signing_key(&signer(key.as_ref(), key_id, &claim, &config.region, session_token.as_deref())),
