@@ -435,7 +435,7 @@ impl PublishedLayouts {
 }
 
 /// The node that the control plane runs on.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct ControlOptions {
     pub node: NodeId,
     /// The secret key to its id, which signs the layout versions that are applied here.

@@ -11,7 +11,9 @@ use crate::layout::{AssignmentError, ParameterChanges, RoleError, StagedRole};
 use std::collections::BTreeSet;
 use troupe_base::format::FormatVersion;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
-use troupe_base::limits::{ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, REPLICATION_FACTOR_MAX};
+use troupe_base::limits::{
+    ADMIN_SCOPE_MAX, CONTROL_CONFIRM_S, CONTROL_QUEUE_MAX, CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX,
+};
 use troupe_store::CommitError;
 use troupe_store::lane::PersistError;
 
@@ -306,6 +308,11 @@ pub enum ControlError {
     /// The replication factor is out of bounds.
     #[error("the replication factor is a number from 1 to {REPLICATION_FACTOR_MAX}")]
     ReplicationFactor,
+    /// There are too many leader zones, or a name is out of bounds.
+    #[error(
+        "at most {REPLICATION_FACTOR_MAX} zones lead, and each has a name of 1 to {CONTROL_TEXT_BYTES_MAX} bytes"
+    )]
+    LeaderZones,
     #[error("version {given} cannot be applied: the layout is at version {current}, so the next one is {}", .current.saturating_add(1))]
     WrongLayoutVersion {
         /// The requested version.

@@ -130,8 +130,8 @@ fn repeated_version(layout: &Layout) -> Option<u64> {
     let is_repeated = |older: &LayoutVersion| {
         older.number < newest.number
             && older.number <= layout.reads_by()
-            && (&older.roles, older.parameters, &older.assignment)
-                == (&newest.roles, newest.parameters, &newest.assignment)
+            && (&older.roles, &older.parameters, &older.assignment)
+                == (&newest.roles, &newest.parameters, &newest.assignment)
     };
     layout.live_versions().filter(|older| is_repeated(older)).map(|older| older.number).last()
 }

@@ -271,7 +271,7 @@ impl Proposals {
         match &pending.command {
             Command::StageLayout { .. } | Command::RevertLayout => {
                 let stamp = clock.next_stamp(durable.state());
-                match change::delta_of(durable.state(), stamp, self.first_parameters, pending.command) {
+                match change::delta_of(durable.state(), stamp, &self.first_parameters, pending.command) {
                     Ok(delta) => vec![Action::Run(Job::Stage { delta: Box::new(delta), request })],
                     Err(error) => refuse(error),
                 }
@@ -348,7 +348,7 @@ impl Proposals {
     ) -> Result<Option<Decree>, ControlError> {
         let state = durable.state();
         let mut delta =
-            change::delta_of(state, clock.next_stamp(state), self.first_parameters, command.clone())?;
+            change::delta_of(state, clock.next_stamp(state), &self.first_parameters, command.clone())?;
         if let Some(version) = delta.layouts.values().find(|version| version.number > 1) {
             // Every node that lacks the version must trust its signer. A withdrawal repeats a version that cannot have
             // retired, and its nodes may be the only ones that run.

@@ -209,7 +209,7 @@ async fn start_control(
     let options = ControlOptions {
         node,
         node_key: settings.node_key,
-        first_parameters: settings.first_parameters,
+        first_parameters: settings.first_parameters.clone(),
         token_key: rng.random(),
         incarnation: incarnation_of(&(stores.positions)()),
         has_peers: settings.has_peers,

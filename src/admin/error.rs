@@ -175,6 +175,7 @@ fn control_kind(error: &ControlError) -> (StatusCode, &'static str) {
         | ControlError::TooManyCreators
         | ControlError::Role { .. }
         | ControlError::ReplicationFactor
+        | ControlError::LeaderZones
         | ControlError::WrongLayoutVersion { .. }
         | ControlError::WrongFormatVersion { .. }
         | ControlError::NothingStaged

@@ -75,7 +75,7 @@ pub(crate) async fn all(admin: &Admin) -> Vec<Finding> {
     findings.extend(of_peers(admin, &snapshot));
     findings.extend(of_upgrade(admin));
     findings.extend(of_withdrawal(&snapshot));
-    for mismatch in config_mismatches(snapshot.layout.version(), admin.identity.configured) {
+    for mismatch in config_mismatches(snapshot.layout.version(), &admin.identity.configured) {
         findings.push(FindingKind::OtherConfiguration.found(&mismatch).about(mismatch));
     }
     for bucket in snapshot.buckets().into_iter().filter(|bucket| bucket.closed.is_some()) {

@@ -9,7 +9,7 @@ use troupe_control::layout::{LayoutParameters, LayoutVersion};
 use troupe_transport::{DiskState, Goodbye};
 
 /// A warning for each value in the configuration file that differs from the current layout.
-pub fn config_mismatches(layout: &LayoutVersion, configured: LayoutParameters) -> Vec<String> {
+pub fn config_mismatches(layout: &LayoutVersion, configured: &LayoutParameters) -> Vec<String> {
     if layout.number == 0 {
         return Vec::new();
     }

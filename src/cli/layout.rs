@@ -7,6 +7,7 @@ use super::report::{Report, confirm, table};
 use super::status::capacity;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
+use std::collections::BTreeSet;
 use troupe_admin::model::{
     ApiLayoutParameters, ApiZoneRedundancy, ApplyClusterLayoutRequest, ApplyClusterLayoutResponse,
     ClusterLayoutSkipDeadNodesRequest, ClusterLayoutSkipDeadNodesResponse, ConsistencyMode,
@@ -14,7 +15,7 @@ use troupe_admin::model::{
     LayoutParameterChanges, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     PreviewClusterLayoutChangesResponse, UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest,
 };
-use troupe_admin::model::{are_weaker, in_words};
+use troupe_admin::model::{are_weaker, in_words, leaders_in_words};
 use troupe_config::Bytes;
 use troupe_config::duration;
 
@@ -27,7 +28,7 @@ pub(super) enum LayoutCommand {
         /// The node's id, or the beginning of it
         node: String,
     },
-    /// Stage the replication factor, the zone redundancy and the consistency mode
+    /// Stage the replication factor, the zone redundancy, the consistency mode and the leader zones
     Config(ConfigArgs),
     /// Show the current roles and the staged changes
     Show,
@@ -204,14 +205,14 @@ async fn show(client: &Client) -> Result<Report, CliError> {
         true => "No nodes currently have a role in the cluster.".to_owned(),
         false => table(&head, rows),
     };
-    text += &format!("\n\n{}\n", described(layout.parameters));
+    text += &format!("\n\n{}\n", described(&layout.parameters));
     if layout.staged_role_changes.is_empty() && layout.staged_parameters.is_none() {
         return Ok(Report::new(&layout, text));
     }
     text += "\n==== STAGED CHANGES ====\n";
     let rows = layout.staged_role_changes.iter().map(|change| change_row(change, &status));
     text += &table(&["ID", "Tags", "Zone", "Capacity", "State"], rows);
-    if let Some(parameters) = layout.staged_parameters {
+    if let Some(parameters) = &layout.staged_parameters {
         text += &format!("\n{}\n", described(parameters));
     }
     text += &preview(client, layout.version.saturating_add(1)).await?;
@@ -346,7 +347,7 @@ async fn find_node(client: &Client, prefix: &str) -> Result<String, CliError> {
     pick_node(known_nodes(&status, &layout), prefix)
 }
 
-// `troupe layout config`: the replication factor, the zone redundancy and the consistency mode.
+// `troupe layout config`: the parameters of the next version.
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
@@ -360,6 +361,9 @@ pub(super) struct ConfigArgs {
     /// How many copies reads and writes need
     #[arg(long, value_name = "MODE", group = "changes")]
     consistency_mode: Option<ConsistencyMode>,
+    /// The zones that lead transactions while they can be reached, such as `north,east`, or `all`
+    #[arg(long, value_name = "ZONES", value_delimiter = ',', group = "changes")]
+    leader_zones: Option<Vec<String>>,
     /// Do not ask for confirmation before staging fewer copies or a weaker mode
     #[arg(long)]
     yes: bool,
@@ -370,25 +374,28 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
         zone_redundancy: args.redundancy.as_deref().map(read_redundancy).transpose()?,
         replication_factor: args.replication_factor,
         consistency_mode: args.consistency_mode,
+        leader_zones: args
+            .leader_zones
+            .map(|zones| if zones == ["all"] { BTreeSet::new() } else { zones.into_iter().collect() }),
     };
     let layout: GetClusterLayoutResponse = client.get("GetClusterLayout", &[]).await?;
-    let before = layout.parameters.into();
+    let before = layout.parameters.clone().into();
     let staged =
         troupe_control::layout::LayoutParameters::from(layout.staged_parameters.unwrap_or(layout.parameters));
-    let after = staged.changed(changes.into());
+    let after = staged.changed(changes.clone().into());
     // Before the first version there is nothing to lose.
-    if layout.version > 0 && are_weaker(before, after) {
+    if layout.version > 0 && are_weaker(&before, &after) {
         let question = format!(
             "This protects the data less.\n    Now:   {}.\n    After: {}.\nStage it?",
-            in_words(before),
-            in_words(after)
+            in_words(&before),
+            in_words(&after)
         );
         confirm(args.yes, &question)?;
     }
     let request = UpdateClusterLayoutRequest { roles: Vec::new(), parameters: Some(changes) };
     let layout: GetClusterLayoutResponse = client.post("UpdateClusterLayout", &[], &request).await?;
-    let now = layout.parameters;
-    let next = layout.staged_parameters.unwrap_or(layout.parameters);
+    let now = &layout.parameters;
+    let next = layout.staged_parameters.as_ref().unwrap_or(now);
     let text = format!(
         "Now:\n    {}\nWith the next layout version:\n    {}\n\nReview all changes with `troupe layout show`, then \
          apply them with\n\n    troupe layout apply --version {}",
@@ -400,12 +407,13 @@ pub(super) async fn config(client: &Client, args: ConfigArgs) -> Result<Report, 
 }
 
 /// The parameters in one line.
-pub(super) fn described(parameters: ApiLayoutParameters) -> String {
+pub(super) fn described(parameters: &ApiLayoutParameters) -> String {
     let zones = match parameters.zone_redundancy {
         ApiZoneRedundancy::Maximum => "as many zones as there are".to_owned(),
         ApiZoneRedundancy::AtLeast(zones) => format!("at least {zones} zone(s)"),
     };
-    format!("{}. They lie in {zones}.", in_words(parameters.into()))
+    let leaders = leaders_in_words(&parameters.leader_zones);
+    format!("{}. They lie in {zones}. {leaders}", in_words(&parameters.clone().into()))
 }
 
 fn read_redundancy(text: &str) -> Result<ApiZoneRedundancy, CliError> {

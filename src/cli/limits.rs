@@ -1,4 +1,4 @@
-//! How long the commands wait for other machines.
+//! How long the commands wait for other machines, and what they call far.
 
 use std::time::Duration;
 
@@ -31,3 +31,8 @@ pub(super) const GRANT_CHECKS_MAX: u32 = 50;
 
 /// The newest revocations that `troupe key info` lists. Its JSON has all of them.
 pub(super) const REVOCATIONS_SHOWN_MAX: usize = 20;
+
+/// `troupe status` calls a zone far if its round trip is this many times that to a majority, plus the margin. Nearer leaders
+/// would gain too little, and a busy machine delays pings by tens of milliseconds.
+pub(super) const FAR_ZONE_FACTOR: u64 = 3;
+pub(super) const FAR_ZONE_MARGIN_MS: u64 = 30;

@@ -1,6 +1,7 @@
 use super::client::Client;
 use super::each_node::{failure, nodes, short};
 use super::error::CliError;
+use super::limits::{FAR_ZONE_FACTOR, FAR_ZONE_MARGIN_MS};
 use super::report::{Report, table};
 use clap::Args;
 use serde_json::json;
@@ -67,8 +68,39 @@ pub(super) async fn status(client: &Client) -> Result<Report, CliError> {
     if !layout.staged_role_changes.is_empty() || layout.staged_parameters.is_some() {
         text += "Notice: changes of the layout are staged: review them with `troupe layout show`.\n";
     }
+    if layout.parameters.leader_zones.is_empty() {
+        text.extend(far_leaders(&zone_round_trips(&status), layout.parameters.replication_factor));
+    }
     let answer = json!({ "cluster": status, "health": health, "layout": layout, "workers": workers.success });
     Ok(Report::new(&answer, text))
+}
+
+/// The round trip in milliseconds to the nearest running storage node of each zone.
+fn zone_round_trips(status: &GetClusterStatusResponse) -> BTreeMap<&str, u64> {
+    let mut zones = BTreeMap::new();
+    for node in status.nodes.iter().filter(|node| node.is_up) {
+        let Some(role) = node.role.as_ref().filter(|role| role.capacity.is_some()) else { continue };
+        // The node that answered has no link to itself.
+        let ms = node.link.map_or(0, |link| link.round_trip_micros / 1000);
+        zones.entry(role.zone.as_str()).and_modify(|nearest| *nearest = ms.min(*nearest)).or_insert(ms);
+    }
+    zones
+}
+
+/// Suggests leader zones if some zone is much farther away than a majority of the replicas.
+fn far_leaders(round_trips_ms: &BTreeMap<&str, u64>, replication_factor: u8) -> Option<String> {
+    let mut sorted: Vec<u64> = round_trips_ms.values().copied().collect();
+    sorted.sort_unstable();
+    let majority_ms = *sorted.get(usize::from(replication_factor) / 2)?;
+    let limit_ms = majority_ms * FAR_ZONE_FACTOR + FAR_ZONE_MARGIN_MS;
+    let (far, far_ms) = round_trips_ms.iter().max_by_key(|(_, ms)| **ms).filter(|(_, ms)| **ms > limit_ms)?;
+    let near: Vec<&str> =
+        round_trips_ms.iter().filter(|(_, ms)| **ms <= limit_ms).map(|(zone, _)| *zone).collect();
+    Some(format!(
+        "Notice: zone {far} leads some transactions and is {far_ms} ms away, and a majority of the copies only {majority_ms} ms: \
+         if most clients are near this node, run `troupe layout config --leader-zones {}`.\n",
+        near.join(",")
+    ))
 }
 
 /// The progress of the nodes that are repairing or moving shards. Nodes that do not respond appear only in the node
@@ -175,4 +207,21 @@ pub(super) async fn run(client: &Client) -> Result<Report, CliError> {
     let alarms = reporters.keys().filter(|(is_notice, ..)| !is_notice).count();
     let failure = if alarms > 0 { Some(CliError::Alarms(alarms)) } else { failure(&answers.error) };
     Ok(Report::new(&answers, text).failing(failure))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_zones_are_suggested_only_where_a_majority_is_much_nearer_than_some_zone() {
+        let advice = |[a, b, c]: [u64; 3]| far_leaders(&[("a", a), ("b", b), ("c", c)].into(), 3);
+        let notice = advice([10, 110, 0]).unwrap();
+        assert!(notice.contains("zone b leads some transactions and is 110 ms away"), "{notice}");
+        assert!(notice.contains("--leader-zones a,c`"), "{notice}");
+        for round_trips_ms in [[0, 100, 110], [0, 0, 20], [0, 30, 90]] {
+            assert_eq!(advice(round_trips_ms), None);
+        }
+        assert_eq!(far_leaders(&[("a", 0)].into(), 3), None);
+    }
 }

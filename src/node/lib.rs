@@ -156,11 +156,11 @@ impl Node {
         let stores = engine_stores(dir, &lane, &rpc)?;
         let threads = EngineThreads::start(config, &beats)?;
         let settings = engine_settings(config, program, &identity, &threads, had_store)?;
-        let configured = settings.first_parameters;
+        let configured = settings.first_parameters.clone();
         let clock = last_time::resumed_clock(dir, &lane.store);
         let (engine, services) = Engine::start(stores, rpc.transport(id), clock.clone(), settings).await?;
         let Engine { control, shards, replicas, .. } = engine.clone();
-        for warning in config_mismatches(control.snapshot().layout.version(), configured)
+        for warning in config_mismatches(control.snapshot().layout.version(), &configured)
             .into_iter()
             .chain(memory_warning(memory_limit_bytes()))
         {

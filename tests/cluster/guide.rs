@@ -286,6 +286,7 @@ fn the_guide_to_several_sites_leads_to_a_cluster_although_one_site_cannot_be_rea
     }
     let layout = machines[2].run("troupe layout show");
     assert!(NAMES.iter().all(|zone| layout.contains(zone)) && layout.contains("degraded"), "{layout}");
+    assert!(layout.contains("led from east, north"), "{layout}");
 }
 
 /// The configuration names no peers.

@@ -46,6 +46,21 @@ fn a_rolling_restart_leaves_no_outcome_unknown_and_loses_no_job() {
 }
 
 #[test]
+fn transactions_go_on_when_the_only_leader_zone_is_lost() {
+    let mut cluster = Cluster::start(3);
+    let id = cluster.command(2, &["node", "id", "--quiet"]);
+    cluster.command(0, &["layout", "assign", &id[..64], "--zone", "near"]);
+    cluster.command(0, &["layout", "config", "--leader-zones", "near"]);
+    cluster.apply();
+    assert!(cluster.command(0, &["layout", "show"]).contains("Transactions are led from near."));
+    pass_jobs(&cluster.client(0), "queue");
+    cluster.stop(2);
+    pass_jobs(&cluster.client(0), "queue");
+    let staged = cluster.command(0, &["layout", "config", "--leader-zones", "all"]);
+    assert!(staged.contains("All zones lead transactions."), "{staged}");
+}
+
+#[test]
 fn a_leader_whose_disk_stalls_steps_down_and_leaves_no_outcome_unknown() {
     let tools = Home::new();
     let (cluster, sign) = start_with_a_disk_that_stalls(3, &tools);

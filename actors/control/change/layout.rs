@@ -5,10 +5,10 @@ use crate::layout::{
 use crate::merge::{Latest, Stamp};
 use crate::state::ControlState;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use troupe_base::ids::NodeId;
-use troupe_base::limits::REPLICATION_FACTOR_MAX;
+use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, REPLICATION_FACTOR_MAX};
 
 pub(super) fn stage(
     state: &ControlState,
@@ -26,9 +26,12 @@ pub(super) fn stage(
         if parameters.replication_factor.is_some_and(|factor| !is_factor(factor)) {
             return Err(ControlError::ReplicationFactor);
         }
+        if parameters.leader_zones.as_ref().is_some_and(|zones| !are_leader_zones(zones)) {
+            return Err(ControlError::LeaderZones);
+        }
         let staged = state.staged_parameters().then(parameters);
         // The first version's defaults depend on the node that applies it, so nothing can be dropped as unchanged.
-        let change = if current.number == 0 { staged } else { staged.beyond(current.parameters) };
+        let change = if current.number == 0 { staged } else { staged.beyond(&current.parameters) };
         stage_parameters(state, &mut delta, stamp, change);
     }
     Ok(delta)
@@ -36,6 +39,11 @@ pub(super) fn stage(
 
 fn is_factor(factor: u8) -> bool {
     (1..=REPLICATION_FACTOR_MAX).contains(&usize::from(factor))
+}
+
+fn are_leader_zones(zones: &BTreeSet<String>) -> bool {
+    let is_name = |zone: &String| (1..=CONTROL_TEXT_BYTES_MAX).contains(&zone.len());
+    zones.len() <= REPLICATION_FACTOR_MAX && zones.iter().all(is_name)
 }
 
 /// Validates a change, and drops it if it matches the current role.
@@ -60,7 +68,7 @@ fn simplify(
 pub(super) fn apply(
     state: &ControlState,
     stamp: Stamp,
-    first: LayoutParameters,
+    first: &LayoutParameters,
     version: u64,
 ) -> Result<ControlState, ControlError> {
     let current = state.current_layout();
@@ -177,11 +185,11 @@ impl ControlState {
 
     /// What the next version will change about its parameters.
     pub(crate) fn staged_parameters(&self) -> ParameterChanges {
-        self.staged_parameters.as_ref().map(|staged| *staged.get()).unwrap_or_default()
+        self.staged_parameters.as_ref().map(|staged| staged.get().clone()).unwrap_or_default()
     }
 
     /// The version that the staged changes would make.
-    fn next_layout(&self, first: LayoutParameters) -> Result<LayoutVersion, ControlError> {
+    fn next_layout(&self, first: &LayoutParameters) -> Result<LayoutVersion, ControlError> {
         let staged_roles = self.staged_roles.iter().map(|(node, change)| (node, change.get()));
         let current = self.current_layout();
         Ok(current.next(staged_roles, current.next_parameters(self.staged_parameters(), first))?)

@@ -17,7 +17,7 @@ use crate::layout::LayoutParameters;
 pub(super) fn delta_of(
     state: &ControlState,
     stamp: Stamp,
-    first: LayoutParameters,
+    first: &LayoutParameters,
     command: Command,
 ) -> Result<ControlState, ControlError> {
     match command {

@@ -58,6 +58,11 @@ pub enum AssignmentError {
         /// The smaller of the number of zones and the replication factor.
         zones: usize,
     },
+    /// A zone that is to lead holds no shards.
+    #[error(
+        "the leader zone {0:?} has no node with a capacity: name the zones that `troupe layout show` lists"
+    )]
+    NoSuchLeaderZone(String),
     /// An assignment counts nodes in 16 bits.
     #[error(
         "{storage_nodes} nodes have a capacity, and a layout holds at most {max}: make some of them gateways"
@@ -80,7 +85,7 @@ impl Assignment {
     /// [`AssignmentError`] names what the roles lack.
     pub fn compute(
         roles: &BTreeMap<NodeId, NodeRole>,
-        parameters: LayoutParameters,
+        parameters: &LayoutParameters,
         before: &Assignment,
     ) -> Result<Assignment, AssignmentError> {
         let (nodes, mut placements) = Assignment::placements(roles, parameters, before)?;
@@ -89,7 +94,7 @@ impl Assignment {
 
     fn placements(
         roles: &BTreeMap<NodeId, NodeRole>,
-        parameters: LayoutParameters,
+        parameters: &LayoutParameters,
         before: &Assignment,
     ) -> Result<(Vec<NodeId>, Placements), AssignmentError> {
         let replication_factor = usize::from(parameters.replication_factor);

@@ -1,4 +1,4 @@
-//! The parameters that apply to all shards of a layout version: replication factor, zone redundancy and quorum sizes.
+//! The parameters that apply to all shards of a layout version: replication factor, zones and quorum sizes.
 //!
 //! Of `N` replicas reads need `R = ⌈N / 2⌉` and writes `W = N + 1 − R`:
 //!
@@ -12,6 +12,7 @@
 //! many replicas as the read needed.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use troupe_base::limits::{CONTROL_TEXT_BYTES_MAX, NODE_TAGS_MAX};
 use troupe_base::mutation::{Mutation, is_on};
@@ -75,7 +76,7 @@ impl Consistency {
 }
 
 /// The parameters that apply to all shards of a layout version.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct LayoutParameters {
     /// Over how many zones the replicas of a shard are spread.
     pub zone_redundancy: ZoneRedundancy,
@@ -83,6 +84,8 @@ pub struct LayoutParameters {
     pub replication_factor: u8,
     /// How many of them reads and writes need.
     pub consistency: Consistency,
+    /// The zones whose replicas lead transactions while they can be reached. If it is empty, all do.
+    pub leader_zones: BTreeSet<String>,
 }
 
 impl LayoutParameters {
@@ -92,6 +95,7 @@ impl LayoutParameters {
             zone_redundancy: ZoneRedundancy::Maximum,
             replication_factor,
             consistency: Consistency::Consistent,
+            leader_zones: BTreeSet::new(),
         }
     }
 
@@ -102,11 +106,12 @@ impl LayoutParameters {
             zone_redundancy: changes.zone_redundancy.unwrap_or(self.zone_redundancy),
             replication_factor: changes.replication_factor.unwrap_or(self.replication_factor),
             consistency: changes.consistency.unwrap_or(self.consistency),
+            leader_zones: changes.leader_zones.unwrap_or(self.leader_zones),
         }
     }
 
     /// The least number of replicas that is certain to include a holder of an acknowledged write.
-    fn readers_of_a_write(self) -> usize {
+    fn readers_of_a_write(&self) -> usize {
         let replicas = usize::from(self.replication_factor);
         replicas + 1 - self.consistency.write_quorum(replicas).min(replicas)
     }
@@ -116,7 +121,7 @@ impl LayoutParameters {
     ///
     /// Example: two of three replicas hold a write. When the factor becomes 2, one of the two remaining replicas may
     /// lack the write, and a read asks only one.
-    pub fn needs_more_of_each_replica(self, before: LayoutParameters) -> bool {
+    pub fn needs_more_of_each_replica(&self, before: &LayoutParameters) -> bool {
         // Transactions go by majorities in every consistency mode.
         self.readers_of_a_write() < before.readers_of_a_write()
             || self.replication_factor.div_ceil(2) < before.replication_factor.div_ceil(2)
@@ -124,7 +129,7 @@ impl LayoutParameters {
 }
 
 /// Parameter changes for the next version. `None` keeps the current value.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct ParameterChanges {
     /// See [`LayoutParameters::zone_redundancy`].
     pub zone_redundancy: Option<ZoneRedundancy>,
@@ -132,11 +137,13 @@ pub struct ParameterChanges {
     pub replication_factor: Option<u8>,
     /// See [`LayoutParameters::consistency`].
     pub consistency: Option<Consistency>,
+    /// See [`LayoutParameters::leader_zones`].
+    pub leader_zones: Option<BTreeSet<String>>,
 }
 
 impl ParameterChanges {
-    pub fn is_empty(self) -> bool {
-        self == ParameterChanges::default()
+    pub fn is_empty(&self) -> bool {
+        *self == ParameterChanges::default()
     }
 
     /// These changes and then `later` ones.
@@ -146,16 +153,18 @@ impl ParameterChanges {
             zone_redundancy: later.zone_redundancy.or(self.zone_redundancy),
             replication_factor: later.replication_factor.or(self.replication_factor),
             consistency: later.consistency.or(self.consistency),
+            leader_zones: later.leader_zones.or(self.leader_zones),
         }
     }
 
     /// These changes without those that equal `current`.
     #[must_use]
-    pub fn beyond(self, current: LayoutParameters) -> ParameterChanges {
+    pub fn beyond(self, current: &LayoutParameters) -> ParameterChanges {
         ParameterChanges {
             zone_redundancy: self.zone_redundancy.filter(|new| *new != current.zone_redundancy),
             replication_factor: self.replication_factor.filter(|new| *new != current.replication_factor),
             consistency: self.consistency.filter(|new| *new != current.consistency),
+            leader_zones: self.leader_zones.filter(|new| *new != current.leader_zones),
         }
     }
 }
@@ -251,7 +260,7 @@ mod tests {
         let needs = |before, after| {
             let before: (u8, Consistency) = before;
             let after: (u8, Consistency) = after;
-            of(after.0, after.1).needs_more_of_each_replica(of(before.0, before.1))
+            of(after.0, after.1).needs_more_of_each_replica(&of(before.0, before.1))
         };
         use Consistency::{Consistent, Dangerous, Degraded};
         for (before, after, expected) in
@@ -275,7 +284,7 @@ mod tests {
             ..ParameterChanges::default()
         };
         let current = LayoutParameters::replicated(3);
-        let changed = current.changed(factor(5).then(zones).then(factor(2)));
+        let changed = current.clone().changed(factor(5).then(zones.clone()).then(factor(2)));
         assert_eq!(
             changed,
             LayoutParameters {
@@ -283,7 +292,7 @@ mod tests {
                 ..LayoutParameters::replicated(2)
             }
         );
-        assert_eq!(factor(3).then(zones).beyond(current), zones);
-        assert!(factor(3).beyond(current).is_empty());
+        assert_eq!(factor(3).then(zones.clone()).beyond(&current), zones);
+        assert!(factor(3).beyond(&current).is_empty());
     }
 }

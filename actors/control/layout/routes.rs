@@ -79,6 +79,8 @@ struct ReplicaSets {
 struct ShardSets {
     writes: Box<[ReplicaSet]>,
     read: ReplicaSet,
+    /// The replicas of `read` in the leader zones, and the others.
+    leaders: (Vec<NodeId>, Vec<NodeId>),
 }
 
 /// A weak reference that detects whether a layout is still held.
@@ -173,6 +175,16 @@ impl Layout {
     /// the first version.
     pub fn read_set(&self, shard: ShardIndex) -> &ReplicaSet {
         &self.shared.sets.of_shard(shard).read
+    }
+
+    /// The replicas that may lead the transactions of `shard`, in the order in which every node tries them: those in the
+    /// leader zones first. Shards begin at different replicas, which spreads the work. Two nodes that disagree about the
+    /// leader only slow each other down.
+    pub fn leaders(&self, shard: ShardIndex) -> impl Iterator<Item = NodeId> {
+        let (preferred, others) = &self.shared.sets.of_shard(shard).leaders;
+        [preferred, others].into_iter().flat_map(move |nodes| {
+            nodes.iter().copied().cycle().skip(shard.index() % nodes.len().max(1)).take(nodes.len())
+        })
     }
 
     /// The sets of `shard` other than [`Layout::read_set`]. Read repair also writes to these. An incomplete version has
@@ -359,10 +371,13 @@ impl ReplicaSets {
         let mut distinct = Vec::new();
         let place = |shard: ShardIndex| {
             let read = ReplicaSet::new(version.replicas(shard), version.version.parameters.consistency);
-            *known.entry(ShardSets { writes: sets_of(live, shard), read }).or_insert_with_key(|sets| {
-                distinct.push(sets.clone());
-                (distinct.len() - 1) as u16
-            })
+            let leaders = read.nodes.iter().partition(|node| version.version.is_in_leader_zone(**node));
+            *known.entry(ShardSets { writes: sets_of(live, shard), read, leaders }).or_insert_with_key(
+                |sets| {
+                    distinct.push(sets.clone());
+                    (distinct.len() - 1) as u16
+                },
+            )
         };
         ReplicaSets { places: ShardIndex::all().map(place).collect(), distinct }
     }
@@ -416,7 +431,7 @@ struct LiveVersions {
 /// Whether replicas that already hold a shard in `older` must be compared before reads may use `newer`.
 fn compares_all(older: &LayoutVersion, newer: &LayoutVersion) -> bool {
     let is_enabled = !is_on(Mutation::FewerReplicasReadWithoutComparing);
-    is_enabled && newer.parameters.needs_more_of_each_replica(older.parameters)
+    is_enabled && newer.parameters.needs_more_of_each_replica(&older.parameters)
 }
 
 impl LiveVersions {

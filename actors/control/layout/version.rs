@@ -47,9 +47,9 @@ impl LayoutVersion {
 
     /// The parameters of the next version: this version's (or `first`, before the first version) with the staged
     /// changes.
-    pub fn next_parameters(&self, staged: ParameterChanges, first: LayoutParameters) -> LayoutParameters {
-        let before = if self.number == 0 { first } else { self.parameters };
-        before.changed(staged)
+    pub fn next_parameters(&self, staged: ParameterChanges, first: &LayoutParameters) -> LayoutParameters {
+        let before = if self.number == 0 { first } else { &self.parameters };
+        before.clone().changed(staged)
     }
 
     /// The next version, with the staged roles applied and under `parameters`.
@@ -69,7 +69,14 @@ impl LayoutVersion {
                 StagedRole::Remove => _ = roles.remove(node),
             }
         }
-        let assignment = Assignment::compute(&roles, parameters, &self.assignment)?;
+        let assignment = Assignment::compute(&roles, &parameters, &self.assignment)?;
+        // A zone that leads already may lose its last node: that must not block the removal of a dead site.
+        let has_storage =
+            |zone: &String| roles.values().any(|role| role.zone == *zone && role.capacity_bytes.is_some());
+        let mut named = parameters.leader_zones.difference(&self.parameters.leader_zones);
+        if let Some(zone) = named.find(|zone| !has_storage(zone)) {
+            return Err(AssignmentError::NoSuchLeaderZone(zone.clone()));
+        }
         let number = self.number + 1;
         Ok(LayoutVersion { number, parent: self.id(), parameters, roles, assignment })
     }
@@ -78,6 +85,10 @@ impl LayoutVersion {
     pub fn storage_nodes(&self) -> BTreeSet<NodeId> {
         let storage = self.roles.iter().filter(|(_, role)| role.capacity_bytes.is_some());
         storage.map(|(node, _)| *node).collect()
+    }
+
+    pub(super) fn is_in_leader_zone(&self, node: NodeId) -> bool {
+        self.roles.get(&node).is_some_and(|role| self.parameters.leader_zones.contains(&role.zone))
     }
 
     /// SHA-256 of the persisted form.
@@ -140,9 +151,9 @@ mod tests {
         let node = "07".repeat(32);
         assert_eq!(
             hex::encode(head),
-            format!("01{parent}00010001{node}0470617231018094ebdc030105666972737401{node}8008")
+            format!("01{parent}0001000001{node}0470617231018094ebdc030105666972737401{node}8008")
         );
         assert!(table.iter().all(|byte| *byte == 0));
-        assert_eq!(parent, "94c11ed3c3c73016adb92416352678e169cbe47bb48bc27e5e9d466115b06252");
+        assert_eq!(parent, "2c34ce1df23b838c5abf2a7f6437cca3d3067ed509ff25f11df6b11b582b51eb");
     }
 }

@@ -174,7 +174,7 @@ fn a_reverted_layout_leaves_nothing_staged() {
     plane.run(stage_role(NODE, storage(1_000_000))).unwrap();
     let zone_redundancy = ZoneRedundancy::AtLeast(1);
     let zones = ParameterChanges { zone_redundancy: Some(zone_redundancy), ..ParameterChanges::default() };
-    plane.run(stage_parameters(zones)).unwrap();
+    plane.run(stage_parameters(zones.clone())).unwrap();
     assert_eq!(plane.snapshot.staged_parameters, zones);
     plane.run(Command::RevertLayout).unwrap();
     assert!(plane.snapshot.staged_roles.is_empty() && plane.snapshot.staged_parameters.is_empty());
@@ -192,7 +192,7 @@ fn a_new_version_keeps_the_copies_and_the_mode_of_the_one_before_whatever_is_con
     let mut plane = Plane::load(NODE, 3, Plane::new().rows);
     plane.run(stage(NODE, "elsewhere")).unwrap();
     plane.run(Command::ApplyLayout { version: 2 }).unwrap();
-    let parameters = |plane: &Plane| plane.snapshot.layout.version().parameters;
+    let parameters = |plane: &Plane| plane.snapshot.layout.version().parameters.clone();
     assert_eq!(parameters(&plane), LayoutParameters::replicated(1));
 
     let consistency = Consistency::Dangerous;
@@ -207,6 +207,26 @@ fn a_new_version_keeps_the_copies_and_the_mode_of_the_one_before_whatever_is_con
     for factor in [0, 8] {
         let changes = ParameterChanges { replication_factor: Some(factor), ..ParameterChanges::default() };
         plane.refuses(stage_parameters(changes), "the replication factor is a number from 1 to 7");
+    }
+}
+
+#[test]
+fn a_leader_zone_needs_a_storage_node_when_it_is_named_and_may_lose_it_later() {
+    let lead = |zones: &[&str]| {
+        let leader_zones = Some(zones.iter().map(|zone| (*zone).to_owned()).collect());
+        stage_parameters(ParameterChanges { leader_zones, ..ParameterChanges::default() })
+    };
+    let mut plane = Plane::new();
+    for zones in [&[""][..], &["1", "2", "3", "4", "5", "6", "7", "8"]] {
+        assert!(matches!(plane.run(lead(zones)), Err(ControlError::LeaderZones)));
+    }
+    plane.run(lead(&["north"])).unwrap();
+    let refusal = plane.run(Command::ApplyLayout { version: 2 }).unwrap_err().to_string();
+    assert!(refusal.starts_with("the leader zone \"north\" has no node with a capacity"), "{refusal}");
+    for (version, zone) in [(2, "north"), (3, "south")] {
+        plane.run(stage(NODE, zone)).unwrap();
+        plane.run(Command::ApplyLayout { version }).unwrap();
+        assert_eq!(plane.snapshot.layout.version().parameters.leader_zones, ["north".to_owned()].into());
     }
 }
 

@@ -163,10 +163,11 @@ fn staged_layout_changes() {
         zone_redundancy: Some(ZoneRedundancy::AtLeast(2)),
         replication_factor: Some(3),
         consistency: Some(Consistency::Degraded),
+        leader_zones: Some(["z".to_owned()].into()),
     };
     let stage = |changes| with(|d| d.staged_parameters = Some(Latest::new(AT, changes)));
-    check(stage(parameters), "0a", "01 S 01 01 02 01 03 01 01");
-    check(stage(ParameterChanges::default()), "0a", "01 S 00 00 00");
+    check(stage(parameters), "0a", "01 S 01 01 02 01 03 01 01 01 01 01 7a");
+    check(stage(ParameterChanges::default()), "0a", "01 S 00 00 00 00");
 }
 
 #[test]

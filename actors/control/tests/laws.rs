@@ -111,7 +111,7 @@ fn role() -> impl Strategy<Value = NodeRole> {
 fn parameters() -> impl Strategy<Value = ParameterChanges> {
     let redundancy = prop_oneof![Just(ZoneRedundancy::Maximum), (0..3_u8).prop_map(ZoneRedundancy::AtLeast)];
     (option::of(redundancy), option::of(1..4_u8)).prop_map(|(zone_redundancy, replication_factor)| {
-        ParameterChanges { zone_redundancy, replication_factor, consistency: None }
+        ParameterChanges { zone_redundancy, replication_factor, ..ParameterChanges::default() }
     })
 }
 

@@ -25,7 +25,7 @@ fn deny(permissions: Permissions) -> Command {
 
 fn delta(state: &ControlState, node: u8, command: Command) -> Result<ControlState, ControlError> {
     let stamp = Stamp { time_ms: 1, node: NodeId([node; 32]) };
-    delta_of(state, stamp, LayoutParameters::replicated(1), command)
+    delta_of(state, stamp, &LayoutParameters::replicated(1), command)
 }
 
 fn after(mut state: ControlState, node: u8, commands: &[Command]) -> ControlState {

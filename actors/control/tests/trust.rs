@@ -70,7 +70,7 @@ fn a_node_cannot_give_itself_a_role() {
     let (mut cluster, [first, _, _, forger]) = founded([0; 4]);
     let current = cluster.state(first).current_layout();
     let role = StagedRole::Assign(current.roles[&first].clone());
-    let next = Arc::new(current.next([(&forger, &role)], current.parameters).unwrap());
+    let next = Arc::new(current.next([(&forger, &role)], current.parameters.clone()).unwrap());
     let sign = |key, version| Some(LayoutSignature::new(&SigningKey::from_bytes(&[key; 32]), version));
     // No signature, its own, one of another version, and a true one.
     let versions = [None, sign(4, &next), sign(2, &current), sign(2, &next)].map(|signature| {

@@ -188,8 +188,7 @@ enum Vote {
 /// The replicas that may lead a shard, in the order in which every node tries them. Shards begin at different replicas,
 /// which spreads the work. Two nodes that disagree about the leader only slow each other down.
 pub fn leaders(layout: &Layout, shard: ShardIndex) -> impl Iterator<Item = NodeId> {
-    let nodes = &layout.read_set(shard).nodes;
-    nodes.iter().copied().cycle().skip(shard.index() % nodes.len().max(1)).take(nodes.len())
+    layout.leaders(shard)
 }
 
 impl Decision {

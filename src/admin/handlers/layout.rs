@@ -7,7 +7,7 @@ use crate::model::{
     ComputationStatNode, ComputationStatZone, DownNode, GetClusterLayoutHistoryResponse,
     GetClusterLayoutResponse, LayoutNodeRole, NodeAssignedRole, NodeRoleAction, NodeRoleChange,
     NodeUpdateTrackers, PreviewClusterLayoutChangesResponse, RevertClusterLayoutRequest,
-    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words, rotation_advice,
+    UpdateClusterLayoutRequest, WithdrawClusterLayoutRequest, in_words, leaders_in_words, rotation_advice,
 };
 use crate::{Admin, PeerInfo, PeerLiveness, search};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,8 +185,9 @@ async fn preview(admin: &Admin, call: &AdminCall) -> AdminResult {
         let (node, change) = staged(change)?;
         roles.insert(node, change);
     }
-    let parameters = snapshot.staged_parameters.then(asked.parameters.map(Into::into).unwrap_or_default());
-    let parameters = current.next_parameters(parameters, admin.identity.configured);
+    let parameters =
+        snapshot.staged_parameters.clone().then(asked.parameters.map(Into::into).unwrap_or_default());
+    let parameters = current.next_parameters(parameters, &admin.identity.configured);
     json(&match current.next(&roles, parameters) {
         Ok(next) => {
             let (down_nodes, unserved_partitions) = of_version(admin, &next);
@@ -270,12 +271,11 @@ async fn revert(admin: &Admin, call: &AdminCall) -> AdminResult {
 
 fn current(admin: &Admin, snapshot: &ControlSnapshot) -> GetClusterLayoutResponse {
     let version = snapshot.layout.version();
-    let staged = snapshot.staged_parameters;
-    let next = |changes| version.next_parameters(changes, admin.identity.configured);
+    let staged = snapshot.staged_parameters.clone();
+    let next = |changes| version.next_parameters(changes, &admin.identity.configured);
     let staged_parameters = (!staged.is_empty()).then(|| next(staged));
-    let parameters = if version.number == 0 { next(ParameterChanges::default()) } else { version.parameters };
     GetClusterLayoutResponse {
-        parameters: parameters.into(),
+        parameters: next(ParameterChanges::default()).into(),
         ..response(version, &snapshot.staged_roles, staged_parameters)
     }
 }
@@ -288,7 +288,7 @@ fn response(
     GetClusterLayoutResponse {
         version: version.number,
         roles: version.roles.iter().map(|(node, role)| role_of(version, *node, role)).collect(),
-        parameters: version.parameters.into(),
+        parameters: version.parameters.clone().into(),
         partition_size: shard_bytes(version),
         staged_role_changes: staged.iter().filter_map(|(node, change)| change_of(*node, change)).collect(),
         staged_parameters: staged_parameters.map(Into::into),
@@ -323,7 +323,7 @@ fn change_of(node: NodeId, change: &StagedRole) -> Option<NodeRoleChange> {
 
 /// The number of copies and the failures that reads and writes tolerate, before and after the change.
 fn copies_of_each(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
-    let of = |version: &LayoutVersion| in_words(version.parameters);
+    let of = |version: &LayoutVersion| in_words(&version.parameters);
     if before.number == 0 || of(before) == of(version) {
         return vec![format!("{}.", of(version))];
     }
@@ -350,6 +350,9 @@ fn explain(before: &LayoutVersion, version: &LayoutVersion) -> Vec<String> {
         format!("Usable capacity: {}.", Bytes(shard_bytes(version).saturating_mul(SHARD_COUNT as u64))),
     ];
     lines.extend(copies_of_each(before, version));
+    if before.parameters.leader_zones != version.parameters.leader_zones {
+        lines.push(leaders_in_words(&version.parameters.leader_zones));
+    }
     lines.extend(gains);
     let removed = before.roles.keys().filter(|node| !version.roles.contains_key(node));
     lines.extend(removed.map(|node| rotation_advice(&node.to_string())));

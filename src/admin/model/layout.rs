@@ -1,6 +1,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_control::layout::{self, Consistency, LayoutParameters};
 
 /// The current layout and the staged changes.
@@ -44,7 +44,7 @@ pub struct LayoutNodeRole {
 }
 
 /// The parameters of a layout version, which apply to all shards.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "LayoutParameters")]
 pub struct ApiLayoutParameters {
@@ -54,10 +54,13 @@ pub struct ApiLayoutParameters {
     pub replication_factor: u8,
     /// How many replicas reads and writes need.
     pub consistency_mode: ConsistencyMode,
+    /// The zones whose replicas lead transactions while they can be reached. Left out if all do.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub leader_zones: BTreeSet<String>,
 }
 
 /// Changes to the parameters. An omitted field keeps its staged value, or else its current value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutParameterChanges {
     /// The number of zones over which the replicas of a shard are spread.
@@ -69,6 +72,9 @@ pub struct LayoutParameterChanges {
     /// How many replicas reads and writes need.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency_mode: Option<ConsistencyMode>,
+    /// The zones whose replicas lead transactions while they can be reached; empty for all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_zones: Option<BTreeSet<String>>,
 }
 
 /// How many replicas reads and writes need.
@@ -107,6 +113,7 @@ impl From<layout::LayoutParameters> for ApiLayoutParameters {
                 layout::Consistency::Degraded => ConsistencyMode::Degraded,
                 layout::Consistency::Dangerous => ConsistencyMode::Dangerous,
             },
+            leader_zones: parameters.leader_zones,
         }
     }
 }
@@ -117,6 +124,7 @@ impl From<ApiLayoutParameters> for layout::LayoutParameters {
             zone_redundancy: parameters.zone_redundancy.into(),
             replication_factor: parameters.replication_factor,
             consistency: parameters.consistency_mode.into(),
+            leader_zones: parameters.leader_zones,
         }
     }
 }
@@ -127,6 +135,7 @@ impl From<LayoutParameterChanges> for layout::ParameterChanges {
             zone_redundancy: changes.zone_redundancy.map(Into::into),
             replication_factor: changes.replication_factor,
             consistency: changes.consistency_mode.map(Into::into),
+            leader_zones: changes.leader_zones,
         }
     }
 }
@@ -443,8 +452,8 @@ pub struct ComputationStatNode {
 }
 
 /// The number of copies of each item, and which operations continue while nodes are down.
-pub fn in_words(parameters: LayoutParameters) -> String {
-    let LayoutParameters { replication_factor, consistency, .. } = parameters;
+pub fn in_words(parameters: &LayoutParameters) -> String {
+    let LayoutParameters { replication_factor, consistency, .. } = *parameters;
     let copies = usize::from(replication_factor);
     let reads = copies.saturating_sub(consistency.read_quorum(copies));
     let writes = copies.saturating_sub(consistency.write_quorum(copies));
@@ -464,8 +473,16 @@ pub fn in_words(parameters: LayoutParameters) -> String {
     format!("{copies} {noun} of each item ({consistency}): {goes_on}{misses}")
 }
 
+/// A sentence that names the zones that lead transactions.
+pub fn leaders_in_words(zones: &BTreeSet<String>) -> String {
+    match zones.is_empty() {
+        true => "All zones lead transactions.".to_owned(),
+        false => format!("Transactions are led from {}.", Vec::from_iter(zones.iter().cloned()).join(", ")),
+    }
+}
+
 /// Whether `after` gives less durability or weaker consistency than `before`.
-pub fn are_weaker(before: LayoutParameters, after: LayoutParameters) -> bool {
+pub fn are_weaker(before: &LayoutParameters, after: &LayoutParameters) -> bool {
     after.replication_factor < before.replication_factor || after.consistency > before.consistency
 }
 
@@ -487,7 +504,7 @@ mod tests {
 
     #[test]
     fn availability_is_described_for_each_number_of_copies_and_mode() {
-        let check = |copies, mode, expected: &str| assert_eq!(in_words(of(copies, mode)), expected);
+        let check = |copies, mode, expected: &str| assert_eq!(in_words(&of(copies, mode)), expected);
         let consistent = Consistency::Consistent;
         check(
             1,
@@ -523,8 +540,9 @@ mod tests {
     fn fewer_copies_and_weaker_modes_are_recognised() {
         let now = of(3, Consistency::Degraded);
         assert!(
-            are_weaker(now, of(2, Consistency::Degraded)) && are_weaker(now, of(5, Consistency::Dangerous))
+            are_weaker(&now, &of(2, Consistency::Degraded))
+                && are_weaker(&now, &of(5, Consistency::Dangerous))
         );
-        assert!(!are_weaker(now, now) && !are_weaker(now, of(4, Consistency::Consistent)));
+        assert!(!are_weaker(&now, &now) && !are_weaker(&now, &of(4, Consistency::Consistent)));
     }
 }

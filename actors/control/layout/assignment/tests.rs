@@ -25,7 +25,7 @@ fn compute(
     factor: usize,
     before: &Assignment,
 ) -> Result<Assignment, AssignmentError> {
-    Assignment::compute(roles, parameters(zone_redundancy, factor), before)
+    Assignment::compute(roles, &parameters(zone_redundancy, factor), before)
 }
 
 /// The shards on each node, in the order of their ids; nodes without a shard included.
@@ -195,7 +195,7 @@ fn flows(roles: &BTreeMap<NodeId, NodeRole>, wanted: usize, factor: usize, limit
 fn check_case(case: &Case) -> Result<(), TestCaseError> {
     let mut before = Assignment::default();
     for roles in [&case.roles, &case.changed] {
-        let parameters = parameters(case.zone_redundancy, case.factor);
+        let parameters = &parameters(case.zone_redundancy, case.factor);
         let Ok((nodes, mut placements)) = Assignment::placements(roles, parameters, &before) else {
             return Ok(());
         };

@@ -136,7 +136,7 @@ fn replicas_that_stay_compare_before_fewer_of_them_are_read() {
 #[test]
 fn a_stricter_mode_is_read_by_once_the_replicas_compared() {
     let mode = |before: &LayoutVersion, consistency| {
-        let parameters = LayoutParameters { consistency, ..before.parameters };
+        let parameters = LayoutParameters { consistency, ..before.parameters.clone() };
         Arc::new(before.next([], parameters).unwrap())
     };
     let first = versions(&[&[1, 2, 3]]).remove(0);
@@ -241,4 +241,26 @@ fn no_read_depends_on_a_version_before_all_its_shards_are_complete() {
     assert_eq!((quorums(&layout), layout.never_read()), (vec![(2, 2)], BTreeSet::new()));
     let layout = Layout::of(versions, all_report(&[3], &Tracker { released: 2, ..acked(2) }), 0);
     assert_eq!(layout.never_read(), BTreeSet::new(), "node 3 knows more than this node");
+}
+
+#[test]
+fn replicas_in_the_leader_zones_share_the_lead_and_the_others_follow_them() {
+    let first = versions(&[&[1, 2, 3]]).remove(0);
+    let in_own_zone = |number: u8| {
+        let role = NodeRole { zone: number.to_string(), ..first.roles[&node(number)].clone() };
+        (node(number), StagedRole::Assign(role))
+    };
+    let roles = BTreeMap::from([1, 2, 3].map(in_own_zone));
+    let orders = |leading: &[u8]| -> BTreeSet<Vec<NodeId>> {
+        let leader_zones = leading.iter().map(u8::to_string).collect();
+        let parameters = LayoutParameters { leader_zones, ..first.parameters.clone() };
+        let layout = Layout::new(Arc::new(first.next(&roles, parameters).unwrap()));
+        ShardIndex::all().map(|shard| layout.leaders(shard).collect()).collect()
+    };
+    let of =
+        |orders: &[[u8; 3]]| orders.iter().map(|order| order.map(node).to_vec()).collect::<BTreeSet<_>>();
+    assert_eq!(orders(&[]), of(&[[1, 2, 3], [2, 3, 1], [3, 1, 2]]));
+    assert_eq!(orders(&[1, 2, 3]), orders(&[]));
+    assert_eq!(orders(&[2, 3]), of(&[[2, 3, 1], [3, 2, 1]]));
+    assert_eq!(orders(&[2]), of(&[[2, 1, 3], [2, 3, 1]]));
 }

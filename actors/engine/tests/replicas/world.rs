@@ -125,12 +125,19 @@ impl Cluster {
         links: impl Fn(&MemoryNetwork, NodeId) -> Peers,
     ) -> Cluster {
         let network = MemoryNetwork::new();
-        let parameters = layout.version().parameters;
+        let parameters = layout.version().parameters.clone();
         let mut nodes = Vec::new();
         let mut engines = Vec::new();
         for id in (0..count).map(node_id) {
-            let (node, engine) =
-                Node::start(id, &network, parameters, limits, links(&network, id), background.clone()).await;
+            let (node, engine) = Node::start(
+                id,
+                &network,
+                parameters.clone(),
+                limits,
+                links(&network, id),
+                background.clone(),
+            )
+            .await;
             nodes.push(node);
             engines.push(engine);
         }

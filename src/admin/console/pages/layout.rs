@@ -45,13 +45,13 @@ pub(super) async fn page(visit: &Visit<'_>) -> Result<Page, CallFailure> {
         dl.stats {
             (stat("Version", &count(layout.version), &html! { (counted(layout.roles.len() as u64, "node")) " in " (counted(zones, "zone")) }))
             (stat("Usable capacity", &capacity, &html! { "in " (count(SHARD_COUNT as u64)) " shards" }))
-            (stat("Copies of each item", &layout.parameters.replication_factor.to_string(), &sentence(&in_words(layout.parameters.into()))))
+            (stat("Copies of each item", &layout.parameters.replication_factor.to_string(), &sentence(&in_words(&layout.parameters.clone().into()))))
         }
         @if let Some(preview) = &preview { (staged(visit, &layout, preview)) }
         (roles(visit, &layout, next, &nodes))
         div.sections id="history" data-live { (or_reason("Versions", history)) }
     };
-    let copies = layout.staged_parameters.unwrap_or(layout.parameters).replication_factor;
+    let copies = layout.staged_parameters.as_ref().unwrap_or(&layout.parameters).replication_factor;
     let actions = html! {
         @if visit.may(&["UpdateClusterLayout"]) {
             (popup(visit, ("Change copies", ""), &url("/layout/copies", &[]), &html! {
@@ -72,7 +72,10 @@ fn staged(
 ) -> Markup {
     let version = (layout.version + 1).to_string();
     let is_weaker = layout.version > 0
-        && layout.staged_parameters.is_some_and(|next| are_weaker(layout.parameters.into(), next.into()));
+        && layout
+            .staged_parameters
+            .clone()
+            .is_some_and(|next| are_weaker(&layout.parameters.clone().into(), &next.into()));
     html! {
         section.card.staged {
             h2 { "Staged for version " (version) }
