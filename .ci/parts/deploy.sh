@@ -12,7 +12,7 @@ deployment() {
         skip "the systemd unit" "apt cannot install systemd-analyze"
     fi
     if provide_python kubernetes && provide_conda helm kubernetes-helm; then
-        helm template troupe deploy/kubernetes --set image.repository=troupe | "$python" -B tests/kubernetes/check.py
+        "$python" -B tests/kubernetes/check.py
     else
         skip "the Helm chart" "kubernetes-validate or helm cannot be installed here"
     fi

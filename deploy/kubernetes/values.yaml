@@ -23,6 +23,25 @@ storage:
 
 # Further settings, as variables of the container, such as TROUPE_BACKUP__REPOSITORY.
 env: []
+# Further volumes of the pod and their mounts, such as a TLS certificate or a folder for backups.
+extraVolumes: []
+extraVolumeMounts: []
+
+# Your entries in these two maps are added to the ones here, and `null` removes one.
+podAnnotations:
+  prometheus.io/scrape: "true"
+  prometheus.io/port: "3903"
+# Any user will do, but choose it before the first start: it owns the node's files. Where the platform assigns the ids, as
+# OpenShift does, set all three to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # By default each mount changes the group of every file. A node takes a store whose change time differs for a restored one.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
 
 resources:
   requests:

@@ -1,15 +1,26 @@
 """Holds the manifests of deploy/kubernetes against Kubernetes' own schemas, and against each other.
 
-    helm template troupe deploy/kubernetes --set image.repository=troupe | python tests/kubernetes/check.py
+    python tests/kubernetes/check.py      needs helm
 """
 
 import copy
-import sys
+import subprocess
+from pathlib import Path
 
 import kubernetes_validate
 import yaml
 
 VERSION = "1.29"
+CHART = Path(__file__).parents[2] / "deploy/kubernetes"
+
+
+def render(**values):
+    command = ["helm", "template", "troupe", CHART, "--set", "image.repository=troupe", "--values", "-"]
+    manifests = subprocess.check_output(command, input=yaml.safe_dump(values), text=True)
+    documents = [d for d in yaml.safe_load_all(manifests) if d]
+    for document in documents:
+        kubernetes_validate.validate(document, VERSION, strict=True)
+    return documents
 
 
 def find(documents, kind, name):
@@ -24,10 +35,33 @@ def is_refused(document):
     return False
 
 
+def pod(**values):
+    return find(render(**values), "StatefulSet", "troupe")["spec"]["template"]
+
+
+def check_settings_of_the_pod():
+    volume, mount = {"name": "tls", "secret": {"secretName": "tls"}}, {"name": "tls", "mountPath": "/etc/tls"}
+    ids = ("runAsUser", "runAsGroup", "fsGroup")
+    usual = pod()
+    assert [usual["spec"]["securityContext"].pop(name) for name in ids] == [10001] * 3, "not the image's user"
+    changed = pod(
+        podSecurityContext=dict.fromkeys(ids, 1000680000),
+        podAnnotations={"linkerd.io/inject": "disabled"},
+        extraVolumes=[volume],
+        extraVolumeMounts=[mount],
+    )
+    assert changed["spec"]["securityContext"] == usual["spec"]["securityContext"] | dict.fromkeys(ids, 1000680000)
+    assert changed["spec"]["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
+    assert changed["metadata"]["annotations"] == usual["metadata"]["annotations"] | {"linkerd.io/inject": "disabled"}
+    assert changed["spec"]["volumes"] == [*usual["spec"]["volumes"], volume]
+    assert changed["spec"]["containers"][0]["volumeMounts"] == [*usual["spec"]["containers"][0]["volumeMounts"], mount]
+    assert pod(podSecurityContext=dict.fromkeys(ids)) == usual, "the platform cannot assign the ids"
+
+
 def main():
-    documents = [d for d in yaml.safe_load_all(sys.stdin) if d]
+    check_settings_of_the_pod()
+    documents = render()
     for document in documents:
-        kubernetes_validate.validate(document, VERSION, strict=True)
         # A check that takes anything would prove nothing.
         mistaken = copy.deepcopy(document)
         mistaken["metadata"]["nmae"] = "a typing error"

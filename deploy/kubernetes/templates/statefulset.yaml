@@ -19,9 +19,7 @@ spec:
   template:
     metadata:
       labels: {{ include "troupe.labels" . }}
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "3903"
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
       # Nodes never call the Kubernetes API.
       automountServiceAccountToken: false
@@ -29,15 +27,7 @@ spec:
       enableServiceLinks: false
       # A stopping node reports that it is not ready for five seconds, then drains for ten at most.
       terminationGracePeriodSeconds: 40
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        # By default each mount changes the group of every file. A node takes a store whose change time differs for a restored one.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+      securityContext: {{ toJson .Values.podSecurityContext }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
@@ -150,11 +140,17 @@ spec:
             - name: secrets
               mountPath: /etc/troupe-secrets
               readOnly: true
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: secrets
           secret:
             secretName: {{ .Values.secretName | default .Release.Name }}
             defaultMode: 0440
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
