@@ -1,11 +1,13 @@
 # Troupe's K2V beside a Garage that serves S3, for programs that use both: one key, one bucket name, two endpoints. From the
 # folder that holds deploy/:
 #
-#   mkdir -p deploy/secrets
+#   install -d -m 700 deploy/secrets
 #   id="GK$(openssl rand -hex 12)" secret="$(openssl rand -hex 32)"
 #   openssl rand -hex 32 > deploy/secrets/rpc_secret
-#   openssl rand -hex 32 > deploy/secrets/garage_token
 #   printf 'GARAGE_DEFAULT_ACCESS_KEY=%s\nGARAGE_DEFAULT_SECRET_KEY=%s\n' "$id" "$secret" > deploy/secrets/garage.env
+#   docker compose -f deploy/docker-compose.garage.yml up --wait s3
+#   docker compose -f deploy/docker-compose.garage.yml exec -T s3 /garage admin-token create --quiet troupe \
+#       --scope ListKeys,GetKeyInfo,ListKeysInfo,ListBuckets,GetBucketInfo,ListBucketsInfo > deploy/secrets/garage_token
 #   docker compose -f deploy/docker-compose.garage.yml up --build --wait
 #
 # K2V is at http://127.0.0.1:3904, served by Troupe; S3 at http://127.0.0.1:3900, served by Garage (2.3 or newer, which creates
@@ -13,8 +15,8 @@
 # buckets and grants in Garage: Troupe follows within seconds. See docs/how-to/beside-garage.md.
 # Troupe's metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #
-# Keep the files: a restart needs the same ones. They are mounted with the mode that they have here, and the containers' users
-# are not their owner: restrict the folder (chmod 700), not the files.
+# Keep the files: a restart needs the same ones. The folder's mode protects them. Do not restrict the files themselves: the
+# containers' users are not their owner. Troupe's token can only read Garage's keys and buckets.
 
 services:
   k2v:
@@ -49,10 +51,9 @@ services:
     environment:
       GARAGE_DEFAULT_BUCKET: data
       GARAGE_RPC_SECRET_FILE: /run/secrets/rpc_secret
-      GARAGE_ADMIN_TOKEN_FILE: /run/secrets/garage_token
       GARAGE_ALLOW_WORLD_READABLE_SECRETS: "true"
     env_file: ["${TROUPE_SECRETS:-./secrets}/garage.env"]
-    secrets: [rpc_secret, garage_token]
+    secrets: [rpc_secret]
     restart: unless-stopped
     ports: ["127.0.0.1:3900:3900"]
     volumes:

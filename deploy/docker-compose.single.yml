@@ -1,12 +1,11 @@
 # One node that keeps its data in a volume. From the folder that holds deploy/:
 #
-#   mkdir -p deploy/secrets
+#   install -d -m 700 deploy/secrets
 #   echo "GK$(openssl rand -hex 12):$(openssl rand -hex 32)" > deploy/secrets/default_key
 #   docker compose -f deploy/docker-compose.single.yml up --build --wait
 #
 # It serves the bucket `data` at http://127.0.0.1:3904 to that key. Keep the file: a restart needs the same one.
-# It is mounted with the mode that it has here, and the container's user is not its owner: restrict the folder (chmod 700),
-# not the file.
+# The folder's mode protects it. Do not restrict the file itself: the container's user is not its owner.
 #
 # Its metrics are at http://127.0.0.1:3903/metrics; the admin API there needs a token.
 #

@@ -1,6 +1,6 @@
 # Three nodes in three zones, each with a copy of everything. From the folder that holds deploy/:
 #
-#   mkdir -p deploy/secrets
+#   install -d -m 700 deploy/secrets
 #   openssl rand -hex 32 > deploy/secrets/rpc_secret
 #   echo "GK$(openssl rand -hex 12):$(openssl rand -hex 32)" > deploy/secrets/default_key
 #   docker compose -f deploy/docker-compose.yml up --build --wait
@@ -10,8 +10,8 @@
 # three fails over when one is down: K2V_ENDPOINT=http://127.0.0.1:3904,http://127.0.0.1:3914,http://127.0.0.1:3924
 # Their metrics are at http://127.0.0.1:3903/metrics, :3913 and :3923; the admin API there needs a token.
 #
-# Keep the two files: a restart needs the same ones. They are mounted into the containers with the mode that they have
-# here, and the containers' user is not their owner: restrict the folder (chmod 700), not the files.
+# Keep the two files: a restart needs the same ones. The folder's mode protects them. Do not restrict the files
+# themselves: the containers' user is not their owner.
 
 x-node: &node
   build:

@@ -68,10 +68,24 @@ beside_garage() {
     compose config >"$scratch/parsed" || fail "$file is not a compose file"
     local wanted
     for wanted in "TROUPE_GARAGE__FOLLOW: http://s3:3903" "GARAGE_DEFAULT_BUCKET: data" "GARAGE_DEFAULT_ACCESS_KEY: ${key%%:*}" \
-        "GARAGE_DEFAULT_SECRET_KEY: '\?${key##*:}'\?" {TROUPE_GARAGE_,GARAGE}"_ADMIN_TOKEN_FILE: /run/secrets/garage_token"; do
+        "GARAGE_DEFAULT_SECRET_KEY: '\?${key##*:}'\?" "TROUPE_GARAGE__ADMIN_TOKEN_FILE: /run/secrets/garage_token"; do
         grep -q "$wanted" "$scratch/parsed" || fail "$file does not say '$wanted': $(cat "$scratch/parsed")"
     done
+    ! grep -q ' GARAGE_ADMIN_TOKEN' "$scratch/parsed" || fail "$file gives Garage a token that allows everything"
     file=
+}
+
+# The commands in the header of each file, without docker: its secrets must be there, in a folder that others cannot enter.
+headers() {
+    local header folder secret
+    for header in deploy/docker-compose{,.single,.garage}.yml; do
+        folder=$scratch/${header#deploy/}
+        (umask 022 && docker() { echo "$*"; } && eval "$(sed -n "s|deploy/secrets|$folder|;s/^#   //p" "$header")") >/dev/null
+        [ "$(stat --format %a "$folder")" = 700 ] || fail "the commands of $header leave secrets readable by all"
+        for secret in $(grep -oP 'secrets}/\K[\w.]+' "$header"); do
+            [ -s "$folder/$secret" ] || fail "the commands of $header do not make $secret"
+        done
+    done
 }
 
 start_three_nodes() {
@@ -216,6 +230,7 @@ if [ "${1:-}" = --bench ]; then
     benchmark "${@:2}"
     exit
 fi
+headers
 beside_garage
 [ "${1:-}" = --parse ] || {
     single_node
