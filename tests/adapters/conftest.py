@@ -1,46 +1,89 @@
-"""Points the suite of `limits` at Troupe. It lists its storages in the code, so Troupe takes the place of one."""
+"""Points the suite of `limits` at Troupe. It lists its storages in the code, so Troupe takes the place of one.
 
+That suite allows a request as little as 10 ms. A test that fails is run again with longer windows, and sleeps that
+are as much longer. The storage and the nodes always go by the real clock.
+"""
+
+import asyncio
+import os
+import time
+import urllib.request
 import uuid
-from unittest.mock import AsyncMock
+from types import SimpleNamespace
 
 import pytest
+from troupe_k2v._calls import Caller
 from troupe_k2v.adapters.limits import AsyncTroupeStorage, TroupeStorage
 
 STORAGES = {"memory://": TroupeStorage, "async+memory://": AsyncTroupeStorage}
+STRETCHES = (1, 4, 16, 32)
+PATIENCE = 120
+
+# For each method of a storage: the position of its argument `expiry`, and of the times in its result.
+TIMES = {
+    "incr": (1, ()),
+    "get_expiry": (None, None),
+    "acquire_entry": (2, ()),
+    "get_moving_window": (2, (0,)),
+    "acquire_sliding_window_entry": (2, ()),
+    "get_sliding_window": (1, (1, 3)),
+    "clear_sliding_window": (1, ()),
+}
 
 
-class Clock:
-    """Stands in for the module `time`. Sleeping moves it, and waiting for a node does not."""
+@pytest.fixture
+def requests(monkeypatch):
+    """The calls that the test makes."""
+    calls, call = [], Caller.call
+    monkeypatch.setattr(Caller, "call", lambda self, *args: calls.append(args[0]) or call(self, *args))
+    return calls
 
-    now = 1_800_000_000.25
 
-    def time(self):
-        self.now += 1e-6
-        return self.now
-
-    def sleep(self, seconds):
-        self.now += seconds
+@pytest.fixture
+def faulty():
+    """Gives the URL of an endpoint with a fault of tests/python_js/cluster.py."""
+    return lambda fault: (
+        urllib.request.urlopen(f"{os.environ['TROUPE_TEST_CONTROL']}/endpoint/{fault}", b"").read().decode()
+    )
 
 
 @pytest.fixture(autouse=True)
-def clock(request, monkeypatch):
-    """Moving and sliding windows go by the client's clock, and their tests allow a request as little as 10 ms."""
-    if request.cls and request.cls.__name__.endswith(("MovingWindow", "SlidingWindow", "Concurrency")):
-        clock = Clock()
-        for module in (request.cls.__module__, "tests.utils", "limits.strategies", "limits.aio.strategies"):
-            monkeypatch.setattr(f"{module}.time", clock)
-        monkeypatch.setattr("troupe_k2v.adapters.limits.time", clock)
-        monkeypatch.setattr("tests.utils.asyncio", AsyncMock(sleep=AsyncMock(side_effect=clock.sleep)))
+def stretch(request, monkeypatch):
+    if not (storage := parameters(request.node).get("expected_instance")):
+        return
+    factor = STRETCHES[len(request.node.user_properties)]
+    request.node.user_properties.append(("stretch", factor))
+    if factor == 1:
+        return
+    slow = SimpleNamespace(time=lambda: time.time() / factor, sleep=lambda seconds: time.sleep(seconds * factor))
+    for module in (request.cls.__module__, "tests.utils", "limits.strategies", "limits.aio.strategies"):
+        monkeypatch.setattr(f"{module}.time", slow)
+    for name, positions in TIMES.items():
+        monkeypatch.setattr(storage, name, stretched(getattr(storage, name), factor, *positions))
+
+
+def stretched(method, factor, expiry, times):
+    def convert(result):
+        if times is None:
+            return result / factor
+        return tuple(each / factor if n in times else each for n, each in enumerate(result)) if times else result
+
+    async def convert_later(result):
+        return convert(await result)
+
+    def call(self, *args, **kwargs):
+        result = method(self, *(each * factor if n == expiry else each for n, each in enumerate(args)), **kwargs)
+        return convert_later(result) if asyncio.iscoroutine(result) else convert(result)
+
+    return call
 
 
 def pytest_collection_modifyitems(items):
     items[:] = [item for item in items if parameters(item).get("uri", "memory://") in STORAGES]
     for item in items:
         if storage := STORAGES.get(parameters(item).get("uri")):
-            parameters(item)["expected_instance"] = storage
-            if item.cls.__name__.endswith("FixedWindow"):
-                # A fixed window ends by the cluster's clock, which a busy machine may not keep up with.
-                item.add_marker(pytest.mark.flaky(max_runs=4), append=False)
+            parameters(item).update(expected_instance=storage, args={"deadline": PATIENCE})
+            item.add_marker(pytest.mark.flaky(max_runs=len(STRETCHES)), append=False)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -48,6 +91,12 @@ def pytest_runtest_setup(item):
     """Each run of a test begins with an empty storage."""
     if storage := parameters(item).get("expected_instance"):
         parameters(item)["uri"] = f"{storage.STORAGE_SCHEME[0]}://{uuid.uuid4()}"
+
+
+def pytest_terminal_summary(terminalreporter):
+    for report in terminalreporter.stats.get("passed", ()):
+        if len(report.user_properties) > 1:
+            terminalreporter.line(f"needed {report.user_properties[-1][1]} times longer windows: {report.head_line}")
 
 
 def parameters(item):

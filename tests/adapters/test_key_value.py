@@ -4,14 +4,16 @@ import asyncio
 import uuid
 
 import pytest
+from conftest import PATIENCE
 from key_value.aio.errors import InvalidTTLError, SerializationError
-from troupe_k2v import InvalidRequest
+from troupe_k2v import InvalidRequest, OutcomeUnknown
 from troupe_k2v.adapters._namespace import digest
 from troupe_k2v.adapters.key_value import TroupeStore
 
 
 @pytest.fixture
-def store():
+def store(monkeypatch):
+    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", PATIENCE)
     return TroupeStore(default_collection=uuid.uuid4().hex)
 
 
@@ -37,7 +39,7 @@ async def test_the_last_of_a_repeated_key_stays(store):
 
 
 async def test_more_than_a_transaction_takes_is_split(store):
-    keys = [key for key in map(str, range(20_000)) if digest(key).startswith("0")][:1001]
+    keys = [*map(str, range(1001))]
     await store.put_many(keys, [{"n": 1}] * 1001)
     with pytest.raises(InvalidRequest):
         await store.put_many(keys[:2], [{"n": 2}, {"n": "x" * 2**20}])
@@ -74,3 +76,23 @@ async def test_a_refused_entry_leaves_the_old_one(store):
         with pytest.raises(error):
             await store.put("a", {"n": value}, ttl=ttl)
     assert await store.get("a") == {"n": 1}
+
+
+async def test_a_call_on_many_keys_is_one_request(store, requests):
+    keys = [*map(str, range(50))]
+    await store.put_many(keys, [{}] * 50)
+    assert (await store.get_many(keys), await store.delete_many(keys), len(requests)) == ([{}] * 50, 50, 3)
+
+
+async def test_a_read_that_exceeds_a_response_is_split(store, monkeypatch):
+    values = [{"n": "x" * 4000}] * 4
+    await store.put_many([*"abcd"], values)
+    monkeypatch.setattr("troupe_k2v._limits.RESPONSE_BYTES_MAX", 10_000)
+    assert await store.get_many([*"abcd"]) == values
+
+
+async def test_a_write_fails_by_its_deadline(monkeypatch, faulty):
+    monkeypatch.setenv("K2V_ENDPOINT", faulty("silent"))
+    monkeypatch.setattr("troupe_k2v.adapters.key_value.DEADLINE", 0.5)
+    with pytest.raises(OutcomeUnknown, match="within 0.5 s"):
+        await TroupeStore().put("a", {})

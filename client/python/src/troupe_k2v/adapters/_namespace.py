@@ -1,23 +1,23 @@
 """Where the adapters keep a library's flat keys. This is a stored format: a change hides the existing items.
 
-    partition key   ADAPTER/NAME/…/H    each name percent-encoded; H is the first hex digit of the key's SHA-256
-    sort key        =KEY                or #SHA-256, if K2V would refuse the key
+    partition key   ADAPTER/NAME/…/    each name percent-encoded
+    sort key        =KEY               or #SHA-256, if K2V would refuse the key
 
-No namespace contains another, so clearing one touches no other. Its sixteen partitions spread the load over the nodes,
-and are few enough to be visited one by one.
+A namespace is one partition, so that one transaction writes many keys.
 """
 
 import hashlib
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
 from urllib.parse import quote
 
-from .. import _bucket, _partition
+from .. import Item, K2VError, Op, Result, _bucket, _partition
 from .._effects import Steps
-from .._errors import InvalidRequest
 from .._limits import OPERATIONS_MAX
 from .._partition import BasePartition
-from .._transaction import Op
+
+E = TypeVar("E")
+T = TypeVar("T")
 
 SORT_KEY_BYTES_MAX = 1024
 """K2V's limit. A longer key is stored under its hash."""
@@ -36,61 +36,57 @@ def path(*names: str) -> str:
     return "".join(f"{s}/" if len(s) <= SEGMENT_BYTES_MAX else f"#{digest(s)}/" for s in segments)
 
 
+def sort_key(key: str) -> str:
+    data = key.encode(errors="replace")
+    return f"={key}" if len(data) < SORT_KEY_BYTES_MAX and data.decode() == key else f"#{digest(key)}"
+
+
 class Namespace:
     """Its methods are operations, which an adapter runs with the blocking or the asyncio driver."""
 
     def __init__(self, bucket: _bucket.BaseBucket, *names: str) -> None:
-        self._bucket = bucket
         self._caller = bucket._caller
-        self._prefix = path(*names)
+        self.partition = BasePartition(self._caller, path(*names))
 
-    def locate(self, key: str) -> tuple[BasePartition, str]:
-        """The partition and the sort key of any string."""
-        data, hashed = key.encode(errors="replace"), digest(key)
-        fits = len(data) < SORT_KEY_BYTES_MAX and data.decode() == key
-        return BasePartition(self._caller, self._prefix + hashed[0]), f"={key}" if fits else f"#{hashed}"
-
-    def partitions(self) -> list[BasePartition]:
-        return [BasePartition(self._caller, f"{self._prefix}{digit:x}") for digit in range(16)]
-
-    def read(self, keys: Iterable[str]) -> Steps[list[bytes | None]]:
-        """The value of each key, with one request for each thousand."""
-        pairs = [(partition.key, sort_key) for partition, sort_key in map(self.locate, keys)]
-        items = []
-        for start in range(0, len(pairs), OPERATIONS_MAX):
-            items += yield from _bucket.read(self._bucket, pairs[start : start + OPERATIONS_MAX])
-        return [item.value() if item else None for item in items]
+    def read(self, keys: Iterable[str]) -> Steps[list[Item | None]]:
+        return read(self.partition, map(sort_key, keys))
 
     def write(self, keys: Iterable[str], op: Callable[[str, str], Op]) -> Steps[int]:
-        """Applies `op(key, sort_key)` once for each key, not in one step. Returns how many of the items existed."""
-        groups, existed = defaultdict(list), 0
-        for key in dict.fromkeys(keys):
-            partition, sort_key = self.locate(key)
-            groups[partition].append(op(key, sort_key))
-        for partition, ops in groups.items():
-            existed += yield from _apply(partition, ops)
-        return existed
+        """Applies `op(key, sort_key)` once for each key. Returns how many of the items existed."""
+        return _existed((yield from apply(self.partition, [op(key, sort_key(key)) for key in dict.fromkeys(keys)])))
 
     def delete(self, keys: Iterable[str]) -> Steps[int]:
         return self.write(keys, lambda _, sort_key: Op.delete(sort_key))
 
     def clear(self) -> Steps[int]:
         """Deletes by transactions: `delete_range` would leave an item alive that is touched at the same time."""
-        existed = 0
-        for partition in self.partitions():
-            pager = _partition.key_pager(partition, {})
-            while page := (yield from pager.next_page()):
-                existed += yield from _apply(partition, [Op.delete(sort_key) for sort_key in page])
+        existed, pager = 0, _partition.key_pager(self.partition, {})
+        while page := (yield from pager.next_page()):
+            existed += _existed((yield from apply(self.partition, [*map(Op.delete, page)])))
         return existed
 
 
-def _apply(partition: BasePartition, ops: Sequence[Op]) -> Steps[int]:
-    """Halves the operations until they fit into transactions. Only the cluster knows the size of the present items."""
-    if len(ops) <= OPERATIONS_MAX:
+def read(partition: BasePartition, sort_keys: Iterable[str]) -> Steps[list[Item | None]]:
+    pairs = [(partition.key, key) for key in sort_keys]
+    return _in_halves(lambda some: _bucket.read(partition, some), pairs)  # type: ignore[arg-type]  # It has a caller.
+
+
+def apply(partition: BasePartition, ops: Sequence[Op]) -> Steps[list[Result]]:
+    """Applies the operations in their order: in one transaction, if they fit."""
+    return _in_halves(lambda some: _partition.transact(partition, some), ops)
+
+
+def _existed(results: list[Result]) -> int:
+    return sum(bool(result.existed) for result in results)
+
+
+def _in_halves(request: Callable[[Sequence[E]], Steps[list[T]]], elements: Sequence[E]) -> Steps[list[T]]:
+    """Halves the elements until they fit into requests. Only the cluster knows the size of the present items."""
+    if len(elements) <= OPERATIONS_MAX:
         try:
-            return sum(bool(result.existed) for result in (yield from _partition.transact(partition, ops)))
-        except InvalidRequest as error:
-            if error.status != 413 or len(ops) == 1:
+            return (yield from request(elements)) if elements else []
+        except K2VError as error:
+            if len(elements) == 1 or not (error.status == 413 or error.code == "ResponseTooLarge"):
                 raise
-    middle = len(ops) // 2
-    return (yield from _apply(partition, ops[:middle])) + (yield from _apply(partition, ops[middle:]))
+    middle = len(elements) // 2
+    return (yield from _in_halves(request, elements[:middle])) + (yield from _in_halves(request, elements[middle:]))

@@ -1,30 +1,32 @@
-"""Django's cache and sessions.
-
-    CACHES = {"default": {"BACKEND": "troupe_k2v.adapters.django.TroupeCache"}}
-    SESSION_ENGINE = "troupe_k2v.adapters.django"
-
-Both use the `Bucket` in the setting `TROUPE_BUCKET`, or else `Bucket.from_env()`.
-"""
+"""Django's cache and sessions. Both use the `Bucket` in the setting `TROUPE_BUCKET`, or else `Bucket.from_env()`."""
 
 import functools
 import logging
 import pickle
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
 
-from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.crypto import get_random_string
+from django.utils.crypto import constant_time_compare, get_random_string, salted_hmac
 
-from .. import NEVER, Bucket, InvalidRequest, Item, Op, Partition, PreconditionFailed
+from .. import NEVER, Bucket, InvalidRequest, Item, K2VError, Op, Partition, PreconditionFailed
 from .._arguments import OMITTED, ExpiresIn, Omitted, check
 from .._blocking import as_method
 from .._limits import VALUE_YEARS_MAX
-from ._namespace import Namespace, digest
+from . import _in_thread
+from ._deadline import DEADLINE, with_deadline
+from ._namespace import Namespace, digest, sort_key
+
+CACHE_OPTIONS = {"DEADLINE": 2, "IGNORE_EXCEPTIONS": False}
+"""With their defaults: the seconds that a request may take, and whether a failure is logged and taken for a miss."""
+
+SIGNATURE_BYTES = 32
+
+_MISS = object()
 
 # Django makes a cache for each thread or task, and a session store for each request. They share the connections.
 _bucket_from_env = functools.cache(Bucket.from_env)
@@ -33,31 +35,26 @@ _read, _write = as_method(Namespace.read), as_method(Namespace.write)
 _delete, _clear = as_method(Namespace.delete), as_method(Namespace.clear)
 
 
-def _in_thread(name: str) -> Callable[..., Any]:
-    async def method(self: object, *args: Any, **kwargs: Any) -> Any:
-        return await sync_to_async(getattr(self, name))(*args, **kwargs)
-
-    return method
-
-
 class TroupeCache(BaseCache):
     """Caches share their items, and a `clear`, only if they have the same `LOCATION` and `KEY_PREFIX`."""
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
-        if not isinstance(location, str) or ":" in location or params.get("OPTIONS"):
-            raise ImproperlyConfigured("TroupeCache takes a name as LOCATION, and no OPTIONS: set TROUPE_BUCKET")
-        self._location = location
+        self._location, self._options = location, {**CACHE_OPTIONS, **params.get("OPTIONS", {})}
+        if not isinstance(location, str) or ":" in location or len(self._options) > len(CACHE_OPTIONS):
+            rule = f"TroupeCache takes a name as LOCATION, and as OPTIONS only {' and '.join(CACHE_OPTIONS)}"
+            raise ImproperlyConfigured(f"{rule}: set TROUPE_BUCKET")
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        partition, sort_key = self._locate(key, version)
-        data = partition.get(sort_key).value()
-        return default if data is None else _decode(data)
+        return self.get_many([key], version).get(key, default)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         named = {key: self.make_and_validate_key(key, version) for key in keys}
-        found = zip(named, _read(self._items, named.values()), strict=True)
-        return {key: _decode(data) for key, data in found if data is not None}
+        with self._failure_as_miss():
+            items = zip(named, _read(self._items, named.values()), strict=True)
+            found = {key: _decode(item.value() or b"") for key, item in items if item}
+            return {key: value for key, value in found.items() if value is not _MISS}
+        return {}
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         self.set_many({key: value}, timeout, version)
@@ -65,57 +62,62 @@ class TroupeCache(BaseCache):
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
-        """Returns the keys whose values are too large. Their older values are deleted, so that none is served."""
+        """Returns the keys that were not stored. If a value finds no room, the older one is deleted."""
         values = {self.make_and_validate_key(key, version): _encode(value) for key, value in data.items()}
-        try:
-            _write(self._items, values, lambda key, sort_key: _store(sort_key, values[key], self._seconds(timeout)))
-            return []
-        except InvalidRequest as error:
-            if error.status != 413:
+        with self._failure_as_miss():
+            try:
+                _write(self._items, values, lambda key, sort_key: _store(sort_key, values[key], self._seconds(timeout)))
+                return []
+            except K2VError as error:
+                if error.status == 413 and len(data) > 1:
+                    return [key for key, value in data.items() if self.set_many({key: value}, timeout, version)]
+                if _lacks_room(error):
+                    _delete(self._items, values)
                 raise
-        if len(data) > 1:
-            return [key for key, value in data.items() if self.set_many({key: value}, timeout, version)]
-        logging.getLogger(__name__).warning("the value of %r is too large to be cached", *data)
-        _delete(self._items, values)
         return list(data)
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        partition, sort_key = self._locate(key, version)
-        try:
-            partition.transact([_store(sort_key, _encode(value), self._seconds(timeout), "absent")])
-        except (PreconditionFailed, InvalidRequest) as error:
-            if error.status not in (412, 413):
-                raise
-            return False
-        return True
+        op = _store(self._sort_key(key, version), _encode(value), self._seconds(timeout), "absent")
+        with self._failure_as_miss(), suppress(PreconditionFailed):
+            self._partition.transact([op])
+            return True
+        return False
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        partition, sort_key = self._locate(key, version)
-        expiry = _expiry(self._seconds(timeout))
-        return partition.touch(sort_key, expires_in=expiry) if expiry else bool(partition.delete(sort_key))
+        if not (expiry := _expiry(self._seconds(timeout))):
+            return self.delete(key, version)
+        with self._failure_as_miss():
+            return self._partition.touch(self._sort_key(key, version), expires_in=expiry)
+        return False
 
     def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """Atomic, and keeps the expiry. The cluster adds integers of 64 bits, and this process any other numbers."""
 
         def add(item: Item) -> bytes:
-            if (data := item.value()) is None:
-                raise ValueError(f"Key '{key}' not found")
-            return _encode(_decode(data) + delta)
+            if (value := _decode(item.value() or b"")) is _MISS:
+                raise missing
+            return _encode(value + delta)
 
-        partition, sort_key = self._locate(key, version)
-        if _is_counter(delta):
-            with suppress(PreconditionFailed):
-                return partition.transact([Op.incr(sort_key, delta, condition="exists")])[0].sum
-        return _decode(partition.update(sort_key, add))
+        counter, missing = self._sort_key(key, version), ValueError(f"Key '{key}' not found")
+        with self._failure_as_miss():
+            if _is_counter(delta):
+                with suppress(PreconditionFailed):
+                    return self._partition.transact([Op.incr(counter, delta, condition="exists")])[0].sum
+            return _decode(self._partition.update(counter, add))
+        raise missing
 
     def delete(self, key: str, version: int | None = None) -> bool:
-        return bool(_delete(self._items, [self.make_and_validate_key(key, version)]))
+        with self._failure_as_miss():
+            return bool(self._partition.delete(self._sort_key(key, version)))
+        return False
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        _delete(self._items, [self.make_and_validate_key(key, version) for key in keys])
+        with self._failure_as_miss():
+            _delete(self._items, [self.make_and_validate_key(key, version) for key in keys])
 
     def clear(self) -> None:
-        _clear(self._items)
+        with self._failure_as_miss():
+            _clear(self._items)
 
     # The base class would go key by key, and its `aincr` reads and then sets, which loses increments.
     aincr, aget_many, aset_many, adelete_many = map(_in_thread, ("incr", "get_many", "set_many", "delete_many"))
@@ -123,11 +125,24 @@ class TroupeCache(BaseCache):
     @property
     def _items(self) -> Namespace:
         """Not made in `__init__`: every management command makes the caches, also where there are no credentials."""
-        return Namespace(_bucket(), "django-cache", self._location, str(self.key_prefix))
+        return Namespace(_bucket(self._options["DEADLINE"]), "django-cache", self._location, str(self.key_prefix))
 
-    def _locate(self, key: str, version: int | None) -> tuple[Partition, str]:
-        partition, sort_key = self._items.locate(self.make_and_validate_key(key, version))
-        return _bucket()[partition.key], sort_key
+    @property
+    def _partition(self) -> Partition:
+        return _bucket(self._options["DEADLINE"])[self._items.partition.key]
+
+    def _sort_key(self, key: str, version: int | None) -> str:
+        return sort_key(self.make_and_validate_key(key, version))
+
+    @contextmanager
+    def _failure_as_miss(self) -> Iterator[None]:
+        try:
+            yield
+        except K2VError as error:
+            is_ignored = self._options["IGNORE_EXCEPTIONS"] and not isinstance(error, InvalidRequest)
+            if not (is_ignored or _lacks_room(error)):
+                raise
+            logging.getLogger(__name__).warning("the cache failed: %s", error)
 
     def _seconds(self, timeout: Any) -> Any:
         return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
@@ -174,12 +189,17 @@ class SessionStore(SessionBase):
         """The cluster deletes expired sessions by itself."""
 
 
-def _bucket() -> Bucket:
-    return check("TROUPE_BUCKET", getattr(settings, "TROUPE_BUCKET", None) or _bucket_from_env(), Bucket)
+def _bucket(deadline: float) -> Bucket:
+    bucket = check("TROUPE_BUCKET", getattr(settings, "TROUPE_BUCKET", None) or _bucket_from_env(), Bucket)
+    return with_deadline(bucket, deadline)
 
 
 def _session(session_key: str) -> Partition:
-    return _bucket()[f"django-session/{digest(session_key)}"]
+    return _bucket(DEADLINE)[f"django-session/{digest(session_key)}"]
+
+
+def _lacks_room(error: K2VError) -> bool:
+    return error.status in (413, 507) or error.code == "QuotaExceeded"
 
 
 def _store(sort_key: str, data: bytes | str, seconds: float | None, condition: str | Omitted = OMITTED) -> Op:
@@ -199,8 +219,21 @@ def _is_counter(value: object) -> bool:
 
 
 def _encode(value: Any) -> bytes:
-    return b"%d" % value if _is_counter(value) else pickle.dumps(value, protocol=5)
+    if _is_counter(value):
+        return b"%d" % value
+    data = pickle.dumps(value, protocol=5)
+    return data + _signature(data, settings.SECRET_KEY)
 
 
-def _decode(data: bytes) -> Any:
-    return pickle.loads(data) if data.startswith(pickle.PROTO) else int(data)
+def _decode(stored: bytes) -> Any:
+    """A pickle runs code, so one that this application has not signed is a miss."""
+    with suppress(ValueError):
+        return int(stored)
+    data, signature = stored[:-SIGNATURE_BYTES], stored[-SIGNATURE_BYTES:]
+    secrets = (settings.SECRET_KEY, *settings.SECRET_KEY_FALLBACKS)
+    is_signed = any(constant_time_compare(signature, _signature(data, secret)) for secret in secrets)
+    return pickle.loads(data) if is_signed else _MISS
+
+
+def _signature(data: bytes, secret: str) -> bytes:
+    return bytes(salted_hmac(__name__, data, secret, algorithm="sha256").digest())

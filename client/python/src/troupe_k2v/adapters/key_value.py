@@ -7,6 +7,7 @@ from key_value.aio.stores.base import BaseDestroyCollectionStore, BaseEnumerateK
 from .. import NEVER, AsyncBucket, Op
 from .._arguments import OMITTED, Omitted, check
 from .._asyncio import as_method
+from ._deadline import DEADLINE, with_deadline
 from ._namespace import Namespace
 
 _read, _write = as_method(Namespace.read), as_method(Namespace.write)
@@ -18,14 +19,15 @@ class TroupeStore(BaseEnumerateKeysStore, BaseDestroyCollectionStore):
 
     def __init__(self, bucket: AsyncBucket | Omitted = OMITTED, *, default_collection: str | None = None) -> None:
         self._bucket = AsyncBucket.from_env() if bucket is OMITTED else check("bucket", bucket, AsyncBucket)
+        self._bucket = with_deadline(self._bucket, DEADLINE)
         super().__init__(default_collection=default_collection, stable_api=True)
 
     async def _get_managed_entry(self, *, collection: str, key: str) -> ManagedEntry | None:
         return (await self._get_managed_entries(collection=collection, keys=[key]))[0]
 
     async def _get_managed_entries(self, *, collection: str, keys: Sequence[str]) -> list[ManagedEntry | None]:
-        values = await _read(self._items(collection), keys)
-        return [None if data is None else self._serialization_adapter.load_json(data.decode()) for data in values]
+        items = await _read(self._items(collection), keys)
+        return [self._serialization_adapter.load_json(item.text() or "") if item else None for item in items]
 
     async def _put_managed_entry(self, *, collection: str, key: str, managed_entry: ManagedEntry) -> None:
         await self._put_managed_entries(collection=collection, keys=[key], managed_entries=[managed_entry])
@@ -50,12 +52,12 @@ class TroupeStore(BaseEnumerateKeysStore, BaseDestroyCollectionStore):
 
     async def _get_collection_keys(self, *, collection: str, limit: int | None = None) -> list[str]:
         keys: list[str] = []
-        for partition in (self._bucket[each.key] for each in self._items(collection).partitions()):
-            async for sort_key in partition.keys(limit=None if limit is None else limit - len(keys)):
-                if sort_key.startswith("="):
-                    keys.append(sort_key[1:])
-                elif entry := (await partition.get(sort_key)).json():
-                    keys.append(entry["key"])
+        partition = self._bucket[self._items(collection).partition.key]
+        async for sort_key in partition.keys(limit=limit):
+            if sort_key.startswith("="):
+                keys.append(sort_key[1:])
+            elif entry := (await partition.get(sort_key)).json():
+                keys.append(entry["key"])
         return keys
 
     async def _delete_collection(self, *, collection: str) -> bool:

@@ -1,13 +1,12 @@
 """A storage for `limits`, with its three strategies. The import registers `troupe://NAME` and `async+troupe://NAME`.
 
-The optional name keeps applications apart. The option `bucket` replaces `Bucket.from_env()`.
+The optional name keeps applications apart. The option `bucket` replaces `Bucket.from_env()`, and `deadline` is
+how many seconds a request may take.
 """
-
-# mypy expects each method to accept any `Storage` as `self`.
-# mypy: disable-error-code="arg-type"
 
 import math
 import time
+from contextlib import suppress
 from typing import Any
 
 from limits import storage
@@ -15,11 +14,12 @@ from limits.aio import storage as aio
 from limits.errors import ConfigurationError
 from limits.storage.base import TimestampedSlidingWindow
 
-from .. import Bucket, Item, K2VError, PreconditionFailed, _asyncio, _blocking, _partition
+from .. import Bucket, Item, K2VError, Op, PreconditionFailed, _asyncio, _blocking, _partition
 from .._arguments import OMITTED, Omitted, check
 from .._bucket import BaseBucket
 from .._effects import Steps
-from ._namespace import Namespace
+from ._deadline import DEADLINE, with_deadline
+from ._namespace import Namespace, digest, sort_key
 
 MARGIN = 60
 """Moving and sliding windows are kept this many seconds longer, for processes whose clocks are behind."""
@@ -33,40 +33,51 @@ class _Operations(TimestampedSlidingWindow):
     """What both storages share. Each strategy has its own items, so an application can change from one to another."""
 
     def __init__(
-        self, uri: str = "troupe://", wrap_exceptions: bool = False, *, bucket: BaseBucket | Omitted = OMITTED
+        self,
+        uri: str = "troupe://",
+        wrap_exceptions: bool = False,
+        *,
+        bucket: BaseBucket | Omitted = OMITTED,
+        deadline: float = DEADLINE,
     ) -> None:
         super().__init__(uri, wrap_exceptions)  # type: ignore[call-arg]  # The next class is a `Storage`.
         name = uri.partition("://")[2]
         if set(name) & set(":@?"):
             raise ConfigurationError("troupe:// takes a name, not an address: set K2V_ENDPOINT, or the option `bucket`")
         bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, BaseBucket)
-        self._items, self._caller = Namespace(bucket, "limits", name), bucket._caller
+        bucket = with_deadline(bucket, deadline)
+        self._caller = bucket._caller
+        # Sixteen partitions spread the load over the nodes, and are few enough for `reset`.
+        self._namespaces = {digit: Namespace(bucket, "limits", name, digit) for digit in "0123456789abcdef"}
 
     @property
     def base_exceptions(self) -> type[Exception]:
         return K2VError
 
     def _incr(self, key: str, expiry: int, amount: int = 1) -> Steps[int]:
-        return _partition.incr(*self._items.locate(f"fixed/{key}"), amount, expires_in=expiry)
+        return _partition.incr(*self._locate("fixed", key), amount, expires_in=expiry)
 
     def _get(self, key: str) -> Steps[int]:
-        return int((yield from self._item(f"fixed/{key}")).json(0))
+        return _count((yield from _partition.get(*self._locate("fixed", key))))
 
     def _get_expiry(self, key: str) -> Steps[float]:
-        return next(iter((yield from self._item(f"fixed/{key}")).expires), None) or time.time()
+        return next(iter((yield from _partition.get(*self._locate("fixed", key))).expires), None) or time.time()
 
     def _check(self) -> Steps[bool]:
         try:
-            yield from self._item("check")
+            yield from _partition.get(*self._locate("check", ""))
         except K2VError:
             return False
         return True
 
     def _reset(self) -> Steps[int]:
-        return self._items.clear()
+        existed = 0
+        for namespace in self._namespaces.values():
+            existed += yield from namespace.clear()
+        return existed
 
     def _clear(self, key: str) -> Steps[None]:
-        yield from self._items.delete([f"fixed/{key}", f"moving/{key}"])
+        yield from self._namespace(key).delete([f"fixed/{key}", f"moving/{key}"])
 
     def _acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> Steps[bool]:
         def append(item: Item) -> list[Any]:
@@ -76,72 +87,78 @@ class _Operations(TimestampedSlidingWindow):
             return hits
 
         try:
-            yield from _partition.update(*self._items.locate(f"moving/{key}"), append, expires_in=expiry + MARGIN)
+            yield from _partition.update(*self._locate("moving", key), append, expires_in=expiry + MARGIN)
         except _WindowFull:
             return False
         return True
 
     def _get_moving_window(self, key: str, limit: int, expiry: int) -> Steps[tuple[float, int]]:
-        hits = _recent((yield from self._item(f"moving/{key}")), expiry)
+        hits = _recent((yield from _partition.get(*self._locate("moving", key))), expiry)
         return min((at for at, _ in hits), default=time.time()), sum(cost for _, cost in hits)
 
     def _acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> Steps[bool]:
-        now = time.time()
-        keys = self.sliding_window_keys(f"sliding/{key}", expiry, now)
-        previous, current = (int(data or 0) for data in (yield from self._items.read(keys)))
-        room = limit - math.floor(previous * (1 - now % expiry / expiry))
-        if current + amount > room:
-            return False
-        try:
-            yield from _partition.incr(*self._items.locate(keys[1]), amount, max=room, expires_in=2 * expiry + MARGIN)
-        except PreconditionFailed:
-            return False
-        return True
+        """A hit counts only while no later window has begun, so the count of the previous one is final."""
+        namespace, now = self._namespace(key), 0.0
+        while True:
+            now = max(now, time.time())
+            keys = _windows(key, expiry, now)
+            previous, current, following = yield from namespace.read(keys)
+            if following:
+                now = (now // expiry + 1) * expiry
+                continue
+            room = limit - math.floor(_count(previous) * (1 - now % expiry / expiry))
+            if _count(current) + amount > room:
+                return False
+            earlier, counter, later = map(sort_key, keys)
+            checks = [Op.check(earlier, previous.etag if previous else "absent"), Op.check(later, "absent")]
+            hit = Op.incr(counter, amount, max=room, expires_in=2 * expiry + MARGIN)
+            with suppress(PreconditionFailed):
+                yield from _partition.transact(namespace.partition, [*checks, hit])
+                return True
 
     def _get_sliding_window(self, key: str, expiry: int) -> Steps[tuple[int, float, int, float]]:
+        began = time.time()
+        counts = [*map(_count, (yield from self._namespace(key).read(_windows(key, expiry, began))))]
+        # The window may have moved during the read.
         now = time.time()
-        keys = self.sliding_window_keys(f"sliding/{key}", expiry, now)
-        previous, current = (int(data or 0) for data in (yield from self._items.read(keys)))
-        remaining = max(0, now - now % expiry + expiry - time.time())
+        previous, current, *_ = counts[max(0, int(now // expiry - began // expiry)) :] + [0, 0]
+        remaining = expiry - now % expiry
         return previous, remaining if previous else 0, current, remaining + expiry
 
     def _clear_sliding_window(self, key: str, expiry: int) -> Steps[None]:
-        yield from self._items.delete(self.sliding_window_keys(f"sliding/{key}", expiry, time.time()))
+        yield from self._namespace(key).delete(_windows(key, expiry, time.time()))
 
-    def _item(self, key: str) -> Steps[Item]:
-        return _partition.get(*self._items.locate(key))
+    def _namespace(self, key: str) -> Namespace:
+        return self._namespaces[digest(key)[0]]
+
+    def _locate(self, strategy: str, key: str) -> tuple[_partition.BasePartition, str]:
+        return self._namespace(key).partition, sort_key(f"{strategy}/{key}")
+
+
+def _methods(as_method: Any) -> dict[str, Any]:
+    """The operation `_NAME` for each abstract method of a storage."""
+    interfaces = storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport
+    names = {name for interface in interfaces for name in interface.__abstractmethods__} - {"base_exceptions"}
+    return {name: as_method(getattr(_Operations, f"_{name}")) for name in names}
 
 
 class TroupeStorage(_Operations, storage.Storage, storage.MovingWindowSupport, storage.SlidingWindowCounterSupport):
     STORAGE_SCHEME = ["troupe"]
-
-    incr = _blocking.as_method(_Operations._incr)
-    get = _blocking.as_method(_Operations._get)
-    get_expiry = _blocking.as_method(_Operations._get_expiry)
-    check = _blocking.as_method(_Operations._check)
-    reset = _blocking.as_method(_Operations._reset)
-    clear = _blocking.as_method(_Operations._clear)
-    acquire_entry = _blocking.as_method(_Operations._acquire_entry)
-    get_moving_window = _blocking.as_method(_Operations._get_moving_window)
-    acquire_sliding_window_entry = _blocking.as_method(_Operations._acquire_sliding_window_entry)
-    get_sliding_window = _blocking.as_method(_Operations._get_sliding_window)
-    clear_sliding_window = _blocking.as_method(_Operations._clear_sliding_window)
+    vars().update(_methods(_blocking.as_method))
 
 
 class AsyncTroupeStorage(_Operations, aio.Storage, aio.MovingWindowSupport, aio.SlidingWindowCounterSupport):
     STORAGE_SCHEME = ["async+troupe"]
+    vars().update(_methods(_asyncio.as_method))
 
-    incr = _asyncio.as_method(_Operations._incr)
-    get = _asyncio.as_method(_Operations._get)
-    get_expiry = _asyncio.as_method(_Operations._get_expiry)
-    check = _asyncio.as_method(_Operations._check)
-    reset = _asyncio.as_method(_Operations._reset)
-    clear = _asyncio.as_method(_Operations._clear)
-    acquire_entry = _asyncio.as_method(_Operations._acquire_entry)
-    get_moving_window = _asyncio.as_method(_Operations._get_moving_window)
-    acquire_sliding_window_entry = _asyncio.as_method(_Operations._acquire_sliding_window_entry)
-    get_sliding_window = _asyncio.as_method(_Operations._get_sliding_window)
-    clear_sliding_window = _asyncio.as_method(_Operations._clear_sliding_window)
+
+def _windows(key: str, expiry: int, now: float) -> list[str]:
+    """The counters of the previous, the current and the following sliding window."""
+    return [f"sliding/{key}/{int(now // expiry) + step}" for step in (-1, 0, 1)]
+
+
+def _count(item: Item | None) -> int:
+    return int(item.json()) if item else 0
 
 
 def _recent(item: Item, expiry: int) -> list[tuple[float, int]]:
