@@ -2,15 +2,22 @@
 
 import operator
 import os
+import time
 import uuid
+from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Annotated, TypedDict
 
+import ormsgpack
 import pytest
+from langgraph.channels.delta import DeltaChannel
 from langgraph.checkpoint.conformance import checkpointer_test, validate
 from langgraph.checkpoint.conformance.capabilities import BASE_CAPABILITIES, Capability
+from langgraph.checkpoint.memory import InMemorySaver
+from langgraph.checkpoint.serde.jsonplus import EXT_CONSTRUCTOR_SINGLE_ARG, JsonPlusSerializer
 from langgraph.graph import START, StateGraph
 from langgraph.types import Command, interrupt
-from troupe_k2v import Bucket
+from troupe_k2v import Bucket, InvalidRequest
 from troupe_k2v.adapters.langgraph import TroupeSaver
 
 
@@ -25,8 +32,42 @@ def graph(name):
     return outer.compile(checkpointer=TroupeSaver(name=name))
 
 
+class Chat(TypedDict):
+    document: object
+    log: Annotated[list, operator.add]
+
+
+class DeltaChat(TypedDict):
+    log: Annotated[list, DeltaChannel(lambda log, writes: sum(writes, log), snapshot_frequency=5)]
+
+
+@dataclass
+class Note:
+    text: str
+
+
+def chat(saver, state=Chat):
+    builder = StateGraph(state).add_node("answer", lambda _: {"log": ["answer"]}, input_schema=state)
+    return builder.add_edge(START, "answer").compile(checkpointer=saver)
+
+
 def thread(thread_id):
     return {"configurable": {"thread_id": thread_id}}
+
+
+def stored(name):
+    return list(Bucket.from_env()[f"langgraph/{name}/a/"].items())
+
+
+def stored_bytes(name):
+    return sum(len(item.sort_key) + len(item.value()) for item in stored(name))
+
+
+def history(agent):
+    return [
+        (state.values, state.next, [task.result for task in state.tasks])
+        for state in agent.get_state_history(thread("a"))
+    ]
 
 
 @pytest.mark.parametrize("capability", Capability)
@@ -35,7 +76,7 @@ async def test_conformance(capability):
     async def saver():
         yield TroupeSaver(name=uuid.uuid4().hex)
 
-    if capability not in BASE_CAPABILITIES:
+    if capability not in {*BASE_CAPABILITIES, Capability.PRUNE}:
         pytest.skip(f"{capability.value} is optional, and TroupeSaver does not have it")
     result = (await validate(saver, capabilities={capability.value})).results[capability.value]
     print(f"{capability.value}: {result.tests_passed} passed")
@@ -74,3 +115,96 @@ def test_more_writes_than_a_transaction_takes_keep_their_order():
     saver.put_writes(config, [("log", 1500)], "a", "path 2")
     saver.put_writes(config, [("log", n) for n in range(1500)], "b", "path 1")
     assert [value for _, _, value in saver.get_tuple(config).pending_writes] == list(range(1501))
+
+
+def test_a_long_chat_stores_its_document_once_and_is_read_in_pages(requests):
+    ours, theirs = chat(TroupeSaver(name="long")), chat(InMemorySaver())
+    for agent in (ours, theirs):
+        agent.invoke({"document": "x" * 300_000}, thread("a"))
+        for turn in range(66):
+            agent.invoke({"log": [turn]}, thread("a"))
+    requests.clear()
+    states = history(ours)
+    print(f"{len(states)} checkpoints: {len(requests)} requests", end=", ")
+    assert (len(states), len(requests)) == (201, 10)
+    assert states == history(theirs)
+    print(f"{stored_bytes('long')} bytes")
+    # The input, the write of it, and the channel.
+    assert stored_bytes("long") < 4 * 300_000
+
+
+def test_forks_keep_their_own_values():
+    agent = chat(TroupeSaver(name="forks"))
+    agent.invoke({"document": "first"}, thread("a"))
+    origin = agent.get_state(thread("a")).config
+    forks = {text: agent.update_state(origin, {"document": text}, "answer") for text in ("left", "right")}
+    assert all(agent.get_state(config).values["document"] == text for text, config in forks.items())
+
+
+def test_pruning_leaves_only_the_latest_state_and_the_chat_goes_on():
+    saver = TroupeSaver(name="pruned")
+    agent, documents = chat(saver), [os.urandom(600_000) for _ in range(2)]
+    for document in documents:
+        agent.invoke({"document": document}, thread("a"))
+    agent.invoke({"log": ["question"]}, thread("a"))
+    latest = history(agent)[0]
+    saver.prune(["a"])
+    assert history(agent) == [latest]
+    assert 600_000 < stored_bytes("pruned") < 610_000
+    assert agent.invoke({"log": []}, thread("a"))["document"] == documents[1]
+    for arguments, options in [("a", {}), (["a"], {"strategy": "all"})]:
+        pytest.raises(InvalidRequest, saver.prune, arguments, **options)
+
+
+@pytest.mark.parametrize("durability", ["sync", "exit"])
+def test_pruning_keeps_what_a_delta_channel_is_rebuilt_from(durability):
+    saver = TroupeSaver(name=f"delta-{durability}")
+    agent, log = chat(saver, DeltaChat), []
+    for turn in range(8):
+        log += [turn, "answer"]
+        agent.invoke({"log": [turn]}, thread("a"), durability=durability)
+        saver.prune(["a"])
+        assert agent.get_state(thread("a")).values == {"log": log}
+    assert len(history(agent)) < 8
+
+
+def test_a_checkpoint_brings_back_the_values_that_went_while_its_step_ran():
+    saver = TroupeSaver(name="gone")
+    builder = StateGraph(Chat).add_node("delete", lambda _: saver.delete_thread("a")).add_edge(START, "delete")
+    agent = builder.compile(checkpointer=saver)
+    agent.invoke({"document": "kept"}, thread("a"), durability="sync")
+    assert agent.get_state(thread("a")).values["document"] == "kept"
+
+
+def test_all_items_of_a_thread_expire_together_after_its_last_write(monkeypatch):
+    def expiries():
+        return {item.expires[0] for item in stored("expiring")}
+
+    day, start = 86_400, time.time()
+    chat(TroupeSaver(name="expiring")).invoke({"document": os.urandom(600_000)}, thread("a"))
+    for now in (start, start + day):
+        monkeypatch.setattr("troupe_k2v.adapters.langgraph.time", SimpleNamespace(time=lambda now=now: now))
+        chat(TroupeSaver(name="expiring", expires_in=day)).invoke({"log": []}, thread("a"))
+        [expires] = expiries()
+        assert now + day <= expires <= now + 1.5 * day
+    chat(TroupeSaver(name="expiring")).invoke({"log": []}, thread("a"))
+    assert expiries() == {None}
+
+
+def test_a_key_that_may_write_runs_no_code(tmp_path):
+    agent = chat(TroupeSaver(name="attacked"))
+    agent.invoke({"document": "x"}, thread("a"))
+    call = ormsgpack.Ext(EXT_CONSTRUCTOR_SINGLE_ARG, ormsgpack.packb(["os", "mkdir", str(tmp_path / "ran")]))
+    [key] = [item.sort_key for item in stored("attacked") if item.sort_key.startswith("value//document/")]
+    Bucket.from_env()["langgraph/attacked/a/"].set(key, b'["msgpack", []]\n' + ormsgpack.packb(call))
+    agent.get_state(thread("a"))
+    assert not (tmp_path / "ran").exists()
+    chat(TroupeSaver(name="attacked", serde=JsonPlusSerializer(allowed_msgpack_modules=True))).get_state(thread("a"))
+    assert (tmp_path / "ran").exists()
+
+
+def test_the_types_of_an_application_are_built_once_they_are_allowed():
+    saver = TroupeSaver(name="types")
+    chat(saver).invoke({"document": Note("x")}, thread("a"))
+    assert chat(saver).get_state(thread("a")).values["document"] == {"text": "x"}
+    assert chat(saver.with_allowlist([Note])).get_state(thread("a")).values["document"] == Note("x")

@@ -1,18 +1,22 @@
 """A checkpointer for LangGraph. Each thread is one partition, `langgraph/NAME/THREAD/`, with these items:
 
-    checkpoint/NAMESPACE/ID/     a record of the checkpoint, its metadata and its parent
-    writes/NAMESPACE/ID/TASK/    a record of all writes of a task, so that they appear together
-    part/SHA-256                 a piece of a large record
+    checkpoint/NAMESPACE/ID/            a record of the checkpoint, its metadata, its parent and the keys of its values
+    value/NAMESPACE/CHANNEL/VERSION/    a record of a channel's value, which checkpoints share until it changes
+    writes/NAMESPACE/ID/TASK/           a record of all writes of a task, so that they appear together
+    part/SHA-256/RANDOM                 a piece of the large record whose key has this hash
+    expires                             when all of these expire, if they do
 
-A record is a line of JSON, `[TYPE, [PART…]]`, and the first piece of what the serializer made. Its parts are stored
-before it, so a crash leaves no record that cannot be read.
+A record is a line of JSON, `[TYPE, [PART…]]`, and the first piece of what the serializer made. Parts and values are
+stored before what names them, so a crash leaves no record that cannot be read.
 """
 
 import asyncio
-import hashlib
 import itertools
 import json
-from collections.abc import AsyncIterator, Iterator, Sequence
+import os
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from typing import Any
 
 from langchain_core.runnables import RunnableConfig
@@ -27,31 +31,48 @@ from langgraph.checkpoint.base import (
     get_checkpoint_metadata,
 )
 from langgraph.checkpoint.serde.base import SerializerProtocol
+from langgraph.checkpoint.serde.jsonplus import JsonPlusSerializer
 
-from .. import Bucket, Item, Partition
-from .._arguments import OMITTED, Omitted, check
-from ._namespace import path
+from .. import NEVER, Bucket, InvalidRequest, Item, Op, Partition, PreconditionFailed
+from .._arguments import OMITTED, Duration, Never, Omitted, check, elements, span
+from .._blocking import as_method
+from . import _in_thread
+from ._namespace import apply, digest, path, read
 
 PIECE_BYTES = 512 << 10
 """Half of the largest value that a node accepts by default."""
 
+PAGE_CHECKPOINTS = 100
+"""A history is read in pages of this size, with three requests for each."""
 
-class TroupeSaver(BaseCheckpointSaver[int]):
-    """Keeps checkpoints in `bucket`, or else in `Bucket.from_env()`. Savers of different names share no threads."""
+_apply, _read = as_method(apply), as_method(read)
+
+
+class TroupeSaver(BaseCheckpointSaver[str]):
+    """Keeps checkpoints in `bucket`, or else in `Bucket.from_env()`. Savers of different names share no threads.
+
+    With `expires_in`, a thread expires as a whole, between 1 and 1.5 times that long after its last write. The default
+    `serde` builds only the types that LangGraph lists as safe, so that stored bytes cannot run code.
+    """
 
     def __init__(
-        self, bucket: Bucket | Omitted = OMITTED, *, name: str = "", serde: SerializerProtocol | None = None
+        self,
+        bucket: Bucket | Omitted = OMITTED,
+        *,
+        name: str = "",
+        serde: SerializerProtocol | None = None,
+        expires_in: Duration | Omitted = OMITTED,
     ) -> None:
-        super().__init__(serde=serde)
+        super().__init__(serde=serde or JsonPlusSerializer(allowed_msgpack_modules=None))
         self._bucket = Bucket.from_env() if bucket is OMITTED else check("bucket", bucket, Bucket)
         self._prefix = path("langgraph", check("name", name, str))
+        self._period = None if expires_in is OMITTED else span("expires_in", expires_in) / 2
 
     def get_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
         thread, namespace = self._locate(config)
-        if checkpoint_id := get_checkpoint_id(config):
-            return self._tuple(thread.get(path("checkpoint", namespace, checkpoint_id)))
-        latest = next(thread.items(prefix=path("checkpoint", namespace), reverse=True, limit=1), None)
-        return self._tuple(latest) if latest else None
+        prefix = path("checkpoint", namespace, *filter(None, [get_checkpoint_id(config)]))
+        latest = [*map(self._load, thread.items(prefix=prefix, reverse=True, limit=1))]
+        return next(self._tuples(thread, latest), None)
 
     def list(
         self,
@@ -62,9 +83,19 @@ class TroupeSaver(BaseCheckpointSaver[int]):
         limit: int | None = None,
     ) -> Iterator[CheckpointTuple]:
         """The newest come first. A filter reads each checkpoint, and no `config` lists the keys of all threads."""
-        found = map(self._tuple, self._newest_first(config, get_checkpoint_id(before) if before else None))
+
+        def tuples() -> Iterator[CheckpointTuple]:
+            keys = self._newest_first(config, get_checkpoint_id(before) if before else None)[
+                : None if wanted else limit
+            ]
+            for (partition_key, _), run in itertools.groupby(keys, lambda key: (key[0], key[1].split("/")[1])):
+                thread = self._bucket[partition_key]
+                while page := [sort_key for _, sort_key in itertools.islice(run, PAGE_CHECKPOINTS)]:
+                    records = [self._load(item) for item in _read(thread, page) if item]
+                    yield from self._tuples(thread, [r for r in records if all(r[2].get(k) == v for k, v in wanted)])
+
         wanted = (filter or {}).items()
-        return itertools.islice((t for t in found if t and all(t.metadata.get(k) == v for k, v in wanted)), limit)
+        return itertools.islice(tuples(), limit)
 
     def put(
         self,
@@ -75,51 +106,61 @@ class TroupeSaver(BaseCheckpointSaver[int]):
     ) -> RunnableConfig:
         thread, namespace = self._locate(config)
         place = {"thread_id": config["configurable"]["thread_id"], "checkpoint_ns": namespace}
-        record = [place, checkpoint, get_checkpoint_metadata(config, metadata), get_checkpoint_id(config)]
-        thread.set(path("checkpoint", namespace, checkpoint["id"]), self._dump(thread, record))
-        return _config(place, checkpoint["id"])
+        values, versions = checkpoint["channel_values"], checkpoint["channel_versions"]
+        keys = {c: path("value", namespace, c, str(versions[c])) for c in versions if values.get(c) is not None}
+        rest = {**checkpoint, "channel_values": {c: value for c, value in values.items() if c not in keys}}
+        record = [place, rest, get_checkpoint_metadata(config, metadata), get_checkpoint_id(config), keys]
+        new = {key for channel, key in keys.items() if channel in new_versions}
+        while True:
+            ops = [Op.check(key, "exists") for key in keys.values() if key not in new]
+            ops += [op for channel, key in keys.items() if key in new for op in self._dump(key, values[channel])]
+            try:
+                self._store(thread, [*ops, *self._dump(path("checkpoint", namespace, checkpoint["id"]), record)])
+                return _config(place, checkpoint["id"])
+            except PreconditionFailed as refusal:
+                # An unchanged value was pruned, deleted or has expired since the graph read it.
+                new |= {failed.sort_key for failed in refusal.failed}
 
     def put_writes(
         self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
     ) -> None:
-        def merge(item: Item) -> bytes:
-            rows = {row[2]: row for row in self._load(item) or ()}
+        thread, namespace = self._locate(config)
+        key, item = path("writes", namespace, config["configurable"]["checkpoint_id"], task_id), None
+        while True:
+            rows = {row[2]: row for row in self._load(item)} if item else {}
             for position, (channel, value) in enumerate(writes):
                 # An error, an interrupt or a resume replaces the earlier one. Of ordinary writes the first stays.
                 if (index := WRITES_IDX_MAP.get(channel, position)) < 0 or index not in rows:
                     rows[index] = [task_path, task_id, index, channel, value]
-            return self._dump(thread, [*rows.values()])
+            try:
+                return self._store(thread, self._dump(key, [*rows.values()], item.etag if item else "absent"))
+            except PreconditionFailed:
+                item = thread.get(key)
 
-        thread, namespace = self._locate(config)
-        thread.update(path("writes", namespace, config["configurable"]["checkpoint_id"], task_id), merge)
+    def prune(self, thread_ids: Sequence[str], *, strategy: str = "keep_latest") -> None:
+        """`keep_latest` leaves the newest checkpoint of each namespace, and those that a `DeltaChannel` needs."""
+        if strategy not in ("keep_latest", "delete"):
+            raise InvalidRequest(f"strategy must be 'keep_latest' or 'delete', not {strategy!r}")
+        for thread_id in elements("thread_ids", thread_ids):
+            if strategy == "delete":
+                self.delete_thread(thread_id)
+            else:
+                self._keep_latest(self._thread(thread_id))
 
     def delete_thread(self, thread_id: str) -> None:
         self._thread(thread_id).delete_range(all=True)
 
-    async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
-        return await asyncio.to_thread(self.get_tuple, config)
+    def get_next_version(self, current: str | None, channel: None) -> str:
+        """The random part keeps the values of a fork apart."""
+        return f"{int(str(current or 0).partition('.')[0]) + 1:012}.{os.urandom(8).hex()}"
+
+    aget_tuple, aput, aput_writes = map(_in_thread, ("get_tuple", "put", "put_writes"))
+    aprune, adelete_thread = map(_in_thread, ("prune", "delete_thread"))
 
     async def alist(self, config: RunnableConfig | None, **options: Any) -> AsyncIterator[CheckpointTuple]:
         tuples = self.list(config, **options)
         while found := await asyncio.to_thread(lambda: next(tuples, None)):
             yield found
-
-    async def aput(
-        self,
-        config: RunnableConfig,
-        checkpoint: Checkpoint,
-        metadata: CheckpointMetadata,
-        new_versions: ChannelVersions,
-    ) -> RunnableConfig:
-        return await asyncio.to_thread(self.put, config, checkpoint, metadata, new_versions)
-
-    async def aput_writes(
-        self, config: RunnableConfig, writes: Sequence[tuple[str, Any]], task_id: str, task_path: str = ""
-    ) -> None:
-        await asyncio.to_thread(self.put_writes, config, writes, task_id, task_path)
-
-    async def adelete_thread(self, thread_id: str) -> None:
-        await asyncio.to_thread(self.delete_thread, thread_id)
 
     def _thread(self, thread_id: object) -> Partition:
         return self._bucket[self._prefix + path(str(thread_id))]
@@ -127,7 +168,8 @@ class TroupeSaver(BaseCheckpointSaver[int]):
     def _locate(self, config: RunnableConfig) -> tuple[Partition, str]:
         return self._thread(config["configurable"]["thread_id"]), config["configurable"].get("checkpoint_ns") or ""
 
-    def _newest_first(self, config: RunnableConfig | None, before: str | None) -> Iterator[Item]:
+    def _newest_first(self, config: RunnableConfig | None, before: str | None) -> Sequence[tuple[str, str]]:
+        """The partition key and the sort key of each checkpoint."""
         place = config["configurable"] if config else {}
         if config:
             threads = [self._thread(place["thread_id"])]
@@ -136,40 +178,90 @@ class TroupeSaver(BaseCheckpointSaver[int]):
         namespace, only = place.get("checkpoint_ns"), place.get("checkpoint_id")
         prefix = path("checkpoint") if namespace is None else path("checkpoint", namespace)
         keys = [(key.split("/", 2)[2], thread.key, key) for thread in threads for key in thread.keys(prefix=prefix)]
-        for id_path, partition_key, sort_key in sorted(keys, reverse=True):
-            if (not only or id_path == path(only)) and (not before or id_path < path(before)):
-                yield self._bucket[partition_key].get(sort_key)
+        return [
+            (partition_key, sort_key)
+            for id_path, partition_key, sort_key in sorted(keys, reverse=True)
+            if (not only or id_path == path(only)) and (not before or id_path < path(before))
+        ]
 
-    def _tuple(self, item: Item) -> CheckpointTuple | None:
-        if not item.exists:
-            return None
-        place, checkpoint, metadata, parent_id = self._load(item)
-        tasks = self._bucket[item.partition_key].items(prefix=path("writes", place["checkpoint_ns"], checkpoint["id"]))
-        rows = sorted((row for task in tasks for row in self._load(task)), key=lambda row: row[:3])
-        writes = [(task_id, channel, value) for _, task_id, _, channel, value in rows]
-        parent = _config(place, parent_id) if parent_id else None
-        return CheckpointTuple(_config(place, checkpoint["id"]), checkpoint, metadata, parent, writes)
+    def _tuples(self, thread: Partition, records: Sequence[Any]) -> Iterator[CheckpointTuple]:
+        """Adds the values and the writes to the records of checkpoints of one namespace."""
+        if not records:
+            return
+        values = self._require(thread.key, {key for *_, keys in records for key in keys.values()})
+        prefixes = [path("writes", place["checkpoint_ns"], checkpoint["id"]) for place, checkpoint, *_ in records]
+        tasks = defaultdict(list)
+        # The keys of tasks are ASCII.
+        for task in thread.items(start=min(prefixes), end=max(prefixes) + "\x7f"):
+            tasks[_parent(task.sort_key)].append(task)
+        for (place, checkpoint, metadata, parent_id, keys), prefix in zip(records, prefixes, strict=True):
+            checkpoint["channel_values"] |= {channel: self._load(values[key]) for channel, key in keys.items()}
+            rows = sorted((row for task in tasks[prefix] for row in self._load(task)), key=lambda row: row[:3])
+            writes = [(task_id, channel, value) for _, task_id, _, channel, value in rows]
+            parent = _config(place, parent_id) if parent_id else None
+            yield CheckpointTuple(_config(place, checkpoint["id"]), checkpoint, metadata, parent, writes)
 
-    def _dump(self, thread: Partition, record: object) -> bytes:
-        """Stores the parts of a record, and returns the value that names them."""
+    def _keep_latest(self, thread: Partition) -> None:
+        """Deletes only what a dropped checkpoint names. Other values and writes may be those of a running step."""
+        dropped, values, kept = [], set(), set()
+        # For each namespace, the next ancestor, and the delta channels whose snapshot is still to be found.
+        walks: dict[str, tuple[str | None, set[str]]] = {}
+        for item in thread.items(prefix=path("checkpoint"), reverse=True):
+            place, checkpoint, metadata, parent_id, keys = self._load(item)
+            newest = checkpoint["id"], {*metadata.get("counters_since_delta_snapshot", ())}
+            wanted, lacking = walks.get(place["checkpoint_ns"], newest)
+            if checkpoint["id"] == wanted:
+                lacking -= keys.keys()
+                walks[place["checkpoint_ns"]] = parent_id if lacking else None, lacking
+            # Also off the walk: if clocks differ, an ancestor may come before its turn.
+            if wanted:
+                kept.update(keys.values())
+            else:
+                dropped.append(item.sort_key)
+                values.update(keys.values())
+        steps = {key.replace("checkpoint", "writes", 1) for key in dropped}
+        dropped += [*values - kept, *(key for key in thread.keys(prefix=path("writes")) if _parent(key) in steps)]
+        hashes = {*map(digest, dropped)}
+        dropped += [key for key in thread.keys(prefix=path("part")) if key.split("/")[1] in hashes]
+        _apply(thread, [*map(Op.delete, dropped)])
+
+    def _store(self, thread: Partition, ops: Iterable[Op]) -> None:
+        """Applies the operations, and moves the expiry of all items if the thread has another."""
+        stored = _apply(thread, [*ops, Op.get("expires")])[-1].before.json(NEVER)
+        if stored != (expires := self._expires()):
+            touches = [Op.touch(key, expires_at=expires) for key in thread.keys() if key != "expires"]
+            mark = Op.delete("expires") if expires is NEVER else Op.set("expires", expires, expires_at=expires)
+            _apply(thread, [*touches, mark])
+
+    def _expires(self) -> float | Never:
+        """It moves in steps, because each move rewrites the thread."""
+        return (time.time() // self._period + 3) * self._period if self._period else NEVER
+
+    def _dump(self, key: str, record: object, condition: str | Omitted = OMITTED) -> Iterator[Op]:
         kind, data = self.serde.dumps_typed(record)
-        parts = []
+        parts, expires = [], self._expires()
         for start in range(PIECE_BYTES, len(data), PIECE_BYTES):
-            piece = data[start : start + PIECE_BYTES]
-            parts.append(f"part/{hashlib.sha256(piece).hexdigest()}")
-            thread.set(parts[-1], piece)
-        return json.dumps([kind, parts]).encode() + b"\n" + data[:PIECE_BYTES]
+            parts.append(f"part/{digest(key)}/{os.urandom(16).hex()}")
+            yield Op.set(parts[-1], data[start : start + PIECE_BYTES], expires_at=expires)
+        value = json.dumps([kind, parts]).encode() + b"\n" + data[:PIECE_BYTES]
+        yield Op.set(key, value, condition=condition, expires_at=expires)
 
     def _load(self, item: Item) -> Any:
-        if (value := item.value()) is None:
-            return None
-        head, *pieces = value.split(b"\n", 1)
+        head, first = (item.value() or b"").split(b"\n", 1)
         kind, parts = json.loads(head)
-        for part in parts:
-            if (piece := self._bucket[item.partition_key].get(part).value()) is None:
-                raise LookupError(f"{item.partition_key} lacks {part}: the thread was deleted while it was in use")
-            pieces.append(piece)
-        return self.serde.loads_typed((kind, b"".join(pieces)))
+        rest = (part.values[0] for part in self._require(item.partition_key, parts).values())
+        return self.serde.loads_typed((kind, b"".join([first, *rest])))
+
+    def _require(self, partition_key: str, sort_keys: Iterable[str]) -> dict[str, Item]:
+        wanted = [*sort_keys]
+        items = {item.sort_key: item for item in _read(self._bucket[partition_key], wanted) if item}
+        if len(items) < len(wanted):
+            raise LookupError(f"{partition_key} was pruned, deleted or has expired while it was read: read it again")
+        return items
+
+
+def _parent(sort_key: str) -> str:
+    return sort_key.rsplit("/", 2)[0] + "/"
 
 
 def _config(place: dict[str, Any], checkpoint_id: str) -> RunnableConfig:
