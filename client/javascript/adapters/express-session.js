@@ -1,13 +1,13 @@
 // @ts-self-types="./express-session.d.ts"
 
 import { Bucket, InvalidRequest, PreconditionFailed } from '../troupe-k2v.js'
-import { deleteAll, expiring } from './operations.js'
+import { SESSION_TIMES, deleteAll, expiring } from './operations.js'
 
 export default function troupeStore(host, { partition: partitionKey, ttl = 86_400, ...bucketOptions } = {}) {
   if (typeof host?.Store !== 'function') throw new InvalidRequest('the first argument must be the module express-session')
   if (!partitionKey) throw new InvalidRequest('the store needs the option `partition`: the key of a partition of its own')
   if (!(Number.isFinite(ttl) && ttl > 0)) throw new InvalidRequest('`ttl` must be a positive number of seconds')
-  const sessions = new Sessions(Bucket.fromEnv(bucketOptions).partition(partitionKey), ttl)
+  const sessions = new Sessions(Bucket.fromEnv({ ...SESSION_TIMES, ...bucketOptions }).partition(partitionKey), ttl)
   const store = new host.Store()
   const createSession = store.createSession.bind(store)
   return Object.assign(store, {

@@ -1,22 +1,23 @@
 // @ts-self-types="./keyv.d.ts"
 
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
-import { applyAll, deleteAll, expiring } from './operations.js'
+import { CACHE_TIMES, applyAll, deleteAll, expiring } from './operations.js'
 
 /** A longer key, such as a URL, is stored under its hash. */
 const SORT_KEY_BYTES_MAX = 1_024
 /** Begins the sort keys that are hashes. Their values are `[key, value]` in JSON. */
 const HASHED = '#'
+/** An earlier expiry, before 2001, is a time to live from an older Keyv. */
+const EXPIRES_MIN = 1e12
 
 export default class KeyvTroupe {
-  /** Keyv 4 and 5 search `opts.url` of every store that has an iterator. */
-  opts = { url: '' }
+  capabilities = { expires: true }
   #bucket
   #prefix
   #namespace
 
   constructor({ prefix = 'keyv/', ...options } = {}) {
-    this.#bucket = Bucket.fromEnv(options)
+    this.#bucket = Bucket.fromEnv({ ...CACHE_TIMES, ...options })
     this.#prefix = this.#bucket.partition(prefix).key
   }
 
@@ -26,7 +27,7 @@ export default class KeyvTroupe {
 
   /** Keyv does not tell `clear` its namespace, so with a shared store one Keyv would delete the entries of another. */
   set namespace(namespace) {
-    if (this.#namespace !== undefined && namespace !== this.#namespace) {
+    if (this.#namespace && namespace && namespace !== this.#namespace) {
       const rule = `this store belongs to the namespace ${JSON.stringify(this.#namespace)}`
       throw new InvalidRequest(`${rule}: give each Keyv a store of its own, and name the namespace in its constructor`)
     }
@@ -49,8 +50,8 @@ export default class KeyvTroupe {
     return (await this.getMany(keys)).map((value) => value !== undefined)
   }
 
-  async set(key, value, ttl) {
-    return (await this.setMany([{ key, value, ttl }]))[0]
+  async set(key, value, expires) {
+    return (await this.setMany([{ key, value, expires }]))[0]
   }
 
   async setMany(entries) {
@@ -58,11 +59,11 @@ export default class KeyvTroupe {
   }
 
   async delete(key) {
-    return this.deleteMany([key])
+    return (await this.#each([key], { delete: true }))[0].existed
   }
 
   async deleteMany(keys) {
-    return (await this.#each(keys, { delete: true })).some(({ existed }) => existed)
+    return (await this.#each(keys, { delete: true })).map(({ existed }) => existed)
   }
 
   async clear() {
@@ -87,6 +88,24 @@ export default class KeyvTroupe {
   }
 }
 
+export class Keyv5Troupe extends KeyvTroupe {
+  capabilities = undefined
+  /** Keyv 4 and 5 search `opts.url` of every store that has an iterator. */
+  opts = { url: '' }
+
+  async set(key, value, ttl) {
+    return (await this.setMany([{ key, value, ttl }]))[0]
+  }
+
+  async setMany(entries) {
+    return super.setMany(entries.map(({ key, value, ttl }) => ({ key, value, expires: ttl ? Date.now() + ttl : null })))
+  }
+
+  async deleteMany(keys) {
+    return (await super.deleteMany(keys)).includes(true)
+  }
+}
+
 async function sortKeyOf(key) {
   if (typeof key !== 'string') throw new InvalidRequest('a key must be a string')
   const encoder = new TextEncoder()
@@ -96,11 +115,12 @@ async function sortKeyOf(key) {
   return HASHED + btoa(String.fromCharCode(...new Uint8Array(hash)))
 }
 
-async function writeOf({ key, value, ttl }) {
+async function writeOf({ key, value, expires, ttl }) {
   if (typeof value !== 'string') throw new InvalidRequest("this store keeps strings: leave Keyv's serialisation on")
+  if (ttl || (expires ?? Infinity) < EXPIRES_MIN) throw new InvalidRequest('Keyv 4 and 5 need the store `Keyv5Troupe`')
   const sortKey = await sortKeyOf(key)
   const write = { sortKey, set: sortKey.startsWith(HASHED) ? [key, value] : value }
-  return ttl == null || ttl === 0 ? write : expiring(write, ttl / 1000)
+  return expires == null ? write : expiring(write, (expires - Date.now()) / 1000)
 }
 
 function entryOf(item) {

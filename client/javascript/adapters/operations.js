@@ -7,6 +7,11 @@ const OPERATIONS_MAX = 1_000
 /** Thirty years, in seconds. A longer time to live, such as `Infinity`, means that the value stays. */
 const TTL_MAX = 30 * 365 * 86_400
 
+/** A visitor waits for these calls. A bucket's usual minute would outlast the request. */
+export const CACHE_TIMES = { deadline: 2_000, timeout: 1_000 }
+/** Longer than a cluster takes to replace a frozen node. */
+export const SESSION_TIMES = { deadline: 10_000, timeout: 2_000 }
+
 /** A `set` or `touch` that lasts for `seconds`. If they have passed already, it deletes: the old value must not stay. */
 export function expiring(operation, seconds) {
   if (typeof seconds !== 'number' || Number.isNaN(seconds)) throw new InvalidRequest('a time to live must be a number')

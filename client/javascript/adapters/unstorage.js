@@ -1,12 +1,12 @@
 // @ts-self-types="./unstorage.d.ts"
 
 import { Bucket, InvalidRequest } from '../troupe-k2v.js'
-import { applyAll, deleteAll, expiring } from './operations.js'
+import { CACHE_TIMES, applyAll, deleteAll, expiring } from './operations.js'
 
 // Nitro passes a mount's whole configuration, with the name of its `driver`.
 export default function troupeDriver({ partition: partitionKey, ttl = 0, driver: _, ...bucketOptions } = {}) {
   if (!partitionKey) throw new InvalidRequest('the driver needs the option `partition`: the key of a partition of its own')
-  const partition = Bucket.fromEnv(bucketOptions).partition(partitionKey)
+  const partition = Bucket.fromEnv({ ...CACHE_TIMES, ...bucketOptions }).partition(partitionKey)
 
   async function setItems(items, common) {
     const writes = items.map(({ key, value, options }) => {

@@ -1,19 +1,21 @@
-// The adapters, in Node.js. tests/python_js/cluster.py provides the cluster. Keyv is the real one, which NODE_PATH leads to.
-// The other two are called as their hosts call them.
+// The adapters, in Node.js. tests/python_js/cluster.py provides the cluster. Keyv 4 is the real one, which NODE_PATH leads to.
+// The others are called as their hosts call them.
 
 import assert from 'node:assert/strict'
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { test } from 'node:test'
 import { promisify } from 'node:util'
-import { Bucket, Denied, InvalidRequest } from 'troupe-k2v'
+import { Bucket, Denied, InvalidRequest, OutcomeUnknown } from 'troupe-k2v'
 import troupeStore from 'troupe-k2v/express-session'
-import KeyvTroupe from 'troupe-k2v/keyv'
+import KeyvTroupe, { Keyv5Troupe } from 'troupe-k2v/keyv'
 import troupeDriver from 'troupe-k2v/unstorage'
 
 const Keyv = createRequire(import.meta.url)('keyv')
 const NAUGHTY_KEYS = JSON.parse(readFileSync(new URL('../../../tests/python_js/naughty-keys.json', import.meta.url), 'utf8'))
 const HOUR = 3_600_000
+/** A busy machine does not keep the adapters' own deadlines. */
+const PATIENT = { deadline: 600_000, timeout: 150_000 }
 
 const unique = () => crypto.randomUUID()
 const hoursUntil = (time) => Math.round((new Date(time) - Date.now()) / HOUR)
@@ -26,7 +28,7 @@ async function hoursLeft(partitionKey, sortKey) {
 
 // --- Keyv
 
-const openKeyv = (namespace) => new Keyv({ store: new KeyvTroupe(), namespace })
+const openKeyv = (namespace) => new Keyv({ store: new Keyv5Troupe(PATIENT), namespace })
 
 test('Keyv reads what it wrote, also after concurrent writes', async () => {
   const keyv = openKeyv(unique())
@@ -52,27 +54,68 @@ test('Keyv clears only its own namespace', async () => {
   const all = [name, `${name}:more`, `${name}2`].map(openKeyv)
   for (const keyv of all) await keyv.set('a', 'x')
   await all[0].clear()
-  await new KeyvTroupe().clear()
+  await new KeyvTroupe(PATIENT).clear()
   assert.deepEqual(await Promise.all(all.map((keyv) => keyv.get('a'))), [undefined, 'x', 'x'])
   assert.throws(() => new Keyv({ store: all[0].opts.store, namespace: 'other' }), InvalidRequest)
 })
 
 test('any string is a key of the Keyv store', async () => {
-  const store = new KeyvTroupe({ prefix: unique() })
+  const store = new KeyvTroupe({ prefix: unique(), ...PATIENT })
   const keys = [...new Set([...NAUGHTY_KEYS, '', '#', '\ud800', '\ud801', ...['', 'a', 'b'].map((end) => 'é'.repeat(512) + end)])]
   await store.setMany(keys.map((key, index) => ({ key, value: `${index}` })))
   assert.deepEqual(await store.getMany(keys), Object.keys(keys))
   const listed = []
   for await (const [key, index] of store.iterator()) listed[index] = key
   assert.deepEqual(listed, keys)
-  assert.deepEqual([await store.has(''), await store.deleteMany(['', '']), await store.hasMany(['', '#'])], [true, true, [false, true]])
+  assert.deepEqual([await store.has(''), await store.deleteMany(['', '']), await store.hasMany(['', '#'])], [true, [true, true], [false, true]])
   await assert.rejects(store.set('a', Buffer.of(255)), InvalidRequest)
+})
+
+test('Keyv 6 gets a result for each key, and Keyv 5 one for all', async () => {
+  for (const [Store, some, none] of [[KeyvTroupe, [true, false], [false, false]], [Keyv5Troupe, true, false]]) {
+    const store = new Store({ prefix: unique(), ...PATIENT })
+    assert.deepEqual(await store.setMany([...'ab'].map((key) => ({ key, value: key }))), [true, true])
+    assert.deepEqual([await store.getMany(['a', 'missing']), await store.hasMany(['a', 'missing'])], [['a', undefined], [true, false]])
+    assert.deepEqual([await store.deleteMany(['a', 'missing']), await store.deleteMany(['a', 'missing'])], [some, none])
+    assert.deepEqual([await store.delete('b'), await store.delete('b')], [true, false])
+  }
+  const store = new KeyvTroupe(PATIENT)
+  for (const method of ['getMany', 'hasMany', 'setMany', 'deleteMany']) assert.deepEqual(await store[method]([]), [])
+})
+
+test("Keyv 6's expiries are Unix milliseconds, and a past one deletes", async () => {
+  const prefix = unique()
+  const store = new KeyvTroupe({ prefix, ...PATIENT })
+  // Keyv 6 passes a time to live to a store that does not declare this.
+  assert.deepEqual([store.capabilities.expires, new Keyv5Troupe().capabilities?.expires], [true, undefined])
+  for (const [expires, hours] of [[Date.now() + 2 * HOUR, 2], [undefined, null], [Date.now() - 1, undefined]]) {
+    assert.equal(await store.set('a', 'x', expires), true)
+    await store.setMany([{ key: 'b', value: 'x', expires }, { key: 'c', value: 'x' }])
+    assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(prefix, key))), [hours, hours, null])
+  }
+})
+
+test('an older Keyv is told which store it needs', async () => {
+  const store = new KeyvTroupe(PATIENT)
+  await assert.rejects(new Keyv({ store }).set('a', 'x', HOUR), /Keyv5Troupe/)
+  await assert.rejects(store.setMany([{ key: 'a', value: 'x', ttl: HOUR }]), /Keyv5Troupe/)
+})
+
+test("Keyv 6 sets and unsets a store's namespace, and lists only that one", async () => {
+  const store = new KeyvTroupe({ prefix: unique(), ...PATIENT })
+  for (const [namespace, key] of [[undefined, 'a'], ['first', 'b'], [undefined, 'a']]) {
+    store.namespace = namespace
+    await store.set(key, 'x')
+    const listed = []
+    for await (const entry of store.iterator()) listed.push(entry)
+    assert.deepEqual([store.namespace, listed], [namespace, [[key, 'x']]])
+  }
 })
 
 // --- unstorage
 
 test('the driver keeps text and bytes, and has null for a missing item', async () => {
-  const { getItem, getItemRaw, hasItem, removeItem, setItem, setItemRaw } = troupeDriver({ partition: unique(), driver: 'troupe' })
+  const { getItem, getItemRaw, hasItem, removeItem, setItem, setItemRaw } = troupeDriver({ partition: unique(), driver: 'troupe', ...PATIENT })
   await setItem('empty', '', {})
   await setItemRaw('raw', Buffer.from([1, 0, 255]).subarray(1), {})
   assert.deepEqual([await getItem('empty', {}), await hasItem('empty', {}), await getItemRaw('raw', {})], ['', true, Uint8Array.of(0, 255)])
@@ -85,14 +128,14 @@ test('the driver keeps text and bytes, and has null for a missing item', async (
 
 test("the driver's times to live are seconds, and the nearest one counts", async () => {
   const partition = unique()
-  const { setItem, setItems } = troupeDriver({ partition, ttl: 3600 })
+  const { setItem, setItems } = troupeDriver({ partition, ttl: 3600, ...PATIENT })
   await setItem('a', 'x', {})
   await setItems([{ key: 'b', value: 'x' }, { key: 'c', value: 'x', options: { ttl: 0 } }], { ttl: 7200 })
   assert.deepEqual(await Promise.all([...'abc'].map((key) => hoursLeft(partition, key))), [1, 2, null])
 })
 
 test('the driver lists and clears only below a base', async () => {
-  const { clear, getKeys, setItems } = troupeDriver({ partition: unique() })
+  const { clear, getKeys, setItems } = troupeDriver({ partition: unique(), ...PATIENT })
   await setItems(['user', 'user:1', 'users:1'].map((key) => ({ key, value: 'x' })))
   assert.deepEqual(await getKeys('user:', {}), ['user:1'])
   await clear('user', {})
@@ -101,7 +144,7 @@ test('the driver lists and clears only below a base', async () => {
 
 test('a batch may exceed one request, and name a key twice', async () => {
   for (const [length, value] of [[1001, 'x'], [17, 'x'.repeat(1 << 20)]]) {
-    const { clear, getItems, getKeys, setItems } = troupeDriver({ partition: unique(), deadline: 600_000, timeout: 150_000 })
+    const { clear, getItems, getKeys, setItems } = troupeDriver({ partition: unique(), ...PATIENT })
     const items = Array.from({ length }, (_, index) => ({ key: `${index}`, value }))
     await setItems([{ key: '0', value: 'replaced' }, ...items])
     assert.equal((await getItems([...items, items[0], { key: 'missing' }])).filter((item) => item.value === value).length, length + 1)
@@ -121,7 +164,7 @@ class Store {
 
 function openSessions(options) {
   const partition = unique()
-  const store = troupeStore({ Store }, { partition, ...options })
+  const store = troupeStore({ Store }, { partition, ...PATIENT, ...options })
   const call = (method, ...rest) => promisify(store[method]).apply(store, rest)
   const load = async (sessionID) => store.createSession({ sessionID }, await call('get', sessionID))
   return { partition, store, call, load }
@@ -171,4 +214,20 @@ test('a failure is not a missing session, and is logged if there is no callback'
   const logged = new Promise((resolve) => mock.method(console, 'error', resolve))
   store.destroy('a')
   assert.ok((await logged) instanceof Denied)
+})
+
+// --- all three
+
+test("a write that no node answers fails long before a bucket's own would", async () => {
+  const endpoints = await (await fetch(`${process.env.TROUPE_TEST_CONTROL}/endpoint/silent`, { method: 'POST' })).text()
+  const options = { partition: 'silent', endpoints }
+  const controller = new AbortController()
+  const usual = Bucket.fromEnv({ endpoints, deadline: 45_000 }).partition('silent').set('a', 'x', { signal: controller.signal })
+  const writes = [
+    new KeyvTroupe({ endpoints }).set('a', 'x'),
+    troupeDriver(options).setItem('a', 'x'),
+    promisify(troupeStore({ Store }, options).set)('a', { cookie: {} }),
+  ]
+  await Promise.race([usual, Promise.all(writes.map((write) => assert.rejects(write, OutcomeUnknown)))])
+  controller.abort()
 })
