@@ -2,7 +2,7 @@
 
 # Against three nodes: tests/adapters, and examples/everyday beside Redis. pytest lists what it skips, and why.
 adapters() {
-    local page source=$root/client/python suites
+    local source=$root/client/python suites
     cp -r tests/adapters "$scratch"
     if ! provide_python adapters || ! fetch_suites; then
         skip "the Python adapters" "pip cannot get their libraries here"
@@ -14,9 +14,7 @@ adapters() {
     "$python" -m mypy --config-file "$source/pyproject.toml" "$source/src"
     start_node "$scratch/dev" "$built/debug/troupe" dev
     eval "$(grep '^export ' "$node_output")"
-    for page in django limits langgraph key-value; do
-        try_examples "docs/how-to/$page.md" py "$python"
-    done
+    try_examples docs/how-to/adapters.md py "$python"
     stop_node
     # The suites of Django and `limits` look at the clock, so they run apart from the heavy tests.
     "$python" "$root/tests/python_js/cluster.py" "$built/debug/troupe" \
