@@ -1,8 +1,10 @@
 //! A client of Garage's admin API, version 2.
 
 use crate::error::GarageError;
-use crate::limits::{BODY_BYTES_MAX, CALL_TIMEOUT, CALLS_MAX, QUOTED_CHARS_MAX};
-use crate::plan::{GarageBucket, GarageKey, KeySummary};
+use crate::limits::{
+    BODY_BYTES_MAX, CALL_TIMEOUT, CALLS_MAX, INFO_PAGE_ENTRIES, PAGE_ENTRIES, QUOTED_CHARS_MAX,
+};
+use crate::plan::{GarageBucket, GarageKey, Grants, KeySummary};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use object_store::aws::{AwsAuthorizer, AwsCredential};
 use object_store::client::HttpRequestBody;
@@ -13,12 +15,28 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::time::Duration;
+use tokio::time::timeout;
 use troupe_control::{CorsRule, Permissions};
 
 /// The admin port of a Garage, with a token for it.
 pub struct GarageAdmin {
     endpoint: Endpoint,
     headers: HeaderMap,
+}
+
+/// What was read of one of Garage's lists.
+pub(crate) struct List<T> {
+    /// By id.
+    pub(crate) entries: BTreeMap<String, T>,
+    /// Why entries may be missing.
+    pub(crate) gap: Option<GarageError>,
+}
+
+impl<T> List<T> {
+    pub(crate) fn whole(self) -> Result<BTreeMap<String, T>, GarageError> {
+        self.gap.map_or(Ok(self.entries), Err)
+    }
 }
 
 impl GarageAdmin {
@@ -36,7 +54,8 @@ impl GarageAdmin {
 
     /// Whether no running node has updates of the K2V index queued. Until then, ReadIndex may omit a new partition.
     pub async fn is_index_current(&self) -> Result<bool, GarageError> {
-        let nodes: WorkersByNode = self.send("ListWorkers", &[("node", "*")], Some("{}")).await?;
+        const CALL: &str = "ListWorkers";
+        let nodes: WorkersByNode = parse(CALL, &self.send(CALL, &[("node", "*")], Some("{}")).await?)?;
         let is_index_queue =
             |worker: &&Worker| worker.name.starts_with("k2v_index") && worker.name.ends_with("queue");
         Ok(nodes
@@ -47,24 +66,43 @@ impl GarageAdmin {
             .all(|worker| worker.queue_length.unwrap_or(0) == 0))
     }
 
-    pub(crate) async fn keys(&self) -> Result<BTreeMap<String, KeySummary>, GarageError> {
+    pub(crate) async fn keys(&self, time: Duration) -> List<KeySummary> {
         const CALL: &str = "ListKeys";
-        let keys: Vec<ListedKey> = self.get(CALL, &[]).await?;
-        let summary = |ListedKey { id, name, expiration }| {
-            Ok((id, KeySummary { name, expires_ms: expires_ms(CALL, expiration)? }))
+        let entry = |ListedKey { id, name, expiration }| {
+            Ok((id, KeySummary { name, expires_ms: expires_ms(CALL, expiration)?, ..KeySummary::default() }))
         };
-        keys.into_iter().map(summary).collect()
+        self.list(CALL, PAGE_ENTRIES, time, entry).await
     }
 
     /// Local aliases come from this list, because `GetKeyInfo` omits those of a bucket without a grant.
-    pub(crate) async fn buckets(&self) -> Result<BTreeMap<String, GarageBucket>, GarageError> {
-        let buckets: Vec<ListedBucket> = self.get("ListBuckets", &[]).await?;
-        let buckets = buckets.into_iter().map(|bucket| {
+    pub(crate) async fn buckets(&self, time: Duration) -> List<GarageBucket> {
+        let entry = |bucket: ListedBucket| {
             let local_aliases =
                 bucket.local_aliases.into_iter().map(|local| (local.access_key_id, local.alias)).collect();
-            (bucket.id, GarageBucket { aliases: bucket.global_aliases, local_aliases, cors_rules: None })
-        });
-        Ok(buckets.collect())
+            Ok((bucket.id, GarageBucket { aliases: bucket.global_aliases, local_aliases, cors_rules: None }))
+        };
+        self.list("ListBuckets", PAGE_ENTRIES, time, entry).await
+    }
+
+    /// The keys with their permissions. It needs Garage 2.5.
+    pub(crate) async fn keys_info(&self, time: Duration) -> List<KeySummary> {
+        const CALL: &str = "ListKeysInfo";
+        let entry = |key: KeyInfo| {
+            let summary = KeySummary {
+                name: key.name,
+                expires_ms: expires_ms(CALL, key.expiration)?,
+                may_create_buckets: Some(key.permissions.create_bucket),
+                grants: Some(grants(key.buckets)),
+            };
+            Ok((key.access_key_id, summary))
+        };
+        self.list(CALL, INFO_PAGE_ENTRIES, time, entry).await
+    }
+
+    /// The permissions on each bucket. It needs Garage 2.5.
+    pub(crate) async fn buckets_info(&self, time: Duration) -> List<Grants> {
+        let entry = |bucket: BucketInfo| Ok((bucket.id, grants(bucket.keys)));
+        self.list("ListBucketsInfo", INFO_PAGE_ENTRIES, time, entry).await
     }
 
     /// `None` only if Garage itself answers that there is no such key. A proxy's 404 is an error.
@@ -74,23 +112,21 @@ impl GarageAdmin {
             Err(GarageError::Refused { code, .. }) if code == "NoSuchAccessKey" => return Ok(None),
             answer => answer?,
         };
-        if key.access_key_id != id {
-            return Err(GarageError::Malformed(CALL));
-        }
+        let secret = key.secret_access_key.filter(|_| key.access_key_id == id);
         Ok(Some(GarageKey {
-            secret: key.secret_access_key,
+            secret: secret.ok_or(GarageError::Malformed(CALL))?,
             name: key.name,
             expires_ms: expires_ms(CALL, key.expiration)?,
             may_create_buckets: key.permissions.create_bucket,
-            grants: key.buckets.into_iter().map(|bucket| (bucket.id, bucket.permissions)).collect(),
+            grants: grants(key.buckets),
         }))
     }
 
     /// The permissions on a bucket, by key. There are none if Garage answers that there is no such bucket.
-    pub(crate) async fn grants(&self, bucket: &str) -> Result<BTreeMap<String, Permissions>, GarageError> {
+    pub(crate) async fn grants(&self, bucket: &str) -> Result<Grants, GarageError> {
         match self.get::<BucketInfo>("GetBucketInfo", &[("id", bucket)]).await {
             Err(GarageError::Refused { code, .. }) if code == "NoSuchBucket" => Ok(BTreeMap::new()),
-            info => Ok(info?.keys.into_iter().map(|key| (key.access_key_id, key.permissions)).collect()),
+            info => Ok(grants(info?.keys)),
         }
     }
 
@@ -117,19 +153,65 @@ impl GarageAdmin {
         call: &'static str,
         query: &[(&str, &str)],
     ) -> Result<T, GarageError> {
-        self.send(call, query, None).await
+        parse(call, &self.send(call, query, None).await?)
     }
 
-    async fn send<T: DeserializeOwned>(
+    /// Reads a list for at most `time`, in pages of `limit` entries. Each page begins with the last entry of the one
+    /// before. A Garage that knows no pages repeats its first one, so only a page that is not full ends the list.
+    async fn list<W: DeserializeOwned, T>(
+        &self,
+        call: &'static str,
+        limit: usize,
+        time: Duration,
+        entry: impl Fn(W) -> Result<(String, T), GarageError>,
+    ) -> List<T> {
+        let mut entries = BTreeMap::<String, T>::new();
+        let pages = async {
+            let limit_text = limit.to_string();
+            let mut bytes = 0;
+            loop {
+                let offset = entries.keys().next_back().cloned();
+                let mut query = vec![("limit", limit_text.as_str())];
+                query.extend(offset.as_deref().map(|id| ("offset", id)));
+                let body = self.send(call, &query, None).await?;
+                bytes += body.len();
+                if bytes > BODY_BYTES_MAX {
+                    // A node would refuse so many, and with them the round's revocations.
+                    entries.clear();
+                    return Err(GarageError::TooLong(call));
+                }
+                let page: Vec<W> = parse(call, &body)?;
+                let length = page.len();
+                let count_min = entries.len().saturating_sub(1) + length;
+                entries.extend(page.into_iter().map(&entry).collect::<Result<Vec<_>, _>>()?);
+                if entries.len() < count_min {
+                    return Err(GarageError::Cut(call));
+                }
+                if length < limit {
+                    return Ok(());
+                }
+            }
+        };
+        let gap = match timeout(time, pages).await {
+            Ok(read) => read.err(),
+            Err(_) => Some(GarageError::Unreachable {
+                url: self.endpoint.base.to_string(),
+                reason: format!("a list took more than {time:?}"),
+            }),
+        };
+        List { entries, gap }
+    }
+
+    /// Returns the body of a success.
+    async fn send(
         &self,
         call: &'static str,
         query: &[(&str, &str)],
         payload: Option<&'static str>,
-    ) -> Result<T, GarageError> {
+    ) -> Result<Vec<u8>, GarageError> {
         let url = self.endpoint.url(&format!("v2/{call}"), query);
         match self.endpoint.send(call, url, self.headers.clone(), payload).await? {
-            // The parser's message may quote a secret.
-            (200, body) => serde_json::from_slice(&body).map_err(|_| GarageError::Malformed(call)),
+            (200, body) => Ok(body),
             (status, body) => {
                 let error: Value = serde_json::from_slice(&body).unwrap_or_default();
                 let code =
@@ -138,6 +220,15 @@ impl GarageAdmin {
             }
         }
     }
+}
+
+fn parse<T: DeserializeOwned>(call: &'static str, body: &[u8]) -> Result<T, GarageError> {
+    // The parser's message may quote a secret.
+    serde_json::from_slice(body).map_err(|_| GarageError::Malformed(call))
+}
+
+fn grants(grants: Vec<Grant>) -> Grants {
+    grants.into_iter().map(|grant| (grant.id, grant.permissions)).collect()
 }
 
 fn expires_ms(call: &'static str, expiration: Option<String>) -> Result<Option<u64>, GarageError> {
@@ -172,11 +263,11 @@ struct LocalAlias {
 #[serde(rename_all = "camelCase")]
 struct KeyInfo {
     access_key_id: String,
-    secret_access_key: String,
+    secret_access_key: Option<String>,
     name: String,
     expiration: Option<String>,
     permissions: KeyPermissions,
-    buckets: Vec<KeyBucket>,
+    buckets: Vec<Grant>,
 }
 
 #[derive(Default, Deserialize)]
@@ -185,22 +276,18 @@ struct KeyPermissions {
     create_bucket: bool,
 }
 
+/// A bucket of a key, or a key of a bucket.
 #[derive(Deserialize)]
-struct KeyBucket {
+struct Grant {
+    #[serde(alias = "accessKeyId")]
     id: String,
     permissions: Permissions,
 }
 
 #[derive(Deserialize)]
 struct BucketInfo {
-    keys: Vec<BucketKey>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct BucketKey {
-    access_key_id: String,
-    permissions: Permissions,
+    id: String,
+    keys: Vec<Grant>,
 }
 
 #[derive(Deserialize)]

@@ -13,6 +13,11 @@ pub enum GarageError {
     Malformed(&'static str),
     #[error("Garage's answer to {0} is too long")]
     TooLong(&'static str),
+    #[error(
+        "Garage's answer to {0} is cut. Before 2.5, Garage lists only the first 10,000 keys or buckets: upgrade it, or \
+         delete some until there are fewer. A proxy must pass on `offset` and `limit`"
+    )]
+    Cut(&'static str),
     #[error("{0}")]
     Troupe(String),
     #[error(transparent)]

@@ -1,11 +1,11 @@
 //! Follows a Garage in rounds. A round applies whatever it could read in its time, so neither a call that fails nor
 //! one that hangs holds up a revocation.
 
-use crate::admin_api::GarageAdmin;
+use crate::admin_api::{GarageAdmin, List};
 use crate::error::GarageError;
 use crate::limits::{
-    CALL_TIMEOUT, CALLS_MAX, NEW_KEYS_AHEAD_MAX, ROUND_CALLS_TIME, ROUND_INTERVAL, ROUND_TIMEOUT,
-    STATE_AGE_MAX,
+    CALL_TIMEOUT, CALLS_MAX, INFO_LIST_TIME, INFO_RETRY_INTERVAL, NEW_KEYS_AHEAD_MAX, ROUND_CALLS_TIME,
+    ROUND_INTERVAL, ROUND_TIMEOUT, STATE_AGE_MAX,
 };
 use crate::plan::GarageState;
 use crate::report::SyncReport;
@@ -20,6 +20,8 @@ pub struct GarageFollower<'a> {
     garage: &'a GarageAdmin,
     troupe: &'a dyn TroupeAccess,
     schedule: Schedule,
+    /// The lists with grants are not asked for before this time.
+    info_due: Instant,
     /// Of the last round.
     problems: Vec<String>,
 }
@@ -27,14 +29,16 @@ pub struct GarageFollower<'a> {
 impl<'a> GarageFollower<'a> {
     /// A follower that has not begun.
     pub fn new(garage: &'a GarageAdmin, troupe: &'a dyn TroupeAccess) -> GarageFollower<'a> {
-        GarageFollower { garage, troupe, schedule: Schedule::new(Instant::now()), problems: Vec::new() }
+        let now = Instant::now();
+        GarageFollower { garage, troupe, schedule: Schedule::new(now), info_due: now, problems: Vec::new() }
     }
 
     /// Fails unless both sides answer and accept their tokens.
     pub async fn check(&self) -> Result<(), GarageError> {
         Request::Baseline.send::<Baseline>(self.troupe).await?;
-        let key = self.garage.keys().await?.into_keys().take(1).map(Subject::Key);
-        for subject in key.chain(self.garage.buckets().await?.into_keys().take(1).map(Subject::Bucket)) {
+        let key = first_id(self.garage.keys(CALL_TIMEOUT).await)?.map(Subject::Key);
+        let bucket = first_id(self.garage.buckets(CALL_TIMEOUT).await)?.map(Subject::Bucket);
+        for subject in key.into_iter().chain(bucket) {
             self.read(subject).await?;
         }
         Ok(())
@@ -69,18 +73,9 @@ impl<'a> GarageFollower<'a> {
 
     async fn round(&mut self) -> Result<Vec<String>, GarageError> {
         let began = Instant::now();
-        let mut problems = Vec::new();
         let baseline: Baseline = Request::Baseline.send(self.troupe).await?;
-        let (listed, buckets) = tokio::join!(self.garage.keys(), self.garage.buckets());
-        problems.extend(list_problem("keys", listed.as_ref().map(BTreeMap::len), baseline.has_keys));
-        problems.extend(list_problem("buckets", buckets.as_ref().map(BTreeMap::len), baseline.has_buckets));
-        problems.dedup();
-        let listed_keys = listed.unwrap_or_default();
-        let buckets = buckets.unwrap_or_default();
+        let (mut state, mut problems) = self.read_lists(&baseline).await;
         let has_lists = problems.is_empty();
-
-        let mut state =
-            GarageState { revision: baseline.revision, listed_keys, buckets, ..GarageState::default() };
         let subjects = self.schedule.next(&baseline, &state, began);
         let mut calls = BTreeMap::new();
         let reads = stream::iter(subjects).map(|subject| {
@@ -110,6 +105,39 @@ impl<'a> GarageFollower<'a> {
         Ok(changes)
     }
 
+    /// Also returns why a list is not credible.
+    async fn read_lists(&mut self, baseline: &Baseline) -> (GarageState, Vec<String>) {
+        let now = Instant::now();
+        let is_info_due = now >= self.info_due;
+        let garage = self.garage;
+        let mut state = GarageState { revision: baseline.revision, ..GarageState::default() };
+        // Either list has all grants. Garage may lack both, and the token's scope may too.
+        let info = async {
+            if is_info_due {
+                state.listed_keys = garage.keys_info(INFO_LIST_TIME).await.entries;
+            }
+            if is_info_due && state.listed_keys.is_empty() {
+                state.grants = garage.buckets_info(INFO_LIST_TIME).await.entries;
+            }
+        };
+        let (keys, buckets, ()) = tokio::join!(garage.keys(CALL_TIMEOUT), garage.buckets(CALL_TIMEOUT), info);
+        if is_info_due && state.listed_keys.is_empty() && state.grants.is_empty() && !keys.entries.is_empty()
+        {
+            self.info_due = now + INFO_RETRY_INTERVAL;
+        }
+        let mut problems = Vec::from_iter(list_problem("keys", &keys, baseline.has_keys));
+        problems.extend(list_problem("buckets", &buckets, baseline.has_buckets));
+        problems.dedup();
+        let state = GarageState {
+            listed_keys: keys.entries.into_iter().chain(state.listed_keys).collect(),
+            buckets: buckets.entries,
+            are_keys_cut: keys.gap.is_some(),
+            are_buckets_cut: buckets.gap.is_some(),
+            ..state
+        };
+        (state, problems)
+    }
+
     async fn read(&self, subject: Subject) -> Result<GarageState, GarageError> {
         let mut part = GarageState::default();
         match subject {
@@ -134,18 +162,26 @@ impl<'a> GarageFollower<'a> {
     }
 }
 
-/// Why a list is not credible.
-fn list_problem(what: &str, length: Result<usize, &GarageError>, has_imported: bool) -> Option<String> {
-    match length {
-        Ok(0) if has_imported => Some(format!(
-            "Garage lists no {what}, although some were imported: check that it is the same Garage, or delete them in Troupe too"
-        )),
-        length => length.err().map(ToString::to_string),
+/// A list that is cut fails no check, because following it still revokes keys.
+fn first_id<T>(list: List<T>) -> Result<Option<String>, GarageError> {
+    match list.entries.keys().next() {
+        Some(id) => Ok(Some(id.clone())),
+        None => list.whole().map(|_| None),
     }
 }
 
-// Which calls a follower makes next. Each costs Garage milliseconds of processor time, and none lists all grants.
-// They are read by key or by bucket, whichever takes fewer calls.
+/// Why a list is not credible.
+fn list_problem<T>(what: &str, list: &List<T>, has_imported: bool) -> Option<String> {
+    match &list.gap {
+        None if has_imported && list.entries.is_empty() => Some(format!(
+            "Garage lists no {what}, although some were imported: check that it is the same Garage, or delete them in Troupe too"
+        )),
+        gap => gap.as_ref().map(ToString::to_string),
+    }
+}
+
+// Which calls a follower makes next. Each costs Garage milliseconds of processor time. The grants that no list has
+// shown are read by key or by bucket, whichever takes fewer calls.
 
 /// What one call asks for, by its id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -158,7 +194,7 @@ struct Schedule {
     /// The start of the last round that applied both lists.
     listed: Instant,
     subjects: BTreeMap<Subject, Times>,
-    /// While grants are read by bucket, each round also reads one key, for what only that call shows.
+    /// Unless all keys are read, each round also reads one key, for what only that call shows.
     refreshed: Option<String>,
 }
 
@@ -174,26 +210,21 @@ impl Schedule {
         Schedule { listed: now, subjects: BTreeMap::new(), refreshed: None }
     }
 
-    /// The calls of a round, which makes as many as it has time for. What has left a list comes first, since it was
-    /// probably deleted. The others take turns.
+    /// The calls of a round, which makes as many as it has time for. What has left a whole list comes first, since it
+    /// was probably deleted. The others take turns.
     fn next(&mut self, troupe: &Baseline, lists: &GarageState, now: Instant) -> Vec<Subject> {
         let GarageState { listed_keys, buckets, .. } = lists;
         let (kept, gone): (Vec<_>, Vec<_>) =
             troupe.keys.iter().cloned().partition(|id| listed_keys.contains_key(id));
-        let mut unlisted: Vec<_> = gone.into_iter().map(Subject::Key).collect();
+        let mut grants = self.unread_grants(&kept, lists);
+        let mut unlisted = Vec::new();
+        let group = if lists.are_keys_cut { &mut grants } else { &mut unlisted };
+        group.extend(gone.into_iter().map(Subject::Key));
         if !buckets.is_empty() {
-            unlisted.extend(
-                troupe.buckets.iter().filter(|id| !buckets.contains_key(*id)).cloned().map(Subject::Bucket),
-            );
+            let gone = troupe.buckets.iter().filter(|id| !buckets.contains_key(*id));
+            let group = if lists.are_buckets_cut { &mut grants } else { &mut unlisted };
+            group.extend(gone.cloned().map(Subject::Bucket));
         }
-        let grants = if (1..kept.len()).contains(&buckets.len()) {
-            self.refreshed =
-                kept.iter().find(|id| Some(*id) > self.refreshed.as_ref()).or(kept.first()).cloned();
-            buckets.keys().cloned().map(Subject::Bucket).collect()
-        } else {
-            self.refreshed = None;
-            kept.into_iter().map(Subject::Key).collect()
-        };
         let new =
             listed_keys.keys().filter(|id| !troupe.keys.contains(*id)).cloned().map(Subject::Key).collect();
 
@@ -208,6 +239,20 @@ impl Schedule {
         });
         let (ahead, behind) = new.split_at(new.len().min(NEW_KEYS_AHEAD_MAX));
         [&unlisted, ahead, self.refreshed.clone().map(Subject::Key).as_slice(), &grants, behind].concat()
+    }
+
+    /// The calls for the grants of these listed keys. It also chooses the key to refresh.
+    fn unread_grants(&mut self, kept: &[String], lists: &GarageState) -> Vec<Subject> {
+        let keys: Vec<_> = kept.iter().filter(|id| lists.listed_keys[*id].grants.is_none()).collect();
+        let buckets: Vec<_> = lists.buckets.keys().filter(|id| !lists.grants.contains_key(*id)).collect();
+        let is_by_bucket = !lists.buckets.is_empty() && buckets.len() < keys.len();
+        let next = kept.iter().find(|id| Some(*id) > self.refreshed.as_ref()).or(kept.first());
+        self.refreshed = next.filter(|_| is_by_bucket || keys.len() < kept.len()).cloned();
+        if is_by_bucket {
+            buckets.into_iter().cloned().map(Subject::Bucket).collect()
+        } else {
+            keys.into_iter().cloned().map(Subject::Key).collect()
+        }
     }
 
     /// Records a round that was applied, and for each of its calls whether it was answered.
@@ -231,41 +276,4 @@ impl Schedule {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::Duration;
-
-    fn sides(imported: usize, keys: usize, buckets: usize) -> (Baseline, GarageState) {
-        let ids = |count| (0..count).map(|at| format!("{at:04}"));
-        let garage = GarageState {
-            listed_keys: ids(keys).map(|id| (id, Default::default())).collect(),
-            buckets: ids(buckets).map(|id| (id, Default::default())).collect(),
-            ..GarageState::default()
-        };
-        (Baseline { keys: ids(imported).collect(), ..Baseline::default() }, garage)
-    }
-
-    #[test]
-    fn thousands_of_keys_or_of_buckets_do_not_delay_the_calls_that_find_a_revocation() {
-        let calls = |(troupe, garage)| Schedule::new(Instant::now()).next(&troupe, &garage, Instant::now());
-        let key = |id: &str| Subject::Key(id.to_owned());
-        let bucket = Subject::Bucket("0000".to_owned());
-        assert_eq!(calls(sides(5000, 5000, 1)), [key("0000"), bucket]);
-        assert_eq!(calls(sides(1, 1, 5000)), [key("0000")]);
-        assert_eq!(calls(sides(5000, 4999, 5000))[0], key("4999"));
-        assert_eq!(calls(sides(1, 5000, 5000))[NEW_KEYS_AHEAD_MAX], key("0000"));
-    }
-
-    #[test]
-    fn calls_take_turns_and_the_age_is_that_of_the_oldest_answer() {
-        let (troupe, garage) = sides(3, 3, 3);
-        let start = Instant::now();
-        let mut schedule = Schedule::new(start);
-        let at = |seconds| start + Duration::from_secs(seconds);
-        for (round, complete_until) in (1..).zip([0, 0, 1, 2, 3]) {
-            let first = schedule.next(&troupe, &garage, at(round)).remove(0);
-            schedule.record(at(round), true, &[(first, true)].into());
-            assert_eq!(schedule.complete_until(), at(complete_until));
-        }
-    }
-}
+mod tests;

@@ -8,6 +8,7 @@
 //! ```
 //!
 //! * Only Garage's explicit answer revokes. A failed call or a gap in a list changes nothing.
+//! * The server at Garage's address is not trusted with what was created in Troupe, whichever ids and names it lists.
 //! * Nothing is deleted. A revoked key expires, and a bucket keeps its items.
 //! * A bucket has the id that it has in Garage, so a new bucket under an old name is another bucket.
 //! * Each import raises the revision, and a state that was read at an older revision is refused. A slow follower

@@ -84,6 +84,13 @@ impl Planner<'_> {
     fn bucket(&mut self, id: &str, wanted: &GarageBucket) -> Result<(), Refusal> {
         let id: BucketId = id.parse().map_err(|_| "its id is not 64 hex digits")?;
         let present = self.troupe.bucket(id);
+        // An id is no secret, so it proves nothing. A restore keeps the mark of an imported bucket.
+        if present.is_some() && !self.is_imported(id) {
+            return Err(
+                "its id is that of a bucket that was created in Troupe: check that this is your Garage"
+                    .into(),
+            );
+        }
         if present.is_none() && !self.tags.insert(id.0[..BUCKET_TAG_BYTES].to_vec()) {
             return Err(if self.troupe.bucket_ids.contains(&id) {
                 "it was deleted in Troupe: run `troupe bucket undelete` within a day, or delete it in Garage too".into()
@@ -91,7 +98,7 @@ impl Planner<'_> {
                 "its id begins like that of another bucket: create it anew in Garage".into()
             });
         }
-        if !self.is_imported(id) {
+        if present.is_none() {
             self.plan.others.push(ImportChange::Bucket(id));
         }
         self.plan.buckets.insert(id);
@@ -117,6 +124,14 @@ impl Planner<'_> {
             return Err("Troupe has a key of this id with another secret: replace it in Garage".into());
         }
         let imported = present.filter(|_| self.troupe.imported.contains(&Imported::Key(id)));
+        // The secret of a key that an operator has disabled may have leaked.
+        let own_end = present.filter(|_| imported.is_none()).and_then(|key| key.expires_ms);
+        if own_end.is_some_and(|ms| ms < expires_ms.unwrap_or(u64::MAX)) {
+            return Err(
+                "it was created in Troupe, and expires sooner there: change that with `troupe key set`"
+                    .into(),
+            );
+        }
         let sooner = imported.and_then(|key| expires_ms.filter(|ms| !key.is_expired(*ms)));
         self.plan.revocations.extend(sooner.map(|ms| ImportChange::Expire(id, ms)));
         let held = imported.map(|key| (&key.name, sooner.or(key.expires_ms), key.may_create_buckets));
@@ -173,7 +188,7 @@ impl Planner<'_> {
                         "the name `{alias}` belongs to a bucket that was created in Troupe: give that one another name with \
                          `troupe bucket alias`, and free this one with `troupe bucket unalias`"
                     )),
-                    None if !self.loses_alias(key, bucket.id) => {}
+                    None if !self.loses_alias(key, bucket.id, garage) => {}
                     _ => self.plan.others.push(ImportChange::Alias(key, alias, target)),
                 }
             }
@@ -184,12 +199,13 @@ impl Planner<'_> {
     }
 
     /// Whether an alias that Garage does not list is removed. An unlisted bucket keeps its global aliases, so that its
-    /// items can be found. A local alias would hide a new global one, so it goes with the grant.
-    fn loses_alias(&self, key: Option<KeyId>, id: BucketId) -> bool {
+    /// items can be found. A local alias would hide a new global one, so it goes with the grant,
+    /// unless the list is cut.
+    fn loses_alias(&self, key: Option<KeyId>, id: BucketId, garage: &GarageState) -> bool {
         let is_listed = self.plan.buckets.contains(&id);
         let Some(key) = key else { return is_listed };
-        self.is_imported(id)
-            && self.grants.get(&key).is_some_and(|grants| is_listed || !grants.contains_key(&id))
+        let is_gone = !garage.are_buckets_cut && self.is_imported(id);
+        self.grants.get(&key).is_some_and(|grants| is_listed || is_gone && !grants.contains_key(&id))
     }
 
     fn wanted_aliases(&mut self, garage: &GarageState) -> BTreeMap<Name, BucketId> {
@@ -222,11 +238,12 @@ fn unread_keys(garage: &GarageState, troupe: &ControlSnapshot) -> BTreeMap<Strin
         let key = troupe
             .key(id)
             .filter(|key| troupe.imported.contains(&Imported::Key(key.id)) && !key.is_expired(REVOKED_MS))?;
-        let held = key.buckets().map(|id| (id.to_string(), key.permissions(id)));
-        let grants = held.filter(|(id, _)| !garage.grants.contains_key(id)).collect();
-        let KeySummary { name, expires_ms } = listed.clone();
+        let KeySummary { name, expires_ms, may_create_buckets, grants } = listed.clone();
+        let held = || key.buckets().map(|id| (id.to_string(), key.permissions(id))).collect();
+        let mut grants = grants.unwrap_or_else(held);
+        grants.retain(|id, _| !garage.grants.contains_key(id));
         let secret = key.secret.reveal().to_owned();
-        let may_create_buckets = key.may_create_buckets;
+        let may_create_buckets = may_create_buckets.unwrap_or(key.may_create_buckets);
         Some((id.clone(), Some(GarageKey { secret, name, expires_ms, may_create_buckets, grants })))
     });
     let mut keys: BTreeMap<_, _> = unread.collect();
@@ -271,14 +288,23 @@ pub struct GarageState {
     /// By id. Together with `grants`, it updates the imported keys that are not among `keys`.
     pub(crate) listed_keys: BTreeMap<String, KeySummary>,
     /// All permissions on some buckets, by the id of the bucket and then of the key.
-    pub(crate) grants: BTreeMap<String, BTreeMap<String, Permissions>>,
+    pub(crate) grants: BTreeMap<String, Grants>,
+    /// Whether `listed_keys` may lack keys that exist.
+    pub(crate) are_keys_cut: bool,
+    /// Whether `buckets` may lack buckets that exist.
+    pub(crate) are_buckets_cut: bool,
 }
 
-/// What the list of keys says about one.
+/// The permissions of a key by the id of the bucket, or on a bucket by the id of the key.
+pub(crate) type Grants = BTreeMap<String, Permissions>;
+
+/// What a list of keys says about one. Only `ListKeysInfo` has the permissions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct KeySummary {
     pub(crate) name: String,
     pub(crate) expires_ms: Option<u64>,
+    pub(crate) may_create_buckets: Option<bool>,
+    pub(crate) grants: Option<Grants>,
 }
 
 /// An access key of Garage. Only tests can print it, because of the secret.

@@ -2,12 +2,12 @@
 
 use crate::admin_api::{GarageAdmin, GarageS3};
 use crate::error::GarageError;
-use crate::limits::{CALLS_MAX, CORS_BYTES_MAX, IMPORT_PASSES_MAX};
-use crate::plan::GarageState;
+use crate::limits::{CALLS_MAX, CORS_BYTES_MAX, IMPORT_LIST_TIME, IMPORT_PASSES_MAX, NAMED_BUCKETS_MAX};
+use crate::plan::{GarageBucket, GarageState};
 use crate::report::SyncReport;
 use crate::service::{Baseline, Request, TroupeAccess};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use troupe_base::cluster_time::cluster_now;
 use troupe_control::{CorsRule, KeyId};
 
@@ -50,6 +50,7 @@ impl SettingsImport<'_> {
     async fn compare(&self, state: &GarageState, refusals: Vec<String>) -> Result<SyncReport, GarageError> {
         let mut report: SyncReport = Request::Plan(state.clone()).send(self.troupe).await?;
         report.notes.extend(self.unread_rules(state));
+        report.notes.extend(stricter_preflights(state));
         report.refusals.extend(refusals);
         Ok(report)
     }
@@ -58,17 +59,18 @@ impl SettingsImport<'_> {
     async fn read(&self) -> Result<(GarageState, Vec<String>), GarageError> {
         let Baseline { revision, mut keys, buckets: imported, .. } =
             Request::Baseline.send(self.troupe).await?;
-        let listed = self.garage.keys().await?;
+        let listed = self.garage.keys(IMPORT_LIST_TIME).await.whole()?;
         let shares_keys = listed.keys().any(|id| keys.contains(id));
         keys.extend(listed.into_keys());
         let keys =
             stream::iter(keys).map(|id| async move { self.garage.key(&id).await.map(|key| (id, key)) });
         let keys = keys.buffer_unordered(CALLS_MAX).try_collect().await?;
-        let mut buckets = self.garage.buckets().await?;
+        let mut buckets = self.garage.buckets(IMPORT_LIST_TIME).await.whole()?;
         if !shares_keys && !imported.is_empty() && !buckets.keys().any(|id| imported.contains(id)) {
             return Err(GarageError::OtherGarage);
         }
         let state = GarageState { revision, keys, ..GarageState::default() };
+        self.check_listed(&state, &buckets).await?;
         let owners = &owners(&state);
         let reads = stream::iter(&mut buckets).map(|(id, bucket)| async move {
             let is_small = |rules: &Option<_>| serde_json::to_vec(rules).is_ok_and(|json| json.len() <= CORS_BYTES_MAX);
@@ -87,6 +89,21 @@ impl SettingsImport<'_> {
         Ok((GarageState { buckets, ..state }, refusals.into_iter().flatten().collect()))
     }
 
+    /// Fails if a key has a grant on a bucket that exists and is not listed. The keys were read before the list.
+    async fn check_listed(
+        &self,
+        state: &GarageState,
+        listed: &BTreeMap<String, GarageBucket>,
+    ) -> Result<(), GarageError> {
+        let granted = state.keys.values().flatten().flat_map(|key| key.grants.keys());
+        for id in granted.filter(|id| !listed.contains_key(*id)).collect::<BTreeSet<_>>() {
+            if !self.garage.has_deleted(id).await {
+                return Err(GarageError::Cut("ListBuckets"));
+            }
+        }
+        Ok(())
+    }
+
     async fn cors_rules(
         &self,
         bucket: &str,
@@ -99,18 +116,36 @@ impl SettingsImport<'_> {
     }
 
     fn unread_rules(&self, state: &GarageState) -> Option<String> {
-        let unread = state.buckets.iter().filter(|(_, bucket)| bucket.cors_rules.is_none());
-        let names: Vec<_> =
-            unread.map(|(id, bucket)| format!("{:?}", bucket.aliases.first().unwrap_or(id))).collect();
+        let names = names(state, |bucket| bucket.cors_rules.is_none())?;
         let advice = if self.s3.is_some() {
             "make a key their owner with `garage bucket allow --owner`"
         } else {
             "give --garage-s3"
         };
-        (!names.is_empty()).then(|| {
-            format!("no CORS rules were read for {}. Before 2.3, Garage shows them only through S3: if there are any, {advice}", names.join(", "))
-        })
+        Some(format!(
+            "no CORS rules were read for {names}. Before 2.3, Garage shows them only through S3: if there are any, {advice}"
+        ))
     }
+}
+
+fn stricter_preflights(state: &GarageState) -> Option<String> {
+    let names = names(state, |bucket| !bucket.local_aliases.is_empty())?;
+    Some(format!(
+        "Garage admits every browser's preflight for a local alias, and Troupe only those that the bucket's CORS rules \
+         allow. If browsers use a local alias of {names}, give it a rule for their origin, methods and headers"
+    ))
+}
+
+/// The names of some buckets, for a note. `None` if there are none.
+fn names(state: &GarageState, is_meant: impl Fn(&GarageBucket) -> bool) -> Option<String> {
+    let mut meant = state.buckets.iter().filter(|(_, bucket)| is_meant(bucket));
+    let first = meant.by_ref().take(NAMED_BUCKETS_MAX);
+    let mut names: Vec<_> =
+        first.map(|(id, bucket)| format!("{:?}", bucket.aliases.first().unwrap_or(id))).collect();
+    if let more @ 1.. = meant.count() {
+        names.push(format!("and {more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The id and the secret of a valid owner, by bucket.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use troupe_base::ids::{BucketId, NodeId, PartitionKey};
 use troupe_control::layout::{Incarnation, LayoutParameters, NodeRole, StagedRole};
 use troupe_control::{
-    Command, Control, ControlError, ControlOptions, CorsRule, ImportChange, KeyId, Permissions,
+    Command, Control, ControlError, ControlOptions, CorsRule, ImportChange, KeyId, LimitChanges, Permissions,
 };
 use troupe_store::Epoch;
 use troupe_store::lane::LaneHandle;
@@ -175,13 +175,65 @@ async fn the_control_plane_refuses_a_whole_import_that_touches_what_is_not_impor
     assert!(troupe.snapshot().bucket(bucket(2)).is_none());
 }
 
+/// A Garage that has the id and the secret of Troupe's own key, and the id of its own bucket.
+fn garage_with_own_ids() -> GarageState {
+    let mut state = garage(&[OWN], &[(OWN, "own")]);
+    state.keys.values_mut().flatten().for_each(|key| key.secret = "0".repeat(64));
+    state
+}
+
 #[actix_rt::test]
 async fn a_key_and_a_bucket_that_were_restored_from_a_backup_are_followed_again() {
     let troupe = troupe().await;
-    let mut state = garage(&[OWN], &[(OWN, "own")]);
-    state.keys.values_mut().flatten().for_each(|key| key.secret = "0".repeat(64));
-    apply(&troupe, &state).await;
+    let mark = Command::Import { revision: 0, changes: vec![ImportChange::Bucket(bucket(OWN))] };
+    troupe.change(mark).await.unwrap();
+    apply(&troupe, &garage_with_own_ids()).await;
     assert_eq!(troupe.snapshot().key_by_id(key(OWN)).unwrap().permissions(bucket(OWN)), READ);
+}
+
+#[actix_rt::test]
+async fn naming_the_id_of_an_own_bucket_gains_neither_it_nor_its_name_nor_its_rules() {
+    let troupe = troupe().await;
+    let before = format!("{:?}", troupe.snapshot().bucket(bucket(OWN)));
+    let mut state = garage(&[1], &[(OWN, "taken"), (1, "own")]);
+    let named = state.buckets.get_mut(&bucket(OWN).to_string()).unwrap();
+    named.local_aliases.push((key(1).to_string(), "mine".to_owned()));
+    let any = vec!["*".to_owned()];
+    named.cors_rules =
+        Some(vec![CorsRule { allowed_origins: any.clone(), allowed_methods: any, ..CorsRule::default() }]);
+    for _ in 0..2 {
+        let report = apply(&troupe, &state).await;
+        assert!(report.refusals[0].contains("created in Troupe: check"), "{report}");
+        assert_eq!(report.buckets, [bucket(1).to_string()].into());
+        assert_eq!(format!("{:?}", troupe.snapshot().bucket(bucket(OWN))), before);
+    }
+}
+
+#[actix_rt::test]
+async fn the_secret_of_a_disabled_own_key_does_not_enable_it() {
+    let troupe = troupe().await;
+    let limits = LimitChanges::default();
+    let expires_ms = Some(Some(5));
+    let disable =
+        Command::UpdateKey { id: key(OWN), name: None, expires_ms, may_create_buckets: None, limits };
+    troupe.change(disable).await.unwrap();
+    let report = apply(&troupe, &garage_with_own_ids()).await;
+    assert!(report.changes.is_empty() && report.refusals[1].contains("expires sooner"), "{report}");
+}
+
+#[actix_rt::test]
+async fn a_bucket_behind_the_end_of_a_cut_list_keeps_its_local_aliases() {
+    let troupe = troupe().await;
+    let mut state = garage(&[1], &[]);
+    let local_aliases = vec![(key(1).to_string(), "mine".to_owned())];
+    state.buckets.insert(bucket(1).to_string(), GarageBucket { local_aliases, ..GarageBucket::default() });
+    apply(&troupe, &state).await;
+    state.buckets.clear();
+    assert_eq!(
+        apply(&troupe, &GarageState { are_buckets_cut: true, ..state.clone() }).await.changes,
+        [""; 0]
+    );
+    assert!(apply(&troupe, &state).await.changes[0].starts_with("remove the name `mine`"));
 }
 
 #[actix_rt::test]
@@ -192,7 +244,7 @@ async fn the_list_and_the_buckets_update_imported_keys_but_revive_and_adopt_none
     state.keys.insert(key(2).to_string(), None);
     apply(&troupe, &state).await;
     state.keys.clear();
-    let summary = KeySummary { name: String::new(), expires_ms: Some(5) };
+    let summary = KeySummary { expires_ms: Some(5), ..KeySummary::default() };
     state.listed_keys = [1, 2, OWN].map(|number| (key(number).to_string(), summary.clone())).into();
     state.grants.insert(bucket(1).to_string(), [2, OWN].map(|number| (key(number).to_string(), READ)).into());
     assert_eq!(

@@ -663,6 +663,12 @@ impl Target {
                 }
             }
             Some(_) if target.is_copy => TargetState::Absent,
+            Some(bucket) if bucket.is_imported && !source.is_imported => {
+                return Err(BackupError::Refused(format!(
+                    "the id or the name of the bucket `{}` now belongs to one that Garage manages: restore it with --into",
+                    source.name()
+                )));
+            }
             Some(bucket) => TargetState::Existing(bucket.id),
         };
         Ok(target)

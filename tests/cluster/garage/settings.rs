@@ -1,6 +1,6 @@
 //! The import of keys, buckets, aliases, grants and CORS rules.
 
-use super::lies::FakeGarage;
+use super::lies::{self, FakeGarage, Paging, entry};
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
 use troupe_garage::{GarageAdmin, GarageError, SYNC_CALL, SettingsImport, TroupeAccess};
@@ -139,4 +139,46 @@ async fn cors_rules_arrive_from_the_admin_api_of_a_newer_garage() {
             rules.is_array()
         );
     }
+}
+
+/// The plan of an import, or its error.
+async fn plan(fake: &FakeGarage, cluster: &Cluster) -> Result<String, String> {
+    let garage = GarageAdmin::new(&format!("http://{}", fake.addr), "token").unwrap();
+    let import = SettingsImport { garage: &garage, s3: None, troupe: &FirstNode(cluster) };
+    import.plan().await.map(|(_, report)| report.to_string()).map_err(|error| error.to_string())
+}
+
+#[tokio::test]
+async fn an_import_reads_all_pages_of_a_list_and_refuses_a_full_one_without_pages() {
+    let cluster = Cluster::start(1);
+    for list in ["ListKeys", "ListBuckets"] {
+        let fake = FakeGarage::start(&"a".repeat(64), 0..1);
+        fake.fill_first_page(list);
+        let refusal = plan(&fake, &cluster).await.unwrap_err();
+        assert!(refusal.contains(&format!("{list} is cut")) && refusal.contains("10,000"), "{refusal}");
+        fake.page(Paging::Honest);
+        let allow = format!("allow key {} on bucket aaaaaaaaaaaaaaaa \"mail\"", lies::key(0).key_id);
+        assert!(plan(&fake, &cluster).await.unwrap().contains(&allow), "{list}");
+    }
+}
+
+#[tokio::test]
+async fn an_import_refuses_a_list_that_omits_a_granted_bucket_or_never_ends() {
+    let cluster = Cluster::start(1);
+    let fake = FakeGarage::start(&"a".repeat(64), 0..1);
+    fake.answer("ListBuckets", 200, json!([entry(&"b".repeat(64))]));
+    assert!(plan(&fake, &cluster).await.unwrap_err().contains("ListBuckets is cut"));
+    fake.page(Paging::Endless);
+    assert!(plan(&fake, &cluster).await.unwrap_err().contains("ListKeys is too long"));
+}
+
+#[tokio::test]
+async fn the_plan_warns_of_preflights_for_a_local_alias() {
+    let cluster = Cluster::start(1);
+    let fake = FakeGarage::start(&"a".repeat(64), 0..1);
+    assert!(!plan(&fake, &cluster).await.unwrap().contains("preflight"));
+    let mut bucket = entry(&"a".repeat(64));
+    bucket["localAliases"] = json!([{ "accessKeyId": lies::key(0).key_id, "alias": "mine" }]);
+    fake.answer("ListBuckets", 200, json!([bucket]));
+    assert!(plan(&fake, &cluster).await.unwrap().contains("preflight for a local alias"));
 }
