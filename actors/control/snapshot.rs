@@ -212,6 +212,8 @@ pub struct ControlSnapshot {
     keys: HashMap<KeyId, AccessKey>,
     admin_tokens: BTreeMap<AdminTokenId, AdminToken>,
     global_aliases: HashMap<String, BucketId>,
+    /// For each local alias, the distinct rules of the buckets that some key calls so.
+    local_cors_rules: BTreeMap<String, Vec<CorsRule>>,
 }
 
 impl ControlSnapshot {
@@ -239,6 +241,13 @@ impl ControlSnapshot {
     pub fn resolve_global(&self, name: &str) -> Option<&Bucket> {
         let id = self.global_aliases.get(name).copied();
         self.buckets.get(&id.or_else(|| name.parse().ok())?)
+    }
+
+    /// The CORS rules for a request that no key has signed: those of [`ControlSnapshot::resolve_global`], or else of all
+    /// buckets that have `name` as a local alias. A missing bucket looks like one without rules.
+    pub fn cors_rules(&self, name: &str) -> &[CorsRule] {
+        let global = self.resolve_global(name).map(|bucket| &bucket.cors_rules);
+        global.or_else(|| self.local_cors_rules.get(name)).map_or(&[], Vec::as_slice)
     }
 
     pub fn bucket(&self, id: BucketId) -> Option<&Bucket> {
@@ -313,6 +322,7 @@ impl ControlSnapshot {
             keys: live_keys(state),
             admin_tokens: live_admin_tokens(state),
             global_aliases: HashMap::new(),
+            local_cors_rules: BTreeMap::new(),
         };
         snapshot.link_aliases(state);
         snapshot.link_permissions(state);
@@ -332,7 +342,13 @@ impl ControlSnapshot {
             if let (Some(bucket), Some(owner)) = (bucket, self.keys.get_mut(key)) {
                 owner.local_aliases.insert(alias.as_str().to_owned(), bucket.id);
                 bucket.local_aliases.push((*key, alias.clone()));
+                let rules = self.local_cors_rules.entry(alias.as_str().to_owned()).or_default();
+                rules.extend_from_slice(&bucket.cors_rules);
             }
+        }
+        for rules in self.local_cors_rules.values_mut() {
+            rules.sort_unstable();
+            rules.dedup();
         }
     }
 

@@ -79,6 +79,41 @@ fn a_bucket_without_rules_refuses_every_preflight() {
 }
 
 #[test]
+fn a_local_alias_has_the_rules_of_all_its_buckets_in_a_preflight_and_of_the_signers_in_an_answer() {
+    let node = shared_node();
+    let admin = node.admin();
+    let alias = unique("mine");
+    let path = format!("/{alias}/pk");
+    let origins = ["https://ann.example", "https://bob.example"];
+    let [ann, bob] = origins.map(|origin| {
+        let id = admin.create_bucket(&unique("of-a-user"));
+        let key = admin.create_key("user", &node.credentials.region);
+        admin.allow(&id, &key, &["read"]);
+        admin.add_local_alias(&id, &key, &alias);
+        admin.set_cors(
+            &id,
+            &json!([{ "AllowedOrigin": [origin], "AllowedMethod": ["GET"], "AllowedHeader": ["*"] }]),
+        );
+        node.client().with_key(&key).in_bucket(&alias)
+    });
+    let opened_to = |client: &troupe_harness::Client, origin| {
+        let answer = client.call(client.request("GET", None, &[]).with("origin", origin)).expect(200);
+        answer.header("access-control-allow-origin").is_some()
+    };
+    for origin in origins {
+        let answer = preflight(&ann, &path, origin, "GET", "authorization").expect(200);
+        assert_eq!(answer.header("access-control-allow-headers"), Some("authorization"));
+    }
+    preflight(&ann, &path, "https://evil.example", "GET", "").expect(403);
+    assert_eq!(origins.map(|origin| opened_to(&ann, origin)), [true, false]);
+    assert_eq!(origins.map(|origin| opened_to(&bob, origin)), [false, true]);
+
+    // No key's alias opens another's bucket of that global name.
+    admin.create_bucket(&alias);
+    preflight(&ann, &path, origins[0], "GET", "").expect(403);
+}
+
+#[test]
 fn a_wildcard_origin_is_for_everybody() {
     let node = shared_node();
     let client = in_own_bucket(&node, "any-origin");

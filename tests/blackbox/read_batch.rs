@@ -256,7 +256,11 @@ fn only_reads_take_the_header_for_non_monotonic_reads() {
     let pk = unique("monotonic");
     client.fill(&pk, &["a"]);
     let batch = |keyword| client.request("POST", None, &[(keyword, "")]).with_body("[]");
+    let stale = client.read(&pk, "a").token;
+    client.put(&pk, "a", Some(&stale), "newer").expect(204);
     for (value, status) in [("true", 200), ("false", 200), ("yes", 400)] {
+        client.call(client.poll_request(&pk, "a", &stale, "60").with(HEADER, value)).expect(status);
+        client.call(client.poll_range_request(&pk, &json!({})).with(HEADER, value)).expect(status);
         client.call(batch("search").with(HEADER, value)).expect(status);
         client
             .call(client.request("GET", Some(&pk), &[("sort_key", "a")]).with(HEADER, value))

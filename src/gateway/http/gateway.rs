@@ -158,7 +158,7 @@ impl Gateway {
         if let Some(origin) = origin.as_ref().and_then(|origin| origin.to_str().ok())
             && request.method() != Method::OPTIONS
         {
-            self.decorate(request.request(), origin, &mut response);
+            self.decorate(request.request(), trail.requester.as_ref(), origin, &mut response);
         }
         correct_date(&mut response);
         if let Some(echo) = echo {
@@ -443,18 +443,25 @@ impl Gateway {
     fn preflight(&self, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
         let control = self.service.control.snapshot();
         let target = Target::parse(request.uri().path())?;
-        // The request is unsigned, so only global aliases and ids are known here. A missing bucket looks like one without rules.
-        let bucket = control.resolve_global(&target.bucket);
-        cors::preflight(bucket.map_or(&[], |bucket| &bucket.cors_rules), request.headers())
+        cors::preflight(control.cors_rules(&target.bucket), request.headers())
     }
 
-    fn decorate(&self, request: &HttpRequest, origin: &str, response: &mut HttpResponse) {
+    /// A local alias means another bucket for each signer, so only the rules of that one open the answer to a script.
+    fn decorate(
+        &self,
+        request: &HttpRequest,
+        signer: Option<&Requester>,
+        origin: &str,
+        response: &mut HttpResponse,
+    ) {
         let control = self.service.control.snapshot();
-        let target = Target::parse(request.uri().path()).ok();
-        let bucket = target.as_ref().and_then(|target| control.resolve_global(&target.bucket));
-        if let Some(bucket) = bucket {
-            cors::decorate(&bucket.cors_rules, origin, request.method().as_str(), response.headers_mut());
-        }
+        let Ok(target) = Target::parse(request.uri().path()) else { return };
+        let key = signer.and_then(|signer| control.key_by_id(signer.key));
+        let rules = match key.and_then(|key| control.resolve_bucket(&target.bucket, key)) {
+            Some(bucket) => bucket.cors_rules.as_slice(),
+            None => control.cors_rules(&target.bucket),
+        };
+        cors::decorate(rules, origin, request.method().as_str(), response.headers_mut());
     }
 }
 

@@ -140,13 +140,11 @@ fn takes_header(call: Call, name: &HeaderName) -> bool {
     match call {
         Call::InsertItem | Call::DeleteItem => is_condition || name == TOKEN_HEADER,
         Call::ReadItem => is_condition || name == NON_MONOTONIC_HEADER,
-        Call::ReadBatch => name == NON_MONOTONIC_HEADER,
+        Call::ReadBatch | Call::PollItem | Call::PollRange => name == NON_MONOTONIC_HEADER,
         Call::Watch => name == LAST_EVENT_ID,
-        Call::PollItem
-        | Call::ReadIndex
+        Call::ReadIndex
         | Call::InsertBatch
         | Call::DeleteBatch
-        | Call::PollRange
         | Call::Take
         | Call::Revoke
         | Call::Transact => false,

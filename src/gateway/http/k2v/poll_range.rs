@@ -36,7 +36,7 @@ pub(super) async fn serve(service: &Service, request: &Admitted<'_>) -> Result<O
     let key = tokens.clone();
     let PollRange { range, timeout, seen, with_etags } =
         request.parse(move |body, _| parse_poll_range(body, &polled, &key)).await?;
-    let replicas = service.replicas.clone();
+    let replicas = service.readers(request)?;
     let memory = service.response_budget(request);
     let terms = PollTerms::new(service, request, Watched::Range(partition.hash, range.clone()), timeout);
     Outcome::later(async move {
